@@ -150,6 +150,11 @@ pub(crate) fn put(path: &str, body: &[u8]) -> Vec<u8> {
     with_body("PUT", path, body)
 }
 
+/// Builds a `PATCH` request with a JSON body.
+pub(crate) fn patch(path: &str, body: &[u8]) -> Vec<u8> {
+    with_body("PATCH", path, body)
+}
+
 /// Builds a `POST` request with a binary batch, which also accepts a binary response.
 pub(crate) fn post_binary(path: &str, body: &[u8]) -> Vec<u8> {
     let headers = format!("content-type: {BINARY_TYPE}\r\naccept: {BINARY_TYPE}\r\n");

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
-use super::system::{PULL_MESSAGES, RECEIVE_WAIT, StartPosition};
+use super::system::{PULL_MESSAGES, RECEIVE_WAIT};
 
 /// Size of the read buffer.
 const BUFFER_BYTES: usize = 256 << 10;
@@ -156,14 +156,9 @@ impl JetStream {
         mut self,
         stream: &str,
         name: &str,
-        from: StartPosition,
     ) -> anyhow::Result<DurableConsumer> {
-        let policy = match from {
-            StartPosition::Earliest => "all",
-            StartPosition::Latest => "new",
-        };
         let config = json!({ "stream_name": stream, "config": {
-            "durable_name": name, "ack_policy": "explicit", "deliver_policy": policy,
+            "durable_name": name, "ack_policy": "explicit", "deliver_policy": "all",
             "replay_policy": "instant",
         } });
         self.call_api(&format!("CONSUMER.DURABLE.CREATE.{stream}.{name}"), &config).await?;

@@ -1,18 +1,21 @@
 //! A minimal Kafka client for partition 0 of a topic. Like the HTTP client, it builds its batches
-//! in advance, and does not decode the messages that it reads.
+//! in advance, and decodes the messages that it reads only on request.
 
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::{Buf as _, Bytes, BytesMut};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
-    FetchRequest, FetchResponse, ProduceRequest, ProduceResponse, RequestHeader, ResponseHeader,
+    FetchRequest, MetadataRequest, ProduceRequest, ProduceResponse, RequestHeader, ResponseHeader,
     TopicName,
 };
 use kafka_protocol::protocol::{Decodable, Encodable as _, HeaderVersion, Request, StrBytes};
+use kafka_protocol::records::{Record, RecordBatchDecoder};
 use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::ids::Offset;
 use sprawl_core::time::WallTime;
@@ -22,6 +25,7 @@ use tokio::net::TcpStream;
 
 use super::connection::{RETRY_MAX, back_off};
 
+pub(crate) const METADATA_VERSION: i16 = 7;
 const PRODUCE_VERSION: i16 = 8;
 const FETCH_VERSION: i16 = 11;
 const ACKS_ALL: i16 = -1;
@@ -33,7 +37,8 @@ const LENGTH_BYTES: usize = 4;
 /// The size of a record batch's base offset and length, and of its whole header.
 const BATCH_PREFIX_BYTES: usize = 12;
 const BATCH_HEADER_BYTES: usize = 61;
-/// The position of the last offset delta in a record batch.
+/// The positions of the length and of the last offset delta in a record batch.
+const BATCH_LENGTH_AT: usize = 8;
 const LAST_OFFSET_DELTA_AT: usize = 23;
 
 /// A connection to one broker.
@@ -52,22 +57,48 @@ impl KafkaConnection {
 
     /// Fetches from `offset` without waiting. Returns the next offset and the high watermark.
     pub(crate) async fn fetch(&mut self, topic: &str, offset: i64) -> anyhow::Result<(i64, i64)> {
-        let partition = FetchPartition::default()
-            .with_fetch_offset(offset)
-            .with_partition_max_bytes(FETCH_BYTES);
-        let topic = FetchTopic::default().with_topic(name(topic)).with_partitions(vec![partition]);
-        let request = FetchRequest::default().with_max_bytes(FETCH_BYTES).with_topics(vec![topic]);
-        let request = encode(&request, FETCH_VERSION)?;
         let started = Instant::now();
         loop {
-            let response: FetchResponse = self.send(&request, FETCH_VERSION).await?;
-            let found = response.responses.first().and_then(|topic| topic.partitions.first());
-            let found = found.context("the Fetch response has no partition")?;
+            let found = self.fetch_once(topic, offset, Duration::ZERO).await?;
             if succeeded(found.error_code, started).await? {
                 let next = next_offset(found.records.as_deref().unwrap_or_default());
                 return Ok((next.unwrap_or(offset), found.high_watermark));
             }
         }
+    }
+
+    /// Sends one Fetch request, which waits up to `wait` for the first record at `offset`.
+    pub(crate) async fn fetch_once(
+        &mut self,
+        topic: &str,
+        offset: i64,
+        wait: Duration,
+    ) -> anyhow::Result<PartitionData> {
+        let partition = FetchPartition::default()
+            .with_fetch_offset(offset)
+            .with_partition_max_bytes(FETCH_BYTES);
+        let topic = FetchTopic::default().with_topic(name(topic)).with_partitions(vec![partition]);
+        let request = FetchRequest::default()
+            .with_max_wait_ms(i32::try_from(wait.as_millis())?)
+            .with_min_bytes(i32::from(!wait.is_zero()))
+            .with_max_bytes(FETCH_BYTES)
+            .with_topics(vec![topic]);
+        let response = self.call(&request, FETCH_VERSION).await?;
+        let mut partitions = response.responses.into_iter().flat_map(|topic| topic.partitions);
+        partitions.next().context("the Fetch response has no partition")
+    }
+
+    /// Returns the address of a topic's leader, if it has one.
+    pub(crate) async fn leader(&mut self, topic: &str) -> anyhow::Result<Option<String>> {
+        let topic = MetadataRequestTopic::default().with_name(Some(name(topic)));
+        let request = MetadataRequest::default()
+            .with_topics(Some(vec![topic]))
+            .with_allow_auto_topic_creation(false);
+        let metadata = self.call(&request, METADATA_VERSION).await?;
+        let partition = metadata.topics.first().and_then(|topic| topic.partitions.first());
+        let Some(partition) = partition else { return Ok(None) };
+        let leader = metadata.brokers.iter().find(|broker| broker.node_id == partition.leader_id);
+        Ok(leader.map(|broker| format!("{}:{}", broker.host.as_str(), broker.port)))
     }
 
     /// Reads a topic from its start, again and again. Returns the number of records.
@@ -86,22 +117,14 @@ impl KafkaConnection {
         Ok(count)
     }
 
-    async fn send<R: Decodable + HeaderVersion>(
-        &mut self,
-        request: &[u8],
-        version: i16,
-    ) -> anyhow::Result<R> {
-        self.write(request).await?;
-        self.receive(version).await
-    }
-
     /// Sends a request, and returns its response.
     pub(crate) async fn call<R: Request>(
         &mut self,
         request: &R,
         version: i16,
     ) -> anyhow::Result<R::Response> {
-        self.send(&encode(request, version)?, version).await
+        self.write(&encode(request, version)?).await?;
+        self.receive(version).await
     }
 
     /// Sends an encoded request without waiting for the response.
@@ -185,19 +208,32 @@ fn encode<R: Request>(request: &R, version: i16) -> anyhow::Result<Vec<u8>> {
     Ok([&u32::try_from(body.len())?.to_be_bytes()[..], &body[..]].concat())
 }
 
+/// Decodes the records of the complete batches, which must not be compressed.
+pub(crate) fn decode_records(mut batches: Bytes) -> anyhow::Result<Vec<Record>> {
+    let mut records = Vec::new();
+    while let Some(length) = first_batch_length(&batches) {
+        records.extend(RecordBatchDecoder::decode(&mut batches.split_to(length))?.records);
+    }
+    Ok(records)
+}
+
 /// Returns the offset after the last complete record batch. Reads only the batches' headers.
 fn next_offset(mut batches: &[u8]) -> Option<i64> {
     let mut next = None;
-    while batches.len() >= BATCH_HEADER_BYTES {
-        let mut prefix = batches;
-        let mut delta = &batches[LAST_OFFSET_DELTA_AT..];
-        let base = prefix.get_i64();
-        let length = prefix.get_u32() as usize;
-        let Some(rest) = batches.get(BATCH_PREFIX_BYTES + length..) else { break };
-        next = Some(base + i64::from(delta.get_i32()) + 1);
+    while let Some(length) = first_batch_length(batches) {
+        let (mut batch, rest) = batches.split_at(length);
+        let mut delta = &batch[LAST_OFFSET_DELTA_AT..];
+        next = Some(batch.get_i64() + i64::from(delta.get_i32()) + 1);
         batches = rest;
     }
     next
+}
+
+/// Returns the size of the first record batch, if it is complete. A response may cut its last one.
+fn first_batch_length(batches: &[u8]) -> Option<usize> {
+    let mut length_field = batches.get(BATCH_LENGTH_AT..BATCH_HEADER_BYTES)?;
+    let length = BATCH_PREFIX_BYTES + length_field.get_u32() as usize;
+    (length <= batches.len()).then_some(length)
 }
 
 pub(crate) fn name(topic: &str) -> TopicName {

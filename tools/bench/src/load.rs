@@ -57,6 +57,8 @@ pub(crate) enum Encoding {
     Binary,
     /// The NATS protocol, with one `PUB` per message.
     Nats,
+    /// A Produce request with one batch, for one topic.
+    Kafka,
 }
 
 /// The end of a closed-loop run.

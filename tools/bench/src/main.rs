@@ -5,9 +5,10 @@
 mod apache;
 mod append;
 mod connection;
-mod delivery;
 mod jetstream;
 mod kafka_client;
+mod kafka_topics;
+mod latency;
 mod load;
 mod nats;
 mod node;
@@ -16,6 +17,7 @@ mod open_loop;
 mod payload;
 mod requests;
 mod scrub;
+mod settings;
 mod streams;
 mod sustained;
 mod system;
@@ -34,6 +36,7 @@ The servers store their data in DIRECTORY, which thus selects the disk.
 Suites:
   sustained [CASE…]  Sustained loads over HTTP, beside NATS JetStream
   apache [NODES…]    Throughput over the Kafka protocol, beside Apache Kafka
+  latency [NODES…]   The time from producer to consumer, beside Kafka and JetStream
   scrub              Publishing with and without the scrubber
 
 docs/reference/benchmarks.md describes the suites and their environment variables.";
@@ -62,6 +65,7 @@ fn measure(folder: &Path, suite: &str, arguments: &[&str]) -> anyhow::Result<()>
     match suite {
         "sustained" => sustained::run(folder, arguments),
         "apache" => apache::run(folder, arguments),
+        "latency" => latency::run(folder, arguments),
         "scrub" => scrub::run(folder),
         _ => anyhow::bail!("unknown suite '{suite}'\n\n{USAGE}"),
     }

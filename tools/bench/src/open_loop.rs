@@ -5,112 +5,133 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use hdrhistogram::Histogram;
+use anyhow::ensure;
 use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 
-use super::delivery::Subscribers;
-use super::load::{CONNECTIONS, DIGITS, Limit, Load, LoadResult, merge_latencies};
-use super::system::{RECEIVE_WAIT, System, Writer as _};
+use super::load::Load;
+use super::system::{System, Writer};
 
-/// Measures peak throughput in messages per second, including delivery if `is_subscribed`.
-pub(crate) async fn peak<S: System>(
-    system: &S,
-    load: Load,
-    duration: Duration,
-    is_subscribed: bool,
-) -> anyhow::Result<f64> {
-    if !is_subscribed {
-        return load.publish_to(system, duration).await;
-    }
-    let subscribers = Subscribers::start(system).await?;
-    let load = Load { first: 3_000, ..load };
-    let started = Instant::now();
-    let published = load.run(system, Limit::Time(duration)).await?.messages as f64;
-    subscribers.finish().await?;
-    // Subscribers end with one empty wait, which is not counted.
-    Ok(published / (started.elapsed() - RECEIVE_WAIT).as_secs_f64())
+/// The connections of a load, which stay open between runs. Each has one request in flight, so
+/// there must be enough of them that a slow response does not delay the next request.
+pub(crate) struct OpenLoop<W> {
+    publishers: Vec<Publisher<W>>,
+    /// Messages per request.
+    batch: usize,
 }
 
-/// The results of an open-loop run.
-pub(crate) struct OpenLoopResult {
-    /// The publishes. A request's latency counts from its scheduled time.
-    pub(crate) stored: LoadResult,
-    /// Microseconds from a message's scheduled time to its delivery, if there are subscribers.
-    pub(crate) delivered: Option<Histogram<u64>>,
+/// An acknowledged request.
+pub(crate) struct Sent {
+    /// The numbers of the writer and of its request, as in the IDs of the messages.
+    pub(crate) writer: usize,
+    pub(crate) request: usize,
+    pub(crate) due_at: Instant,
+    pub(crate) sent_at: Instant,
+    pub(crate) acknowledged_at: Instant,
 }
 
-/// Publishes open-loop at `rate` messages per second.
-pub(crate) async fn open_loop<S: System>(
-    system: &S,
-    load: Load,
-    rate: f64,
-    duration: Duration,
-    is_subscribed: bool,
-) -> anyhow::Result<OpenLoopResult> {
-    let subscribers = match is_subscribed {
-        true => Some(Arc::new(Subscribers::start(system).await?)),
-        false => None,
-    };
-    // Use IDs distinct from those of the closed-loop run and of the other open-loop run.
-    let load = Load { first: if is_subscribed { 2_000 } else { 1_000 }, ..load };
-    let interval = Duration::from_secs_f64(load.batch as f64 / rate);
-    let request_count = (duration.as_secs_f64() / interval.as_secs_f64()) as u64;
-    let clients = load.connect(system).await?;
-    let started = Instant::now();
-    let due = pace(started, interval, request_count);
-    let next = Arc::new(AtomicU64::new(0));
-    let mut writers = Vec::new();
-    for (writer, mut client) in clients.into_iter().enumerate() {
-        let next = next.clone();
-        let due = due.clone();
-        let subscribers = subscribers.clone();
-        writers.push(tokio::spawn(async move {
-            let mut latencies = Histogram::<u64>::new(DIGITS)?;
-            for number in 0.. {
-                client.prepare();
-                due.acquire().await?.forget();
-                let sequence = next.fetch_add(1, Ordering::Relaxed);
-                if sequence >= request_count {
-                    break;
-                }
-                let due_at = started + interval.mul_f64(sequence as f64);
-                if let Some(subscribers) = &subscribers {
-                    subscribers.expect(load.first + writer, number, due_at);
-                }
-                client.exchange().await?;
-                latencies.record(due_at.elapsed().as_micros() as u64)?;
-            }
-            anyhow::Ok(latencies)
-        }));
-    }
-    let latencies = merge_latencies(writers).await?;
-    let messages = latencies.len() * load.batch as u64;
-    let stored = LoadResult { messages, elapsed: started.elapsed(), latencies };
-    let delivered = match subscribers.and_then(Arc::into_inner) {
-        Some(subscribers) => Some(subscribers.finish().await?),
-        None => None,
-    };
-    Ok(OpenLoopResult { stored, delivered })
+/// A connection whose next request is prepared.
+struct Publisher<W> {
+    writer: W,
+    number: usize,
+    next_request: usize,
 }
 
-/// Releases one permit per request at its scheduled time. Uses a thread, because Tokio's timers
-/// round up to the millisecond, which would count as latency.
-fn pace(started: Instant, interval: Duration, request_count: u64) -> Arc<Semaphore> {
-    let due = Arc::new(Semaphore::new(0));
-    let permits = due.clone();
-    std::thread::spawn(move || {
-        let mut released = 0;
-        while released < request_count {
-            let elapsed = started.elapsed();
-            let by_now = (elapsed.as_nanos() / interval.as_nanos().max(1)) as u64 + 1;
-            let by_now = by_now.min(request_count);
-            permits.add_permits((by_now - released) as usize);
-            released = by_now;
-            let next = interval.mul_f64(released as f64);
-            std::thread::park_timeout(next.saturating_sub(started.elapsed()));
+/// The times at which the requests of one run are due.
+struct Schedule {
+    started: Instant,
+    interval: Duration,
+    request_count: u64,
+    /// Has a permit for each request that is due, but that no publisher has taken.
+    due: Semaphore,
+    taken: AtomicU64,
+}
+
+impl<W: Writer> OpenLoop<W> {
+    pub(crate) async fn connect<S: System<Writer = W>>(
+        system: &S,
+        load: Load,
+    ) -> anyhow::Result<Self> {
+        let mut publishers = Vec::new();
+        for (mut writer, number) in load.connect(system).await?.into_iter().zip(load.first..) {
+            writer.prepare();
+            publishers.push(Publisher { writer, number, next_request: 0 });
         }
-        // Wake the writers that still wait, so that they exit.
-        permits.add_permits(CONNECTIONS);
-    });
-    due
+        Ok(Self { publishers, batch: load.batch })
+    }
+
+    /// Publishes `rate` messages per second, and waits until all are acknowledged.
+    pub(crate) async fn run(&mut self, rate: f64, duration: Duration) -> anyhow::Result<Vec<Sent>> {
+        let request_rate = rate / self.batch as f64;
+        let request_count = (duration.as_secs_f64() * request_rate) as u64;
+        ensure!(request_count > 0, "{duration:?} at {rate} messages/s is too short for a request");
+        let schedule = Arc::new(Schedule {
+            started: Instant::now(),
+            interval: Duration::from_secs_f64(1.0 / request_rate),
+            request_count,
+            due: Semaphore::new(0),
+            taken: AtomicU64::new(0),
+        });
+        let publisher_count = self.publishers.len();
+        let mut tasks = JoinSet::new();
+        for publisher in self.publishers.drain(..) {
+            tasks.spawn(publisher.follow(schedule.clone()));
+        }
+        // Tokio's timers round up to the millisecond, which would count as latency.
+        std::thread::spawn(move || schedule.pace(publisher_count));
+        let mut requests = Vec::new();
+        while let Some(result) = tasks.join_next().await {
+            let (publisher, sent) = result??;
+            self.publishers.push(publisher);
+            requests.extend(sent);
+        }
+        Ok(requests)
+    }
+}
+
+impl<W: Writer> Publisher<W> {
+    /// Sends due requests until the schedule ends.
+    async fn follow(mut self, schedule: Arc<Schedule>) -> anyhow::Result<(Self, Vec<Sent>)> {
+        let mut requests = Vec::new();
+        while let Some(due_at) = schedule.take().await? {
+            let sent_at = Instant::now();
+            self.writer.exchange().await?;
+            requests.push(Sent {
+                writer: self.number,
+                request: self.next_request,
+                due_at,
+                sent_at,
+                acknowledged_at: Instant::now(),
+            });
+            self.next_request += 1;
+            self.writer.prepare();
+        }
+        Ok((self, requests))
+    }
+}
+
+impl Schedule {
+    /// Waits until a request is due, and returns its scheduled time. Returns `None` at the end.
+    async fn take(&self) -> anyhow::Result<Option<Instant>> {
+        self.due.acquire().await?.forget();
+        let sequence = self.taken.fetch_add(1, Ordering::Relaxed);
+        Ok((sequence < self.request_count).then(|| self.due_at(sequence)))
+    }
+
+    /// Releases each request at its scheduled time. Blocks the thread.
+    fn pace(&self, publisher_count: usize) {
+        for sequence in 0..self.request_count {
+            let due_at = self.due_at(sequence);
+            while let Some(wait) = due_at.checked_duration_since(Instant::now()) {
+                std::thread::park_timeout(wait);
+            }
+            self.due.add_permits(1);
+        }
+        // Wake the publishers, so that they see the end.
+        self.due.add_permits(publisher_count);
+    }
+
+    fn due_at(&self, sequence: u64) -> Instant {
+        self.started + self.interval.mul_f64(sequence as f64)
+    }
 }

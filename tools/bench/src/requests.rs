@@ -2,7 +2,10 @@
 
 use std::io::{self, Write as _};
 
+use sprawl_server::kafka::codec::Compression;
+
 use super::connection::{post, post_binary};
+use super::kafka_client::produce_request;
 use super::load::{Encoding, Load, Topics};
 use super::payload::{Payload, PayloadPool};
 
@@ -67,14 +70,14 @@ impl RequestGenerator {
     fn next_request(&mut self) -> Vec<u8> {
         let mut body = std::mem::take(&mut self.body);
         body.clear();
-        let request = self.encode(&mut body).expect("writing to a Vec cannot fail");
+        let request = self.encode(&mut body).expect("the requests of a load can be encoded");
         self.body = body;
         self.number += 1;
         request
     }
 
     /// Encodes the next request, with `body` as an empty scratch buffer.
-    fn encode(&self, body: &mut Vec<u8>) -> io::Result<Vec<u8>> {
+    fn encode(&self, body: &mut Vec<u8>) -> anyhow::Result<Vec<u8>> {
         let mut positions = 0..self.load.batch;
         match self.load.form {
             Encoding::Json => {
@@ -90,6 +93,12 @@ impl RequestGenerator {
             Encoding::Nats => {
                 positions.try_for_each(|position| self.write_nats(body, position))?;
                 Ok(body.clone())
+            }
+            Encoding::Kafka => {
+                let payloads: Vec<String> =
+                    positions.map(|position| self.payload_with_id(position)).collect();
+                let topic = format!("topic-{}", self.topic(0));
+                produce_request(&topic, payloads.iter().map(String::as_str), Compression::None)
             }
         }
     }
@@ -122,19 +131,26 @@ impl RequestGenerator {
         }
     }
 
-    /// Writes a `PUB`. A message ID and a space replace the start of the payload.
     fn write_nats(&self, body: &mut Vec<u8>, position: usize) -> io::Result<()> {
         let writer = self.load.first + self.writer;
-        let number = self.number;
         let topic = self.topic(position);
-        let payload = self.payload(position);
-        write!(body, "PUB topic-{topic} _INBOX.writer-{writer}.0 {}\r\n", payload.len())?;
-        let start = body.len();
+        let payload = self.payload_with_id(position);
+        write!(
+            body,
+            "PUB topic-{topic} _INBOX.writer-{writer}.0 {}\r\n{payload}\r\n",
+            payload.len()
+        )
+    }
+
+    /// Returns a payload whose start is replaced by the message's ID and a space, if it has an ID.
+    fn payload_with_id(&self, position: usize) -> String {
+        let mut payload = self.payload(position).to_owned();
         if self.load.has_ids {
-            write!(body, "{writer}-{number}-{position} ")?;
+            let writer = self.load.first + self.writer;
+            let id = format!("{writer}-{}-{position} ", self.number);
+            payload.replace_range(..id.len(), &id);
         }
-        let rest = &payload[body.len() - start..];
-        write!(body, "{rest}\r\n")
+        payload
     }
 
     fn payload(&self, position: usize) -> &str {
@@ -151,6 +167,12 @@ impl RequestGenerator {
             }
         }
     }
+}
+
+/// Returns the ID at the start of a payload that was sent over the NATS or the Kafka protocol.
+pub(crate) fn id_in_payload(payload: &[u8]) -> String {
+    let id = payload.split(|byte| *byte == b' ').next().unwrap_or_default();
+    String::from_utf8_lossy(id).into_owned()
 }
 
 /// The number of requests after which a connection's payloads repeat. They cover all its topics.

@@ -10,8 +10,8 @@ use super::connection::{RETRY_MAX, back_off};
 use super::jetstream::{DurableConsumer, JetStream};
 use super::load::{Encoding, Load, TOPICS};
 use super::nats::{START_INTERVAL, START_TIMEOUT};
-use super::requests::RequestCycle;
-use super::system::{Reader, Received, StartPosition, System, Writer};
+use super::requests::{RequestCycle, id_in_payload};
+use super::system::{Queues, Reader, Received, Subscriber, System, Writer};
 
 /// Wait for the replicas of a stream to elect a leader.
 const ELECTION_WAIT: Duration = Duration::from_secs(3);
@@ -71,7 +71,7 @@ fn stream(topic: usize) -> String {
 
 impl System for Streams {
     type Writer = StreamWriter;
-    type Reader = DurableConsumer;
+    type Subscriber = DurableConsumer;
 
     async fn writer(&self, load: Load, number: usize) -> anyhow::Result<StreamWriter> {
         // The requests name this inbox as their reply subject.
@@ -81,10 +81,18 @@ impl System for Streams {
         Ok(StreamWriter { client, requests, batch: load.batch })
     }
 
-    async fn reader(&self, topic: usize, from: StartPosition) -> anyhow::Result<DurableConsumer> {
+    async fn subscriber(&self, topic: usize) -> anyhow::Result<DurableConsumer> {
+        self.reader(topic).await
+    }
+}
+
+impl Queues for Streams {
+    type Reader = DurableConsumer;
+
+    async fn reader(&self, topic: usize) -> anyhow::Result<DurableConsumer> {
         let name = format!("reader-{topic}");
         let client = JetStream::open(self.address(topic + 1), &name).await?;
-        client.subscribe(&stream(topic), &name, from).await
+        client.subscribe(&stream(topic), &name).await
     }
 }
 
@@ -106,17 +114,17 @@ impl Writer for StreamWriter {
     }
 }
 
-impl Reader for DurableConsumer {
+impl Subscriber for DurableConsumer {
     async fn receive(&mut self) -> anyhow::Result<Received> {
         let mut ids = Vec::new();
-        self.next_batch(|payload| {
-            let id = payload.split(|byte| *byte == b' ').next().unwrap_or_default();
-            ids.push(String::from_utf8_lossy(id).into_owned());
-        })
-        .await?;
-        Ok(Received { at: Instant::now(), ids })
+        self.next_batch(|payload| ids.push(id_in_payload(payload))).await?;
+        let at = Instant::now();
+        self.acknowledge_all().await?;
+        Ok(Received { at, ids })
     }
+}
 
+impl Reader for DurableConsumer {
     async fn receive_count(&mut self) -> anyhow::Result<usize> {
         self.next_batch(|_| {}).await
     }

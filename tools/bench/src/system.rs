@@ -1,4 +1,4 @@
-//! The client-side interface of a system under test, so that the same load runs on Sprawl and NATS.
+//! The client-side interface of a system under test, so that the same load runs on each.
 
 use std::time::{Duration, Instant};
 
@@ -9,34 +9,36 @@ pub(crate) const RECEIVE_WAIT: Duration = Duration::from_secs(1);
 /// The maximum number of messages in one pull.
 pub(crate) const PULL_MESSAGES: usize = 1_000;
 
-/// The first message that a new subscriber receives.
-#[derive(Clone, Copy)]
-pub(crate) enum StartPosition {
-    Earliest,
-    Latest,
-}
-
 /// A system of one or more servers with a few topics.
 pub(crate) trait System: Clone + Send + Sync + 'static {
     /// A publisher connection.
     type Writer: Writer;
     /// A subscriber connection.
-    type Reader: Reader;
+    type Subscriber: Subscriber;
 
-    /// Connects publisher `number`. Publishers go round-robin over the servers.
+    /// Connects publisher `number`. Publishers go round-robin over the servers, unless the
+    /// protocol requires the leader.
     fn writer(
         &self,
         load: Load,
         number: usize,
     ) -> impl Future<Output = anyhow::Result<Self::Writer>> + Send;
 
-    /// Subscribes to a topic, through the server after the one that the topic's
-    /// first publisher uses.
-    fn reader(
+    /// Subscribes to a topic from its start. If any server will do, it uses the one after that of
+    /// the topic's first publisher.
+    fn subscriber(
         &self,
         topic: usize,
-        from: StartPosition,
-    ) -> impl Future<Output = anyhow::Result<Self::Reader>> + Send;
+    ) -> impl Future<Output = anyhow::Result<Self::Subscriber>> + Send;
+}
+
+/// A system whose consumers acknowledge each message.
+pub(crate) trait Queues: System {
+    /// A connection that consumes a backlog.
+    type Reader: Reader;
+
+    /// Like [`System::subscriber`], for a backlog.
+    fn reader(&self, topic: usize) -> impl Future<Output = anyhow::Result<Self::Reader>> + Send;
 }
 
 /// A connection that publishes one request at a time.
@@ -48,12 +50,18 @@ pub(crate) trait Writer: Send + 'static {
     fn exchange(&mut self) -> impl Future<Output = anyhow::Result<()>> + Send;
 }
 
-/// A connection that receives.
-pub(crate) trait Reader: Send + 'static {
+/// A connection that waits for messages, and identifies them.
+pub(crate) trait Subscriber: Send + 'static {
     /// Waits up to [`RECEIVE_WAIT`] for messages. The result is empty on timeout.
+    ///
+    /// If the system needs acknowledgements, this sends them without waiting for a response, which
+    /// would add to the latency of the next message.
     fn receive(&mut self) -> impl Future<Output = anyhow::Result<Received>> + Send;
+}
 
-    /// Like `receive`, but only counts the messages, which takes less CPU.
+/// A connection that consumes a backlog, and only counts the messages, which takes less CPU.
+pub(crate) trait Reader: Send + 'static {
+    /// Waits up to [`RECEIVE_WAIT`] for messages, and returns their number.
     fn receive_count(&mut self) -> impl Future<Output = anyhow::Result<usize>> + Send;
 
     /// Requests the server's count of the messages that are not yet acknowledged.

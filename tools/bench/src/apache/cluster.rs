@@ -12,11 +12,11 @@ use sprawl_launcher::Process;
 use tempfile::TempDir;
 
 use super::java;
-use crate::kafka_client::{KafkaConnection, name};
+use crate::kafka_client::{KafkaConnection, METADATA_VERSION, name};
 use crate::node::Node;
+use crate::nodes::Nodes;
 use crate::usage;
 
-const METADATA_VERSION: i16 = 7;
 const ADMIN_VERSION: i16 = 3;
 const ADMIN_TIMEOUT_MS: i32 = 30_000;
 /// The longest wait for a cluster to form, or for a topic to get its replicas.
@@ -24,24 +24,24 @@ const WAIT_MAX: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Broker {
+pub(crate) enum Broker {
     Kafka,
     SyncingKafka,
     Sprawl,
 }
 
 /// The processes end, and then their data is deleted, on drop.
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     nodes: Vec<Node>,
     brokers: Vec<Process>,
     _folder: TempDir,
-    pub(super) address: String,
+    pub(crate) address: String,
     topics: Vec<TopicName>,
     created: usize,
 }
 
 impl Broker {
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Kafka => "Kafka",
             Self::SyncingKafka => "Kafka, `flush.messages=1`",
@@ -51,7 +51,7 @@ impl Broker {
 }
 
 impl Cluster {
-    pub(super) async fn start(folder: &Path, broker: Broker, count: usize) -> anyhow::Result<Self> {
+    pub(crate) async fn start(folder: &Path, broker: Broker, count: usize) -> anyhow::Result<Self> {
         let folder = tempfile::tempdir_in(folder)?;
         let (nodes, (brokers, address)) = if broker == Broker::Sprawl {
             let nodes = Node::cluster_with(folder.path(), count, &["--kafka-port=0"]).await?;
@@ -73,24 +73,39 @@ impl Cluster {
         partitions: i32,
     ) -> anyhow::Result<(String, String)> {
         let topic = format!("bench-{}", self.created);
+        self.created += 1;
+        let leader = self.create_named_topic(&topic, partitions).await?;
+        Ok((topic, leader))
+    }
+
+    /// Creates a topic on all nodes. Returns the leader of its first partition.
+    pub(crate) async fn create_named_topic(
+        &mut self,
+        topic: &str,
+        partitions: i32,
+    ) -> anyhow::Result<String> {
         let replicas = self.pids().count();
         let wanted = CreatableTopic::default()
-            .with_name(name(&topic))
+            .with_name(name(topic))
             .with_num_partitions(partitions)
             .with_replication_factor(replicas as i16);
         let request = CreateTopicsRequest::default().with_topics(vec![wanted]);
         let response = self.connect().await?.call(&request, ADMIN_VERSION).await?;
         ensure!(response.topics.iter().all(|it| it.error_code == 0), "{response:?}");
-        self.topics.push(name(&topic));
-        self.created += 1;
+        self.topics.push(name(topic));
         let leader = self.await_metadata(|metadata| {
-            let found = metadata.topics.iter().find(|it| it.name == Some(name(&topic)))?;
+            let found = metadata.topics.iter().find(|it| it.name == Some(name(topic)))?;
             let first = found.partitions.first().filter(|it| it.isr_nodes.len() == replicas)?;
             let leader = metadata.brokers.iter().find(|it| it.node_id == first.leader_id)?;
             Some(format!("{}:{}", leader.host.as_str(), leader.port))
         });
-        let leader = leader.await?;
-        Ok((topic, leader))
+        leader.await
+    }
+
+    /// A client of the HTTP API. The broker must be Sprawl.
+    pub(crate) fn http_api(&self) -> Nodes {
+        let addresses: Vec<String> = self.nodes.iter().map(|node| node.address.clone()).collect();
+        Nodes::at(&addresses)
     }
 
     pub(super) async fn delete_topics(&mut self) -> anyhow::Result<()> {
@@ -114,7 +129,7 @@ impl Cluster {
     }
 
     /// The CPU time that the JIT compilers of a node have taken so far, on average.
-    pub(super) fn compiler_seconds(&self) -> anyhow::Result<f64> {
+    pub(crate) fn compiler_seconds(&self) -> anyhow::Result<f64> {
         let each = self.brokers.iter().map(|it| usage::thread_seconds(it.id(), " CompilerThre"));
         Ok(each.sum::<anyhow::Result<f64>>()? / self.pids().count() as f64)
     }

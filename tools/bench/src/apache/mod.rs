@@ -7,10 +7,11 @@ mod workload;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cluster::{Broker, Cluster};
+use anyhow::Context as _;
+pub(crate) use cluster::{Broker, Cluster};
 use workload::{CASES, Case, Workload};
 
-use super::sustained::{positive_number, variable};
+use super::settings::{positive_number, variable};
 use super::{append, runtime, usage};
 
 /// The default of `BENCH_SECONDS`: the time of one round.
@@ -39,10 +40,22 @@ struct Round {
 /// Prints the tables for each of these cluster sizes, or for one and three nodes.
 pub(crate) fn run(folder: &Path, sizes: &[&str]) -> anyhow::Result<()> {
     let time = Duration::try_from_secs_f64(positive_number("BENCH_SECONDS", ROUND_SECONDS)?)?;
-    for size in if sizes.is_empty() { &["1", "3"] } else { sizes } {
-        runtime()?.block_on(compare(folder, size.parse()?, time))?;
+    for nodes in cluster_sizes(sizes)? {
+        runtime()?.block_on(compare(folder, nodes, time))?;
     }
     Ok(())
+}
+
+/// Parses the numbers of nodes on the command line. The default is one and three.
+pub(crate) fn cluster_sizes(arguments: &[&str]) -> anyhow::Result<Vec<usize>> {
+    if arguments.is_empty() {
+        return Ok(vec![1, 3]);
+    }
+    let parse = |text: &&str| {
+        let nodes = text.parse().ok().filter(|nodes| *nodes > 0);
+        nodes.with_context(|| format!("NODES must be a positive integer, not '{text}'"))
+    };
+    arguments.iter().map(parse).collect()
 }
 
 async fn compare(folder: &Path, nodes: usize, time: Duration) -> anyhow::Result<()> {
@@ -83,7 +96,7 @@ async fn compare(folder: &Path, nodes: usize, time: Duration) -> anyhow::Result<
 }
 
 /// The brokers that `BENCH_BROKERS` names, or all of them.
-fn brokers() -> anyhow::Result<Vec<Broker>> {
+pub(crate) fn brokers() -> anyhow::Result<Vec<Broker>> {
     let names = variable("BENCH_BROKERS").unwrap_or_else(|| BROKERS.to_owned());
     let parse = |name| match name {
         "kafka" => Ok(Broker::Kafka),
@@ -91,7 +104,7 @@ fn brokers() -> anyhow::Result<Vec<Broker>> {
         "sprawl" => Ok(Broker::Sprawl),
         _ => anyhow::bail!("BENCH_BROKERS must be a subset of {BROKERS}"),
     };
-    names.split(',').map(parse).collect()
+    names.split_terminator(',').map(parse).collect()
 }
 
 fn cell(own: f64, reference: f64) -> String {

@@ -7,13 +7,13 @@ use serde_json::json;
 
 use super::BATCH;
 use super::report::{Measurement, print_header, print_rate};
-use super::settings::Settings;
 use super::workload::Workload;
 use crate::append;
 use crate::load::PAYLOAD_BYTES;
 use crate::nats::Server;
 use crate::node::Node;
-use crate::nodes::Nodes;
+use crate::nodes::{Nodes, durability_levels};
+use crate::settings::Settings;
 use crate::streams::Streams;
 
 /// The maximum duration of the append baseline.
@@ -70,9 +70,7 @@ impl Comparison {
             measurement.print(&format!("JetStream R{}", self.nodes), &baselines);
         }
         if settings.has_sprawl {
-            let levels: &[&str] =
-                if self.nodes == 1 { &["fsync"] } else { &["fsync", "replicated"] };
-            for level in levels {
+            for level in durability_levels(self.nodes) {
                 let measurement = self.measure_sprawl(settings, level).await?;
                 measurement.print(&format!("Sprawl `{level}`"), &baselines);
             }

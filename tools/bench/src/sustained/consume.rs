@@ -11,7 +11,7 @@ use hdrhistogram::Histogram;
 use super::BATCH;
 use super::report::{Measurement, Meter};
 use crate::load::{DIGITS, Limit, Load, LoadResult, TOPICS, merge_latencies};
-use crate::system::{PULL_MESSAGES, Reader, StartPosition, System};
+use crate::system::{PULL_MESSAGES, Queues, Reader};
 
 /// The backlog for each second of the configured duration, so 30 s give about two million messages.
 const MESSAGES_PER_SECOND: f64 = 66_667.0;
@@ -20,7 +20,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Poll interval of the wait until the server has processed the last acknowledgements.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-pub(super) async fn measure<S: System>(
+pub(super) async fn measure<S: Queues>(
     system: &S,
     pids: &[u32],
     duration: Duration,
@@ -35,7 +35,7 @@ pub(super) async fn measure<S: System>(
     let started = Instant::now();
     let mut tasks = Vec::new();
     for topic in 0..TOPICS {
-        let reader = system.reader(topic, StartPosition::Earliest).await?;
+        let reader = system.reader(topic).await?;
         tasks.push(tokio::spawn(drain(reader, requests * BATCH)));
     }
     let latencies = merge_latencies(tasks).await?;

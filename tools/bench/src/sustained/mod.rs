@@ -12,7 +12,6 @@ mod compare;
 mod consume;
 mod report;
 mod restart;
-mod settings;
 mod soak;
 mod topics;
 mod workload;
@@ -22,13 +21,14 @@ use std::path::Path;
 use anyhow::Context as _;
 
 use self::compare::Comparison;
-use self::settings::Settings;
-pub(crate) use self::settings::{positive_number, variable};
 use self::workload::Workload;
 use super::load::{BATCH_CONNECTIONS, CONNECTIONS, Encoding, Load};
 use super::payload::Payload;
 use super::runtime;
+use super::settings::Settings;
 
+/// The default of `BENCH_SECONDS`.
+const SECONDS: f64 = 30.0;
 /// Messages per request in the batched cases.
 const BATCH: usize = 256;
 /// The size and replication factor of a cluster.
@@ -43,14 +43,13 @@ enum Case {
     ClusterBatched,
     ClusterSingle,
     Latency,
-    Delivery,
     Consume,
     Topics,
     Soak,
     Restart,
 }
 
-const CASES: [(&str, Case); 12] = [
+const CASES: [(&str, Case); 11] = [
     ("batched", Case::Batched),
     ("json", Case::Json),
     ("binary", Case::Binary),
@@ -58,20 +57,19 @@ const CASES: [(&str, Case); 12] = [
     ("cluster-batched", Case::ClusterBatched),
     ("cluster-single", Case::ClusterSingle),
     ("latency", Case::Latency),
-    ("delivery", Case::Delivery),
     ("consume", Case::Consume),
     ("topics", Case::Topics),
     ("soak", Case::Soak),
     ("restart", Case::Restart),
 ];
 
-/// Runs the named cases. Without names, runs all except `delivery`.
+/// Runs the named cases. Without names, runs all.
 pub(crate) fn run(folder: &Path, names: &[&str]) -> anyhow::Result<()> {
     let mut cases = names.iter().copied().map(find_case).collect::<anyhow::Result<Vec<_>>>()?;
     if cases.is_empty() {
-        cases.extend(CASES.into_iter().filter(|(_, case)| !matches!(case, Case::Delivery)));
+        cases.extend(CASES);
     }
-    let settings = Settings::from_env(folder)?;
+    let settings = Settings::from_env(folder, SECONDS)?;
     let runtime = runtime()?;
     for (name, case) in cases {
         println!("\n### {name}\n");
@@ -103,8 +101,7 @@ async fn run_case(settings: &Settings, case: Case) -> anyhow::Result<()> {
         Case::Single => publish(1, single).run(settings).await,
         Case::ClusterBatched => publish(REPLICAS, batched).run(settings).await,
         Case::ClusterSingle => publish(REPLICAS, single).run(settings).await,
-        Case::Latency => compare_latency(settings, [single, batched], Workload::Latency).await,
-        Case::Delivery => compare_latency(settings, [single, batched], Workload::Delivery).await,
+        Case::Latency => compare_latency(settings, [single, batched]).await,
         Case::Consume => Comparison::of(1, Workload::Consume).run(settings).await,
         Case::Topics => topics::run(settings).await,
         Case::Soak => soak::run(settings, batched).await,
@@ -112,14 +109,10 @@ async fn run_case(settings: &Settings, case: Case) -> anyhow::Result<()> {
     }
 }
 
-async fn compare_latency(
-    settings: &Settings,
-    loads: [Load; 2],
-    workload: fn(Load) -> Workload,
-) -> anyhow::Result<()> {
+async fn compare_latency(settings: &Settings, loads: [Load; 2]) -> anyhow::Result<()> {
     for load in loads {
         println!("Messages per request: {}\n", load.batch);
-        Comparison::of(REPLICAS, workload(load)).run(settings).await?;
+        Comparison::of(REPLICAS, Workload::Latency(load)).run(settings).await?;
         println!();
     }
     Ok(())

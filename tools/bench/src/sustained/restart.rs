@@ -5,11 +5,11 @@ use std::time::Instant;
 
 use sprawl_launcher::reserve_port;
 
-use super::settings::Settings;
 use crate::connection::{Connection, post, take_retries};
 use crate::load::{Limit, Load, TOPICS};
 use crate::node::Node;
 use crate::nodes::Nodes;
+use crate::settings::Settings;
 
 /// The share of the data that is published again before the clean shutdown, so that the node has
 /// recent writes both times.

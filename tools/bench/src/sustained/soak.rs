@@ -7,11 +7,11 @@ use anyhow::ensure;
 use serde_json::json;
 
 use super::report::print_header;
-use super::settings::Settings;
 use super::workload::Workload;
 use crate::load::Load;
 use crate::node::Node;
 use crate::nodes::Nodes;
+use crate::settings::Settings;
 
 /// The number of periods. Each lasts twice the configured duration: one minute by default.
 const PERIODS: u32 = 5;

@@ -2,11 +2,11 @@
 //! next topic.
 
 use super::report::print_header;
-use super::settings::Settings;
 use super::workload::Workload;
 use crate::load::{BATCH_CONNECTIONS, Limit, Load, Topics};
 use crate::node::Node;
 use crate::nodes::Nodes;
+use crate::settings::Settings;
 
 /// Messages per request. It divides the number of topics, so that all get the same load.
 const BATCH: usize = 1_000;

@@ -1,4 +1,4 @@
-//! Reads the suite's settings from the environment.
+//! Reads a suite's settings from the environment.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,24 +10,25 @@ use crate::nats;
 
 const SYSTEMS: [&str; 3] = ["sprawl", "jetstream", "append"];
 
-/// The settings of one run of the suite.
-pub(super) struct Settings {
+/// The settings of one run of a suite.
+pub(crate) struct Settings {
     folder: PathBuf,
     /// The duration of a measurement.
-    pub(super) duration: Duration,
+    pub(crate) duration: Duration,
     /// The amount of payload that is stored before a restart.
-    pub(super) restart_bytes: f64,
+    pub(crate) restart_bytes: f64,
     /// Whether comparisons include Sprawl, and the append baseline.
-    pub(super) has_sprawl: bool,
-    pub(super) has_append: bool,
+    pub(crate) has_sprawl: bool,
+    pub(crate) has_append: bool,
     /// The path of `nats-server`, if comparisons include JetStream.
-    pub(super) nats_server: Option<PathBuf>,
+    pub(crate) nats_server: Option<PathBuf>,
 }
 
 impl Settings {
-    pub(super) fn from_env(folder: &Path) -> anyhow::Result<Self> {
+    /// `seconds` is the default duration of a measurement.
+    pub(crate) fn from_env(folder: &Path, seconds: f64) -> anyhow::Result<Self> {
         let systems = variable("BENCH_SYSTEMS").unwrap_or_else(|| SYSTEMS.join(","));
-        let systems: Vec<&str> = systems.split(',').collect();
+        let systems: Vec<&str> = systems.split_terminator(',').collect();
         ensure!(
             systems.iter().all(|system| SYSTEMS.contains(system)),
             "BENCH_SYSTEMS must be a comma-separated subset of {}",
@@ -35,7 +36,7 @@ impl Settings {
         );
         Ok(Self {
             folder: folder.to_owned(),
-            duration: Duration::try_from_secs_f64(positive_number("BENCH_SECONDS", 30.0)?)?,
+            duration: Duration::try_from_secs_f64(positive_number("BENCH_SECONDS", seconds)?)?,
             restart_bytes: positive_number("BENCH_RESTART_GB", 20.0)? * 1e9,
             has_sprawl: systems.contains(&"sprawl"),
             has_append: systems.contains(&"append"),
@@ -44,7 +45,7 @@ impl Settings {
     }
 
     /// Creates a directory that is deleted on drop. It must outlive the servers that use it.
-    pub(super) fn data_dir(&self) -> std::io::Result<TempDir> {
+    pub(crate) fn data_dir(&self) -> std::io::Result<TempDir> {
         tempfile::tempdir_in(&self.folder)
     }
 }
