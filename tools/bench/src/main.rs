@@ -2,6 +2,7 @@
 //!
 //! `docs/reference/benchmarks.md` explains the tables.
 
+mod activity;
 mod apache;
 mod append;
 mod connection;

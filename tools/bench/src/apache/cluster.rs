@@ -12,6 +12,7 @@ use sprawl_launcher::Process;
 use tempfile::TempDir;
 
 use super::java;
+use crate::activity::ActivityMeter;
 use crate::kafka_client::{KafkaConnection, METADATA_VERSION, name};
 use crate::node::Node;
 use crate::nodes::Nodes;
@@ -132,6 +133,10 @@ impl Cluster {
     pub(crate) fn compiler_seconds(&self) -> anyhow::Result<f64> {
         let each = self.brokers.iter().map(|it| usage::thread_seconds(it.id(), " CompilerThre"));
         Ok(each.sum::<anyhow::Result<f64>>()? / self.pids().count() as f64)
+    }
+
+    pub(super) fn start_meter(&self) -> anyhow::Result<ActivityMeter> {
+        ActivityMeter::start(&self.pids().collect::<Vec<_>>())
     }
 
     fn pids(&self) -> impl Iterator<Item = u32> {

@@ -11,6 +11,7 @@ use anyhow::Context as _;
 pub(crate) use cluster::{Broker, Cluster};
 use workload::{CASES, Case, Workload};
 
+use super::activity::{Activity, ActivityTable};
 use super::settings::{positive_number, variable};
 use super::{append, runtime, usage};
 
@@ -26,7 +27,7 @@ const WARM_UP_ROUNDS_MAX: usize = 20;
 const ROUNDS: usize = 3;
 
 /// The figures of one round. Rates are records per second, and sizes are bytes per record.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 struct Round {
     produce: f64,
     fetch: f64,
@@ -35,6 +36,8 @@ struct Round {
     disk: f64,
     /// All traffic except the producers' requests.
     replication: f64,
+    producing: Activity,
+    fetching: Activity,
 }
 
 /// Prints the tables for each of these cluster sizes, or for one and three nodes.
@@ -64,13 +67,16 @@ async fn compare(folder: &Path, nodes: usize, time: Duration) -> anyhow::Result<
     println!("|---|---|---|---|---|---|---|");
     let mut references = Vec::new();
     let mut totals = Vec::new();
+    let mut activities = ActivityTable::default();
     for broker in brokers()? {
         let mut cluster = Cluster::start(folder, broker, nodes).await?;
         let name = broker.name();
         for (number, case) in CASES.iter().enumerate() {
             let own = measure(&mut cluster, case, time).await?;
-            references.push(own);
-            let kafka = references[number];
+            activities.add(&format!("{name}: produce {}", case.name), &own.producing);
+            activities.add(&format!("{name}: fetch {}", case.name), &own.fetching);
+            references.push(own.clone());
+            let kafka = &references[number];
             // All nodes share the disk.
             let limit = append::rate(folder, case.in_flight(), own.sent as usize * nodes, time)?;
             println!(
@@ -92,6 +98,7 @@ async fn compare(folder: &Path, nodes: usize, time: Duration) -> anyhow::Result<
         let cells: Vec<_> = own.iter().zip(totals[0].1).map(|(own, of)| cell(*own, of)).collect();
         println!("| {name} | {} |", cells.join(" | "));
     }
+    activities.print();
     Ok(())
 }
 
@@ -127,17 +134,20 @@ async fn measure(cluster: &mut Cluster, case: &Case, time: Duration) -> anyhow::
     for _ in 0..ROUNDS {
         rounds.push(round(cluster, case, time).await?);
     }
-    let median = |of: fn(&Round) -> f64| {
-        let mut values: Vec<f64> = rounds.iter().map(of).collect();
-        values.sort_by(f64::total_cmp);
-        values[ROUNDS / 2]
+    let median_by = |of: fn(&Round) -> f64| {
+        let mut sorted: Vec<&Round> = rounds.iter().collect();
+        sorted.sort_by(|left, right| of(left).total_cmp(&of(right)));
+        sorted[ROUNDS / 2]
     };
+    let median = |of: fn(&Round) -> f64| of(median_by(of));
     Ok(Round {
         produce: median(|it| it.produce),
         fetch: median(|it| it.fetch),
         sent: median(|it| it.sent),
         disk: median(|it| it.disk),
         replication: median(|it| it.replication),
+        producing: median_by(|it| it.produce).producing.clone(),
+        fetching: median_by(|it| it.fetch).fetching.clone(),
     })
 }
 
@@ -156,18 +166,24 @@ async fn attempt(cluster: &mut Cluster, case: &Case, time: Duration) -> anyhow::
     let workload = Workload::prepare(cluster, case).await?;
     let written = cluster.written_bytes()?;
     let network = usage::loopback_bytes()?;
+    let meter = cluster.start_meter()?;
     let produced = workload.produce(time).await?;
+    let producing = meter.finish(produced.records as u64)?;
     let records = produced.records as f64;
     let sent = produced.bytes as f64;
     let disk = (cluster.written_bytes()? - written) / records;
     let replication = ((usage::loopback_bytes()? - network) as f64 - sent) / records;
-    let fetch = workload.fetch(time / 2).await?;
+    let meter = cluster.start_meter()?;
+    let fetched = workload.fetch(time / 2).await?;
+    let fetching = meter.finish(fetched.records as u64)?;
     cluster.delete_topics().await?;
     Ok(Round {
         produce: records / produced.seconds,
-        fetch,
+        fetch: fetched.records as f64 / fetched.seconds,
         sent: sent / records,
         disk,
         replication,
+        producing,
+        fetching,
     })
 }

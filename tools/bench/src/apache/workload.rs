@@ -48,6 +48,12 @@ pub(super) struct Produced {
     pub(super) seconds: f64,
 }
 
+/// The records that a round has read.
+pub(super) struct Fetched {
+    pub(super) records: i64,
+    pub(super) seconds: f64,
+}
+
 impl Case {
     /// The number of records in flight, which one sync can cover.
     pub(super) fn in_flight(&self) -> usize {
@@ -93,15 +99,14 @@ impl Workload {
         Ok(Produced { records, bytes, seconds: started.elapsed().as_secs_f64() })
     }
 
-    /// Returns records per second.
-    pub(super) async fn fetch(&self, time: Duration) -> anyhow::Result<f64> {
+    pub(super) async fn fetch(&self, time: Duration) -> anyhow::Result<Fetched> {
         let started = Instant::now();
         let tasks = self.targets.iter().cloned().map(|it| async move {
             KafkaConnection::open(&it.leader).await?.read_in_a_loop(&it.topic, started + time).await
         });
         let counts = tasks.collect::<JoinSet<_>>().join_all().await;
         let records = counts.into_iter().sum::<anyhow::Result<i64>>()?;
-        Ok(records as f64 / started.elapsed().as_secs_f64())
+        Ok(Fetched { records, seconds: started.elapsed().as_secs_f64() })
     }
 }
 

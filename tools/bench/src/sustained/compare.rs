@@ -1,4 +1,4 @@
-//! Runs one workload on each system in turn, and prints one table.
+//! Runs one workload on each system in turn, and prints the results.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,6 +8,7 @@ use serde_json::json;
 use super::BATCH;
 use super::report::{Measurement, print_header, print_rate};
 use super::workload::Workload;
+use crate::activity::ActivityTable;
 use crate::append;
 use crate::load::PAYLOAD_BYTES;
 use crate::nats::Server;
@@ -56,6 +57,7 @@ impl Comparison {
             names.push("JetStream");
         }
         let mut baselines: Vec<Option<f64>> = vec![None; names.len()];
+        let mut activities = ActivityTable::default();
         print_header("system", &names);
         if has_append {
             let data = settings.data_dir()?;
@@ -67,14 +69,19 @@ impl Comparison {
         if let Some(program) = nats_server {
             let measurement = self.measure_jetstream(settings, program).await?;
             baselines[names.len() - 1] = Some(measurement.load.rate());
-            measurement.print(&format!("JetStream R{}", self.nodes), &baselines);
+            let label = format!("JetStream R{}", self.nodes);
+            measurement.print(&label, &baselines);
+            activities.add(&label, &measurement.activity);
         }
         if settings.has_sprawl {
             for level in durability_levels(self.nodes) {
                 let measurement = self.measure_sprawl(settings, level).await?;
-                measurement.print(&format!("Sprawl `{level}`"), &baselines);
+                let label = format!("Sprawl `{level}`");
+                measurement.print(&label, &baselines);
+                activities.add(&label, &measurement.activity);
             }
         }
+        activities.print();
         Ok(())
     }
 

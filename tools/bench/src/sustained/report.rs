@@ -1,5 +1,6 @@
 //! Meters the servers during a measurement, and prints the results as rows of a Markdown table.
 
+use crate::activity::{Activity, ActivityMeter};
 use crate::connection::take_retries;
 use crate::load::{LoadResult, PAYLOAD_BYTES};
 use crate::usage;
@@ -7,15 +8,14 @@ use crate::usage;
 /// The counters of the servers at the start of a measurement. Each server holds one replica.
 pub(super) struct Meter {
     pids: Vec<u32>,
-    cpu_seconds: f64,
+    activity: ActivityMeter,
     written_bytes: f64,
 }
 
 /// The results of one measurement.
 pub(super) struct Measurement {
     pub(super) load: LoadResult,
-    /// CPU time per message in microseconds, summed over the servers.
-    cpu_micros: f64,
+    pub(super) activity: Activity,
     /// Bytes written per payload byte and replica.
     pub(super) write_amplification: f64,
     /// The highest peak RSS of any server since its start, in bytes.
@@ -30,13 +30,13 @@ impl Meter {
         take_retries();
         Ok(Self {
             pids: pids.to_vec(),
-            cpu_seconds: sum(pids, usage::cpu_seconds)?,
+            activity: ActivityMeter::start(pids)?,
             written_bytes: sum(pids, usage::written_bytes)?,
         })
     }
 
     pub(super) fn finish(self, load: LoadResult) -> anyhow::Result<Measurement> {
-        let cpu_seconds = sum(&self.pids, usage::cpu_seconds)? - self.cpu_seconds;
+        let activity = self.activity.finish(load.messages)?;
         let written_bytes = sum(&self.pids, usage::written_bytes)? - self.written_bytes;
         let mut peak_resident = 0;
         for pid in &self.pids {
@@ -46,7 +46,7 @@ impl Meter {
         let payload_bytes = messages * (PAYLOAD_BYTES * self.pids.len()) as f64;
         Ok(Measurement {
             load,
-            cpu_micros: cpu_seconds * 1e6 / messages,
+            activity,
             write_amplification: written_bytes / payload_bytes,
             peak_resident,
             rejected: take_retries(),
@@ -63,7 +63,7 @@ impl Measurement {
             "| {label} | {rate:.0} | {:.2} | {:.2} | {:.1} | {:.2} | {} | {} |{}",
             millis(0.5),
             millis(0.99),
-            self.cpu_micros,
+            self.activity.cpu_micros(),
             self.write_amplification,
             self.peak_resident / 1_000_000,
             self.rejected,

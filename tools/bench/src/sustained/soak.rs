@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::report::print_header;
 use super::workload::Workload;
+use crate::activity::ActivityTable;
 use crate::load::Load;
 use crate::node::Node;
 use crate::nodes::Nodes;
@@ -31,6 +32,7 @@ pub(super) async fn run(settings: &Settings, load: Load) -> anyhow::Result<()> {
     let mut rates = Vec::<f64>::new();
     let mut written = 0.0;
     let mut bytes = 0;
+    let mut activities = ActivityTable::default();
     for number in 1..=PERIODS {
         let measurement = Workload::Publish(load).measure(&nodes, &[node.pid()], period).await?;
         rates.push(measurement.load.rate());
@@ -38,6 +40,7 @@ pub(super) async fn run(settings: &Settings, load: Load) -> anyhow::Result<()> {
         bytes = allocated_bytes(data.path());
         let label = format!("{:?}, {:.1} GB on disk", period * number, bytes as f64 / 1e9);
         measurement.print(&label, &[Some(rates[0])]);
+        activities.add(&format!("{:?}", period * number), &measurement.activity);
         ensure!(bytes < DIRECTORY_BYTES_MAX, "retention does not keep up with the load");
     }
     println!(
@@ -46,6 +49,7 @@ pub(super) async fn run(settings: &Settings, load: Load) -> anyhow::Result<()> {
         written / rates.iter().sum::<f64>(),
         bytes as f64 / 1e9,
     );
+    activities.print();
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 
 use super::report::print_header;
 use super::workload::Workload;
+use crate::activity::ActivityTable;
 use crate::load::{BATCH_CONNECTIONS, Limit, Load, Topics};
 use crate::node::Node;
 use crate::nodes::Nodes;
@@ -15,6 +16,7 @@ const TOPIC_COUNTS: [usize; 2] = [1, 10_000];
 pub(super) async fn run(settings: &Settings) -> anyhow::Result<()> {
     print_header("topics", &["one topic"]);
     let mut one_topic = None;
+    let mut activities = ActivityTable::default();
     for count in TOPIC_COUNTS {
         let data = settings.data_dir()?;
         let node = Node::start(data.path())?;
@@ -28,6 +30,8 @@ pub(super) async fn run(settings: &Settings) -> anyhow::Result<()> {
             Workload::Publish(load).measure(&nodes, &[node.pid()], settings.duration).await?;
         one_topic = one_topic.or(Some(measurement.load.rate()));
         measurement.print(&count.to_string(), &[one_topic]);
+        activities.add(&format!("topics: {count}"), &measurement.activity);
     }
+    activities.print();
     Ok(())
 }
