@@ -1,13 +1,14 @@
 """Binary batches, envelopes and keyring files."""
 
 import base64
+import itertools
 import struct
 
 import pytest
 from mock_node import blob
 
-from sprawl import DecryptionError, Keyring, KeyringError, TransportError
-from sprawl._codec import decode_pull, decode_results, encode_message
+from sprawl import DecryptionError, Keyring, KeyringError, Receipt, TransportError
+from sprawl._codec import decode_id, decode_pull, decode_results, encode_batch, encode_head
 
 KEY = base64.b64encode(bytes(range(32))).decode()
 ENVELOPE = bytes.fromhex(
@@ -26,12 +27,22 @@ FULL_PULL = b"".join(
 
 
 def test_every_publish_field_is_encoded():
-    assert encode_message("t", "i", b"p", b"k", "c", {"n": "v"}, 1, 2.5, 0) == b"".join(
+    head = encode_head("t", b"i", 1, b"k", "c", {"n": "v"}, 1, 2.5, 0)
+    assert encode_batch([head], [b"p"]) == b"".join(
         [
+            struct.pack("<BBI", 1, 1, 1),
             b"\xff\0" + blob("t") + blob("i") + blob("k") + blob("c"),
             b"\1\0\0\0" + blob("n") + blob("v") + struct.pack("<QQB", 1000, 2500, 0) + blob("p"),
         ]
     )
+
+
+def test_items_with_different_starts_do_not_share_one():
+    for topic, id, key in itertools.product(("t", "ü"), ("", "f", "10", "é"), (None, b"k")):
+        head = encode_head(topic, id.encode(), 0, key, None, None, None, None, None)
+        flags = b"\7\0" if key else b"\3\0"
+        assert head == flags + blob(topic) + blob(id) + (blob(key) if key else b"") + blob("")
+        assert decode_id(head) == id
 
 
 def test_every_pull_field_is_decoded():
@@ -56,6 +67,28 @@ def test_publish_results_are_decoded_and_malformed_ones_rejected():
     for body in [*truncated, valid + b"\0", start + stored(2), valid[:-1] + b"\xff"]:
         with pytest.raises(TransportError):
             decode_results(body, 3)
+
+
+@pytest.mark.parametrize("ids", [[], [""], ["aa", "bb", "é"], ["a", "bb", "ccc"], ["f", "10"]])
+def test_receipts_are_decoded_whatever_the_lengths_of_their_ids(ids):
+    expected = [Receipt(id, n, 2**40 + n, n == 1) for n, id in enumerate(ids)]
+    body = struct.pack("<BBI", 1, 2, len(ids))
+    for id, partition, offset, duplicate in expected:
+        body += struct.pack("<HHIQ", 200, duplicate, partition, offset) + blob(id)
+    assert repr(decode_results(body, len(ids))) == repr(expected)
+    for malformed in [body[:-1], body + bytes(max(len(ids), 1))]:
+        with pytest.raises(TransportError):
+            decode_results(malformed, len(ids))
+
+
+def test_result_of_the_same_size_is_not_taken_for_a_receipt():
+    start = struct.pack("<BBIHHIQ", 1, 2, 2, 200, 0, 0, 0) + blob("id")
+    # Its bytes at the place of an id's length also hold 2.
+    refused = struct.pack("<HH", 422, 0) + blob("type") + blob("") + blob("no")
+    assert decode_results(start + refused, 2)[1].status == 422
+    for flags, id in [(2, b"id"), (0, b"\xff\xff")]:
+        with pytest.raises(TransportError):
+            decode_results(start + struct.pack("<HHIQ", 200, flags, 0, 0) + blob(id), 2)
 
 
 def test_malformed_responses_are_rejected():

@@ -1,15 +1,18 @@
 """Forks, threads, exit and imports."""
 
+import mmap
 import os
 import subprocess
 import sys
 import threading
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from mock_node import WAIT_SECONDS, store_all, wait_for
 
 import sprawl
+from sprawl._fork import _choose_pid_function
 from sprawl._senders import THREADS_MAX
 
 FORK = """
@@ -34,6 +37,23 @@ message.ack()
 client.close()
 """
 
+FORK_IN_C = """
+import ctypes
+producer = sprawl.Client(sys.argv[1]).producer()
+status = 0
+for _ in range(2):
+    if ctypes.PyDLL(None).fork() != 0:
+        status = os.wait()[1]
+        break
+    producer.flush()
+# Without the hooks, a child cannot safely start threads, so the messages are sent on this one.
+steps = []
+producer._senders.submit = steps.append
+future = producer.send("t", "x")
+steps[0]()
+os._exit(0 if status == 0 and future.exception(0) is None else 1)
+"""
+
 
 def run_python(source, *arguments):
     environment = {**os.environ, "PYTHONPATH": str(Path(sprawl.__file__).parents[1])}
@@ -53,6 +73,20 @@ def test_producer_survives_a_fork_and_the_consumer_stays_with_the_parent(node):
     assert sorted(message.payload for message in sent) == [b"before", b"child", b"parent"]
     assert len({message.id for message in sent}) == 3
     assert (node.tokens("ack"), len(node.seen("delete"))) == (["t0"], 1)
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
+def test_producer_notices_a_fork_that_skips_the_hooks(node):
+    run_python(FORK_IN_C, node.url)
+    ids = [id for batch in node.batches() for id in batch]
+    assert len({id.partition("-")[0] for id in ids}) == len(ids) == 3
+
+
+@pytest.mark.parametrize("error", [None, OSError])
+def test_pid_is_not_cached_if_the_kernel_ignores_or_refuses_all_advice(monkeypatch, error):
+    page = mock.Mock(**{"madvise.side_effect": error})
+    monkeypatch.setattr(mmap, "mmap", mock.Mock(return_value=page))
+    assert _choose_pid_function() is os.getpid
 
 
 def test_threads_of_unclosed_producers_are_bounded_and_end(node, client):

@@ -2,8 +2,11 @@
 
 import asyncio
 import threading
+from functools import partial
+from unittest import mock
 
 import pytest
+from interleave import interleavings
 from mock_node import DROP, WAIT_SECONDS, problem, refusing_url, results, store_all, wait_for
 
 from sprawl import (
@@ -14,7 +17,9 @@ from sprawl import (
     NotStored,
     OutcomeUnknown,
     ProducerOptions,
+    Receipt,
 )
+from sprawl._aio import _Mailbox
 
 
 def publish(client, keys, **options):
@@ -62,6 +67,65 @@ def test_retries_keep_key_order(node, client, keys, statuses, errors, retried):
     node.script("batch", results(*statuses))
     assert publish(client, keys) == errors
     assert node.batches()[1:] == ([retried] if retried else [])
+
+
+def test_new_messages_do_not_join_a_retry_and_all_space_is_returned(node, client):
+    producer = client.producer(ProducerOptions(linger=20, batch_messages=3))
+    futures = []
+
+    def send_more_and_refuse(request):
+        futures.append(producer.send("t", "x", id="d", key="k"))
+        return results(200, 422, 503)(request)
+
+    node.script("batch", send_more_and_refuse)
+    first = [producer.send("t", "x", id=id, key="k") for id in "abc"]
+    producer.flush()
+    assert [first[0].result().id, first[1].exception().id, first[2].result().id] == ["a", "b", "c"]
+    producer.flush()
+    assert futures[0].result(0).id == "d"
+    assert node.batches() == [["a", "b", "c"], ["c"], ["d"]]
+    assert (producer._buffered_messages, producer._buffered_bytes) == (0, 0)
+
+
+def test_only_old_messages_expire(node, client, skip_time):
+    producer = client.producer(ProducerOptions(linger=20))
+    with producer._lock:
+        old = producer.send("t", "x", id="old")
+        skip_time(61)
+        new = producer.send("t", "x", id="new")
+    producer.flush()
+    assert (type(old.exception(0)), old.exception(0).id) == (NotStored, "old")
+    assert new.result(0).id == "new"
+
+
+def test_failures_have_the_generated_ids(node, client):
+    node.script("batch", problem(403))
+    error = client.producer().send("t", "x").exception()
+    assert node.batches() == [[error.id]]
+
+
+def test_threads_that_share_a_producer_get_their_own_receipts_in_order(node, client):
+    producer = client.producer(ProducerOptions(batch_messages=50, buffer_messages=120))
+    receipts = {key: [] for key in "abcd"}
+
+    def send(key):
+        for number in range(500):
+            future = producer.send("t", "x", key=key, id=f"{key}{number}")
+            future.add_done_callback(
+                lambda done, n=number: receipts[key].append((n, done.result()))
+            )
+
+    threads = [threading.Thread(target=send, args=[key]) for key in receipts]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    producer.flush()
+    sent = [id for batch in node.batches() for id in batch]
+    for key, numbered in receipts.items():
+        ids = [f"{key}{number}" for number in range(500)]
+        assert [receipt.id for _, receipt in sorted(numbered)] == ids
+        assert [id for id in sent if id.startswith(key)] == ids
 
 
 def test_refusal_after_an_ambiguous_attempt_is_unknown(node, client):
@@ -130,11 +194,22 @@ def test_invalid_arguments_and_a_closed_producer_raise(client):
         for arguments in ({"priority": 10}, {"ttl": -1}, {"key": 7}, {"headers": {"a": 1}}):
             with pytest.raises((TypeError, ValueError)):
                 producer.send("t", "x", **arguments)
+        for topic, id in [(1, "i"), ([], "i"), ("t", b"i")]:
+            with pytest.raises(TypeError, match="must be str"):
+                producer.send(topic, "x", id=id)
         assert producer.send("t", "x").result().offset == 0
     with pytest.raises(ClosedError):
         producer.send("t", "x")
     with pytest.raises(ValueError, match="delivery_timeout"):
         ProducerOptions(delivery_timeout=101)
+
+
+def test_mutable_payload_is_copied_by_send(node, client):
+    payload = bytearray(b"old")
+    with client.producer(ProducerOptions(linger=20)) as producer:
+        producer.send("t", payload)
+        payload[:] = b"new"
+    assert node.requests[0].body[0].payload == b"old"
 
 
 def test_tombstone_is_not_encrypted(node, client):
@@ -168,3 +243,49 @@ def test_async_sends_keep_their_order_under_backpressure(node):
     node.script("batch", results(422))
     asyncio.run(main())
     assert node.batches() == [[str(n)] for n in range(20)]
+
+
+def test_async_send_does_not_overtake_a_task_that_is_about_to_wake(node):
+    async def main():
+        async with AsyncClient(node.url) as client:
+            producer = client.producer(ProducerOptions(linger=20))
+            await producer.flush()
+            async with producer._admission:
+                waiting = asyncio.create_task(producer.send("t", "x", id="first"))
+                cancelled = asyncio.create_task(producer.send("t", "x", id="cancelled"))
+                await asyncio.sleep(0)
+                cancelled.cancel()
+            await producer.send("t", "x", id="second")
+            await waiting
+            assert producer._admission.tasks == 0
+
+    asyncio.run(main())
+    assert node.batches() == [["first", "second"]]
+
+
+def test_async_sends_let_other_tasks_run(node):
+    async def main():
+        async with AsyncClient(node.url) as client:
+            producer = client.producer()
+            other = asyncio.create_task(asyncio.sleep(0))
+            for _ in range(1000):
+                await producer.send("t", "x")
+            assert other.done()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_outcome_that_races_with_the_loop_is_delivered(order):
+    receipt = Receipt("a", 0, 0, False)
+    for race in interleavings():
+        mailbox = _Mailbox()
+        future = mock.Mock(**{"cancelled.return_value": False})
+        wake = future.get_loop().call_soon_threadsafe
+        mailbox.put(future, receipt)
+        wake.reset_mock()
+        steps = [partial(mailbox.put, future, receipt), mailbox.resolve_futures]
+        race(*steps[::order])
+        if wake.called:
+            mailbox.resolve_futures()
+        assert future.set_result.call_count == 2

@@ -7,7 +7,9 @@ import contextlib
 import functools
 import threading
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import datetime
 
 from ._client import CLOSE_TIMEOUT_SECONDS, RETRY_TIMEOUT_SECONDS, TIMEOUT_SECONDS, Client, FilePath
@@ -15,10 +17,10 @@ from ._codec import Receipt
 from ._consumer import Consumer
 from ._dispatch import CALLS_PER_YIELD
 from ._fork import ProcessLocal
-from ._lane import Outcome
 from ._message import Message
 from ._options import ConsumerOptions, ProducerOptions, deadline_after
 from ._producer import Producer, buffer_timeout, delay_until
+from ._records import Outcome
 from ._subscription import Json, Position
 
 
@@ -29,10 +31,9 @@ class AsyncProducer(ProcessLocal):
         self._producer = producer
 
     def _reset(self) -> None:
-        self._admission = asyncio.Lock()
+        self._admission = _Admission()
         self._calls = 0
-        self._outcomes_lock = threading.Lock()
-        self._outcomes: list[tuple[asyncio.Future[Receipt], Outcome]] = []
+        self._mailbox = _Mailbox()
 
     async def send(
         self,
@@ -57,18 +58,24 @@ class AsyncProducer(ProcessLocal):
             delay = delay_until(deliver_at, delay)
         producer = self._producer
         future: asyncio.Future[Receipt] = asyncio.get_running_loop().create_future()
-        resolve = functools.partial(self._on_outcome, future)
-        record = producer._prepare(
-            resolve, topic, payload, key, headers, id, content_type, ttl, delay, priority
+        recipient = _LoopRecipient(self._mailbox, future)
+        producer._enter_process()
+        head, payload, order_key = producer._encode(
+            topic, payload, key, headers, id, content_type, ttl, delay, priority
         )
+        self._calls += 1
+        must_yield = self._calls % CALLS_PER_YIELD == 0
+        if not must_yield and self._admission.tasks == 0:
+            with producer._lock:
+                if producer._try_queue(head, payload, order_key, recipient):
+                    return future
         # The lock is fair, so tasks that wait for space keep their order.
         async with self._admission:
-            self._calls += 1
-            if self._calls % CALLS_PER_YIELD == 0:
+            if must_yield:
                 await asyncio.sleep(0)
-            timeout = producer._options.delivery_timeout
-            if not await producer._changed.until(lambda: producer._try_queue(record), timeout):
-                future.set_exception(buffer_timeout(record))
+            try_queue = functools.partial(producer._try_queue, head, payload, order_key, recipient)
+            if not await producer._changed.until(try_queue, producer._options.delivery_timeout):
+                future.set_exception(buffer_timeout(head))
         return future
 
     async def flush(self) -> None:
@@ -77,7 +84,7 @@ class AsyncProducer(ProcessLocal):
         async with self._admission:
             is_done = self._producer._begin_flush()
         await self._producer._changed.until(is_done)
-        self._resolve_futures()
+        self._mailbox.resolve_futures()
 
     async def close(self, timeout: float | None = None) -> None:
         """Flushes, and raises `CloseError` if messages remain after `timeout` seconds."""
@@ -89,7 +96,7 @@ class AsyncProducer(ProcessLocal):
         try:
             await asyncio.to_thread(self._producer._close, deadline)
         finally:
-            self._resolve_futures()
+            self._mailbox.resolve_futures()
 
     async def __aenter__(self) -> AsyncProducer:  # noqa: PYI034 - Self needs Python 3.11.
         return self
@@ -97,25 +104,65 @@ class AsyncProducer(ProcessLocal):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    def _on_outcome(self, future: asyncio.Future[Receipt], outcome: Outcome) -> None:
-        """Runs on a sending thread, and wakes the loop once for many outcomes."""
-        with self._outcomes_lock:
-            self._outcomes.append((future, outcome))
-            is_first = len(self._outcomes) == 1
-        if is_first:
-            with contextlib.suppress(RuntimeError):  # The loop is closed.
-                future.get_loop().call_soon_threadsafe(self._resolve_futures)
 
-    def _resolve_futures(self) -> None:
-        with self._outcomes_lock:
-            outcomes, self._outcomes = self._outcomes, []
-        for future, outcome in outcomes:
+class _Admission:
+    """A lock that counts the tasks that hold it or wait for it.
+
+    `asyncio.Lock.locked` is false between a release and the next task's wakeup, so a `send` that
+    relied on it could overtake that task.
+    """
+
+    def __init__(self) -> None:
+        self._lock = asyncio.Lock()
+        self.tasks = 0
+
+    async def __aenter__(self) -> None:
+        self.tasks += 1
+        try:
+            await self._lock.acquire()
+        except BaseException:
+            self.tasks -= 1
+            raise
+
+    async def __aexit__(self, *_: object) -> None:
+        self.tasks -= 1
+        self._lock.release()
+
+
+class _Mailbox:
+    """Carries outcomes from the sending threads to the loop, and wakes it once for many."""
+
+    def __init__(self) -> None:
+        self._outcomes: deque[tuple[asyncio.Future[Receipt], Outcome]] = deque()
+        self._is_wakeup_due = False
+
+    def put(self, future: asyncio.Future[Receipt], outcome: Outcome) -> None:
+        self._outcomes.append((future, outcome))
+        if not self._is_wakeup_due:
+            self._is_wakeup_due = True
+            with contextlib.suppress(RuntimeError):  # The loop is closed.
+                future.get_loop().call_soon_threadsafe(self.resolve_futures)
+
+    def resolve_futures(self) -> None:
+        # Cleared first, so that an outcome is either counted below or wakes the loop again.
+        self._is_wakeup_due = False
+        for _ in range(len(self._outcomes)):
+            future, outcome = self._outcomes.popleft()
             if future.cancelled():
                 continue
             if isinstance(outcome, Receipt):
                 future.set_result(outcome)
             else:
                 future.set_exception(outcome)
+
+
+@dataclass(eq=False, repr=False, slots=True)
+class _LoopRecipient:
+    mailbox: _Mailbox
+    future: asyncio.Future[Receipt]
+
+    def resolve(self, outcome: Outcome) -> None:
+        self.mailbox.put(self.future, outcome)
 
 
 class AsyncConsumer:

@@ -1,5 +1,6 @@
 """The binary batch format, `application/vnd.sprawl.batch`."""
 
+import functools
 import math
 import struct
 from collections.abc import Callable, Mapping
@@ -20,6 +21,7 @@ _DUPLICATE = _UNKNOWN = _GENERATION = 0x001
 _RETRY_AFTER = 0x004
 _NULL_LENGTH = 0xFFFFFFFF
 _SECONDS_MAX = 100 * 365 * 24 * 3600
+_CACHED_STARTS_MAX = 1024
 _U8, _U16, _U32, _U64 = (struct.Struct(f"<{code}") for code in "BHIQ")
 _START = struct.Struct("<BBI")
 _POSITION = struct.Struct("<IQ")
@@ -39,10 +41,10 @@ class Receipt(NamedTuple):
     duplicate: bool
 
 
-def encode_message(
+def encode_head(
     topic: str,
-    id: str,
-    payload: bytes,
+    id: bytes,
+    payload_length: int,
     key: bytes | None,
     content_type: str | None,
     headers: Mapping[str, str] | None,
@@ -50,43 +52,64 @@ def encode_message(
     ttl: float | None,
     priority: int | None,
 ) -> bytes:
-    """Encodes one item. Each item names its topic, so items can be batched in any combination."""
+    """Encodes an item up to its payload, which is not copied until `encode_batch`.
+
+    Each item names its topic, so items can be batched in any combination.
+    """
+    if not isinstance(topic, str):
+        raise _not_a_string(topic)
     flags = _TOPIC | _ID
-    parts = [b"", _string(topic), _string(id)]
+    optional = b""
     if key is not None:
         flags |= _KEY
-        parts += (_U32.pack(len(key)), key)
+        optional += _U32.pack(len(key)) + key
     if content_type is not None:
         flags |= _CONTENT_TYPE
-        parts.append(_string(content_type))
+        optional += _string(content_type)
     if headers:
         flags |= _HEADERS
-        parts.append(_U32.pack(len(headers)))
-        parts += (_string(name) + _string(value) for name, value in headers.items())
+        optional += _U32.pack(len(headers))
+        optional += b"".join(map(_header, headers.items()))
     if delay is not None:
         flags |= _DELAY
-        parts.append(_milliseconds("delay", delay))
+        optional += _milliseconds("delay", delay)
     if ttl is not None:
         flags |= _TTL
-        parts.append(_milliseconds("ttl", ttl))
+        optional += _milliseconds("ttl", ttl)
     if priority is not None:
         check_range("priority", priority, 0, 9)
         flags |= _PRIORITY
-        parts.append(bytes([priority]))
-    parts[0] = _U16.pack(flags)
-    parts += (_U32.pack(len(payload)), payload)
+        optional += bytes([priority])
+    return _item_start(flags, topic, len(id)) + id + optional + _U32.pack(payload_length)
+
+
+def encode_id(id: str) -> bytes:
+    if not isinstance(id, str):
+        raise _not_a_string(id)
+    return id.encode()
+
+
+def decode_id(head: bytes) -> str:
+    """Returns the id in a result of `encode_head`."""
+    reader = _Reader(head)
+    _flags = reader.number(_U16)
+    _topic = reader.blob()
+    return reader.string()
+
+
+def encode_batch(heads: list[bytes], payloads: list[bytes]) -> bytes:
+    parts = [b""] * (1 + 2 * len(heads))
+    parts[0] = _START.pack(_VERSION, _PUBLISH_REQUEST, len(heads))
+    parts[1::2] = heads
+    parts[2::2] = payloads
     return b"".join(parts)
-
-
-def encode_batch(items: list[bytes]) -> bytes:
-    return b"".join([_START.pack(_VERSION, _PUBLISH_REQUEST, len(items)), *items])
 
 
 def decode_results(body: bytes, count: int) -> list[Receipt | ApiError]:
     def read(reader: _Reader) -> list[Receipt | ApiError]:
         if reader.start(_PUBLISH_RESULTS) != count:
             raise ValueError("wrong number of results")
-        return _read_results(reader, count)
+        return _read_uniform_receipts(reader, count) or _read_results(reader, count)
 
     return _decode(body, read)
 
@@ -104,11 +127,26 @@ def decode_pull(body: bytes) -> list[Message]:
     return _decode(body, read)
 
 
+@functools.lru_cache(maxsize=_CACHED_STARTS_MAX)
+def _item_start(flags: int, topic: str, id_length: int) -> bytes:
+    """Encodes an item up to its id, which is the same for most messages of a topic."""
+    return _U16.pack(flags) + _string(topic) + _U32.pack(id_length)
+
+
 def _string(text: str) -> bytes:
     if not isinstance(text, str):
-        raise TypeError(f"topics, ids, content types and headers must be str; got {type(text)}")
+        raise _not_a_string(text)
     encoded = text.encode()
     return _U32.pack(len(encoded)) + encoded
+
+
+def _not_a_string(value: object) -> TypeError:
+    return TypeError(f"topics, ids, content types and headers must be str; got {type(value)}")
+
+
+def _header(header: tuple[str, str]) -> bytes:
+    name, value = header
+    return _string(name) + _string(value)
 
 
 def _milliseconds(name: str, seconds: float) -> bytes:
@@ -171,6 +209,29 @@ def _decode(body: bytes, read: Callable[[_Reader], T]) -> T:
     raise transport_error(
         f"invalid response at byte {reader.position}: {reason}", is_ambiguous=True
     )
+
+
+def _read_uniform_receipts(reader: _Reader, count: int) -> list[Receipt | ApiError] | None:
+    """Reads the usual response as a table: all messages are stored, and their ids equally long.
+
+    Returns None for any other response, and leaves the reader where it was.
+    """
+    rows = reader.body[reader.position :]
+    if count == 0 or len(rows) % count != 0:
+        return None
+    id_length = len(rows) // count - _STORED.size
+    if id_length < 0:
+        return None
+    layout = f"<HHIQI{id_length}s"
+    # The constructor of a named tuple is a Python function, which only calls this one.
+    create = tuple.__new__
+    receipts: list[Receipt | ApiError] = []
+    for status, flags, partition, offset, length, id in struct.iter_unpack(layout, rows):
+        if status != 200 or flags > _DUPLICATE or length != id_length:
+            return None
+        receipts.append(create(Receipt, (id.decode(), partition, offset, flags == _DUPLICATE)))
+    reader.position += len(rows)
+    return receipts
 
 
 def _read_results(reader: _Reader, count: int) -> list[Receipt | ApiError]:

@@ -3,51 +3,17 @@
 import math
 import threading
 import time
-from collections import deque
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
 
 from ._codec import Receipt, decode_results, encode_batch
-from ._errors import (
-    NotStored,
-    OutcomeUnknown,
-    PublishError,
-    RequestError,
-    SprawlError,
-    TransportError,
-)
+from ._errors import RequestError, TransportError
 from ._options import ProducerOptions
+from ._records import Fields, Outcome, Record, Records
 from ._senders import Senders
 from ._transport import FAILOVER_STATUSES, Transport, backoff
 
 #: An attempt just before the delivery timeout still gets this long.
 ATTEMPT_SECONDS_MIN = 1.0
-
-Outcome = Receipt | PublishError
-
-
-@dataclass(eq=False, repr=False, slots=True)
-class Record:
-    """An encoded message that awaits its outcome."""
-
-    id: str
-    #: The topic and key, or None without a key.
-    order_key: tuple[str, bytes] | None
-    item: bytes
-    resolve: Callable[[Outcome], None]
-    sequence: int = 0
-    queued_at: float = 0
-    is_retry: bool = False
-    may_be_stored: bool = False
-
-    def failure(self, reason: str, cause: SprawlError | None) -> PublishError:
-        kind = OutcomeUnknown if self.may_be_stored else NotStored
-        if cause:
-            error = kind(": ".join(filter(None, (reason, cause.detail))), cause.status, cause.type)
-        else:
-            error = kind(reason)
-        error.id = self.id
-        return error
 
 
 class Lane:
@@ -65,11 +31,13 @@ class Lane:
         self._options = options
         self._on_done = on_done
         self._changed = threading.Condition(lock)
-        self._queue: deque[Record] = deque()
+        self._queue = Records()
+        # The number of messages at the start of the queue that have had an attempt.
+        self._queued_retries = 0
         self._queued_bytes = 0
         self._first_in_flight = math.inf
         self._flush_through = 0
-        self._in_flight: list[Record] = []
+        self._in_flight = Records()
         self._senders = senders
         self._is_scheduled = False
         self._failures = 0
@@ -80,12 +48,11 @@ class Lane:
         #: The thread that is running the callbacks of futures.
         self.thread: threading.Thread | None = None
 
-    def append(self, record: Record) -> None:
+    def append(self, fields: Fields, size: int) -> None:
         """Queues a message, and wakes the thread if it starts or fills the next batch."""
-        self._queue.append(record)
-        count = len(self._queue)
+        count = self._queue.append(fields)
         bytes_before = self._queued_bytes
-        self._queued_bytes += len(record.item)
+        self._queued_bytes += size
         if not self._is_scheduled:
             self._is_scheduled = True
             self._senders.submit(self._step)
@@ -102,17 +69,16 @@ class Lane:
 
     def abandon(self) -> list[tuple[Record, Outcome]]:
         """Removes the messages that have no outcome, and returns their failures."""
-        for record in self._in_flight:
-            record.may_be_stored = True
+        if self._in_flight:
             self._first_in_flight = math.inf
-        records = [*self._in_flight, *self._queue]
-        self._in_flight = []
-        self._queue.clear()
+        records = [record._replace(may_be_stored=True) for record in self._in_flight]
+        records += self._dequeue(len(self._queue))
+        self._in_flight = Records()
         self._changed.notify()
         return [(r, r.failure("close timed out", self._last_error)) for r in records]
 
     def is_done_through(self, sequence: int) -> bool:
-        first_queued = self._queue[0].sequence if self._queue else math.inf
+        first_queued = self._queue.first().sequence if self._queue else math.inf
         return min(first_queued, self._first_in_flight) > sequence
 
     def _is_batch_full(self) -> bool:
@@ -131,77 +97,80 @@ class Lane:
             if not batch:
                 self._is_scheduled = False
                 return False
-            self._queued_bytes -= sum(len(record.item) for record in batch)
-            self._first_in_flight = batch[0].sequence
-            self._in_flight = [] if is_expired else batch
-        outcomes: list[tuple[Record, Outcome]]
+            size = batch.size()
+            self._queued_bytes -= size
+            self._first_in_flight = batch.first().sequence
+            self._in_flight = Records() if is_expired else batch
+        outcomes: Sequence[Outcome]
         if is_expired:
-            outcomes = [(r, r.failure("delivery timed out", self._last_error)) for r in batch]
+            finished = batch
+            outcomes = [record.failure("delivery timed out", self._last_error) for record in batch]
         else:
             results = self._publish(batch)
             with self._changed:
                 if not self._in_flight:  # `abandon` has failed the batch.
                     return False
-                self._in_flight = []
-                outcomes = self._handle_results(batch, results)
+                self._in_flight = Records()
+                finished, outcomes = self._handle_results(batch, results)
             if self._last_error:
                 self._transport.publish_outages.failed(self._last_error)
-            elif outcomes and isinstance(outcomes[0][1], Receipt):
+            elif outcomes and isinstance(outcomes[0], Receipt):
                 self._transport.publish_outages.succeeded()
-        size = 0
+        if len(finished) < len(batch):
+            size = finished.size()
         self.thread = threading.current_thread()
-        for record, outcome in outcomes:
-            record.resolve(outcome)
-            size += len(record.item)
+        for recipient, outcome in zip(finished.recipients(), outcomes, strict=True):
+            recipient.resolve(outcome)
         with self._changed:
             self._first_in_flight = math.inf
             self.thread = None
-            self._on_done(len(outcomes), size)
+            self._on_done(len(finished), size)
             self._is_scheduled = bool(self._queue)
             return self._is_scheduled
 
-    def _take(self) -> tuple[list[Record], bool]:
+    def _take(self) -> tuple[Records, bool]:
         """Waits for a batch, or for expired messages. Returns none if the queue is empty."""
-        queue = self._queue
-        while queue:
+        while self._queue:
             now = time.monotonic()
-            expired = []
-            while queue and self._deadline(queue[0]) <= now:
-                expired.append(queue.popleft())
-            if expired:
-                return expired, True
-            first = queue[0]
+            if expired := self._count_expired(now):
+                return self._dequeue(expired), True
+            first = self._queue.first()
             due = self._not_before
             if not (first.sequence <= self._flush_through or self._is_batch_full()):
                 due = max(due, first.queued_at + self._options.linger)
             if due <= now:
                 return self._take_batch(), False
             self._changed.wait(min(due, self._deadline(first)) - now)
-        return [], False
+        return Records(), False
 
-    def _take_batch(self) -> list[Record]:
+    def _count_expired(self, now: float) -> int:
+        for index, record in enumerate(self._queue):
+            if self._deadline(record) > now:
+                return index
+        return len(self._queue)
+
+    def _take_batch(self) -> Records:
         # New messages never join a retry, where they could overtake a refused one of their key.
-        queue = self._queue
-        batch = [self._queue.popleft()]
-        is_retry = batch[0].is_retry
-        size = len(batch[0].item)
-        if not is_retry:
-            self._retry_messages_max = self._options.batch_messages
-        while queue and queue[0].is_retry == is_retry and len(batch) < self._retry_messages_max:
-            size += len(queue[0].item)
-            if size > self._options.batch_bytes:
-                break
-            batch.append(queue.popleft())
-        return batch
+        if self._queued_retries:
+            messages_max = min(self._queued_retries, self._retry_messages_max)
+        else:
+            messages_max = self._retry_messages_max = self._options.batch_messages
+        count = self._queue.count_within(messages_max, self._options.batch_bytes)
+        # A message that is larger than a batch goes alone.
+        return self._dequeue(max(count, 1))
 
-    def _publish(self, batch: list[Record]) -> list[Receipt | RequestError] | None:
+    def _dequeue(self, count: int) -> Records:
+        self._queued_retries = max(self._queued_retries - count, 0)
+        return self._queue.take(count)
+
+    def _publish(self, batch: Records) -> list[Receipt | RequestError] | None:
         """Returns one result per message, or None if the batch has to be split."""
         transport = self._transport
         node = self._transport.node
-        remaining = self._deadline(batch[0]) - time.monotonic()
+        remaining = self._deadline(batch.first()) - time.monotonic()
         timeout = min(transport.timeout, max(remaining, ATTEMPT_SECONDS_MIN))
         try:
-            body = encode_batch([record.item for record in batch])
+            body = encode_batch(batch.heads(), batch.payloads())
             response = transport.send(node, "POST", "/publish/batch", body, timeout, is_binary=True)
             results = decode_results(response, len(batch))
         except RequestError as error:
@@ -217,33 +186,47 @@ class Lane:
         return [*results]
 
     def _handle_results(
-        self, batch: list[Record], results: list[Receipt | RequestError] | None
-    ) -> list[tuple[Record, Outcome]]:
-        """Queues the retries, and returns the final outcomes."""
+        self, batch: Records, results: list[Receipt | RequestError] | None
+    ) -> tuple[Records, Sequence[Outcome]]:
+        """Queues the retries, and returns the other messages and their outcomes."""
         if results is None:
             self._retry_messages_max = len(batch) // 2
-            self._requeue(batch[::-1])
-            return []
-        outcomes: list[tuple[Record, Outcome]] = []
+            self._requeue(batch)
+            return Records(), []
+        self._last_error = None
+        receipts = [result for result in results if isinstance(result, Receipt)]
+        if len(receipts) == len(batch):
+            self._failures = 0
+            return batch, receipts
+        return self._handle_failures(list(batch), results)
+
+    def _handle_failures(
+        self, batch: list[Record], results: list[Receipt | RequestError]
+    ) -> tuple[Records, Sequence[Outcome]]:
+        finished = []
+        outcomes: list[Outcome] = []
         retries = []
         retry_after = 0.0
         # The keys of later messages in the batch that are stored, and that may be.
         stored = set()
         uncertain = set()
-        self._last_error = None
         for record, result in zip(reversed(batch), reversed(results), strict=True):
             key = record.order_key
             if isinstance(result, Receipt):
                 stored.add(key)
-                outcomes.append((record, result))
+                finished.append(record)
+                outcomes.append(result)
                 continue
-            record.may_be_stored |= result.is_ambiguous
+            if result.is_ambiguous:
+                record = record._replace(may_be_stored=True)
             retry_after = max(retry_after, result.retry_after)
             if not result.is_retriable:
-                outcomes.append((record, record.failure("", result)))
+                finished.append(record)
+                outcomes.append(record.failure("", result))
             elif key and (key in stored or (key in uncertain and not result.is_ambiguous)):
                 reason = "not retried, because a later message of its key may be stored"
-                outcomes.append((record, record.failure(reason, result)))
+                finished.append(record)
+                outcomes.append(record.failure(reason, result))
             else:
                 retries.append(record)
                 self._last_error = result
@@ -252,11 +235,10 @@ class Lane:
         self._failures = self._failures + 1 if retries else 0
         if retries or retry_after:
             self._not_before = time.monotonic() + backoff(self._failures, retry_after)
-        self._requeue(retries)
-        return outcomes[::-1]
+        self._requeue(Records(reversed(retries)))
+        return Records(reversed(finished)), outcomes[::-1]
 
-    def _requeue(self, newest_first: list[Record]) -> None:
-        for record in newest_first:
-            record.is_retry = True
-            self._queued_bytes += len(record.item)
-        self._queue.extendleft(newest_first)
+    def _requeue(self, records: Records) -> None:
+        self._queued_retries += len(records)
+        self._queued_bytes += records.size()
+        self._queue.prepend(records)

@@ -11,13 +11,14 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from datetime import datetime
 
-from ._codec import Receipt, encode_message
-from ._errors import ClosedError, PublishError, close_error
+from ._codec import Receipt, decode_id, encode_head, encode_id
+from ._errors import ClosedError, NotStored, close_error
 from ._fork import ProcessLocal
 from ._future import ReceiptFuture
-from ._lane import Lane, Outcome, Record
+from ._lane import Lane
 from ._monitor import Monitor
 from ._options import ProducerOptions, deadline_after
+from ._records import OrderKey, Recipient
 from ._senders import Senders
 from ._transport import Transport
 
@@ -43,7 +44,7 @@ class Producer(ProcessLocal):
         self._lock = lock = threading.RLock()
         self._changed = Monitor(lock)
         # With its parent's prefix, a child's messages would be dropped as duplicates.
-        self._id_prefix = os.urandom(12).hex()
+        self._id_format = os.urandom(12).hex().encode() + b"-%x"
         self._id_numbers = itertools.count()
         self._sequence = self._buffered_messages = self._buffered_bytes = 0
         self._lanes = [
@@ -74,16 +75,18 @@ class Producer(ProcessLocal):
         """
         if deliver_at is not None:
             delay = delay_until(deliver_at, delay)
-        future = ReceiptFuture()
-        record = self._prepare(
-            future.resolve, topic, payload, key, headers, id, content_type, ttl, delay, priority
+        self._enter_process()
+        head, payload, order_key = self._encode(
+            topic, payload, key, headers, id, content_type, ttl, delay, priority
         )
+        future = ReceiptFuture(self._pid)
         with self._lock:
-            is_queued = self._try_queue(record) or self._changed.wait_for(
-                functools.partial(self._try_queue, record), self._options.delivery_timeout
+            is_queued = self._try_queue(head, payload, order_key, future) or self._changed.wait_for(
+                functools.partial(self._try_queue, head, payload, order_key, future),
+                self._options.delivery_timeout,
             )
         if not is_queued:
-            record.resolve(buffer_timeout(record))
+            future.resolve(buffer_timeout(head))
         return future
 
     def flush(self) -> None:
@@ -111,15 +114,14 @@ class Producer(ProcessLocal):
             self._changed.wait_for(is_done, deadline - time.monotonic())
             failures = [failure for lane in self._lanes for failure in lane.abandon()]
         for record, failure in failures:
-            record.resolve(failure)
+            record.recipient.resolve(failure)
         if failures:
             with self._changed:
                 self._changed.notify_all()
             raise close_error(unsent=len(failures))
 
-    def _prepare(
+    def _encode(
         self,
-        resolve: Callable[[Outcome], None],
         topic: str,
         payload: bytes | str | None,
         key: str | None,
@@ -129,52 +131,58 @@ class Producer(ProcessLocal):
         ttl: float | None,
         delay: float | None,
         priority: int | None,
-    ) -> Record:
-        self._enter_process()
+    ) -> tuple[bytes, bytes, OrderKey]:
+        """Validates a message, and returns its head, its payload as sent, and its order key.
+
+        The caller has called `_enter_process`.
+        """
         is_tombstone = payload is None
-        if payload is None:
-            if key is None:
-                raise ValueError("a tombstone (payload None) needs a key")
-            payload = b""
-        elif isinstance(payload, str):
-            payload = payload.encode()
-        elif not isinstance(payload, (bytes, bytearray)):
-            raise TypeError(f"payload must be bytes or str; got {type(payload).__name__}")
+        if not isinstance(payload, bytes):
+            payload = _payload_bytes(payload, key)
         if key is not None and not isinstance(key, str):
             raise TypeError(f"key must be str; got {type(key).__name__}")
         key_bytes = None if key is None else key.encode()
-        if id is None:
-            id = f"{self._id_prefix}-{next(self._id_numbers):x}"
+        id_bytes = self._id_format % next(self._id_numbers) if id is None else encode_id(id)
         if self._options.inject_trace:
             headers = _with_trace_context(headers or {}, self._options.inject_trace)
         if self._options.keyring and not is_tombstone:
             payload = self._options.keyring.encrypt(payload, key_bytes)
-        item = encode_message(
-            topic, id, payload, key_bytes, content_type, headers, delay, ttl, priority
+        head = encode_head(
+            topic, id_bytes, len(payload), key_bytes, content_type, headers, delay, ttl, priority
         )
-        return Record(id, None if key_bytes is None else (topic, key_bytes), item, resolve)
+        return head, payload, None if key_bytes is None else (topic, key_bytes)
 
-    def _try_queue(self, record: Record) -> bool:
-        """Queues the record if the buffer has space. The caller holds the lock."""
+    def _try_queue(
+        self, head: bytes, payload: bytes, order_key: OrderKey, recipient: Recipient
+    ) -> bool:
+        """Queues the message if the buffer has space. The caller holds the lock."""
         if self._is_closed:
             raise ClosedError("the producer is closed")
         options = self._options
-        size = self._buffered_bytes + len(record.item)
+        size = len(head) + len(payload)
+        total_size = self._buffered_bytes + size
         # An empty buffer takes a message of any size.
         if self._buffered_messages and (
-            self._buffered_messages >= options.buffer_messages or size > options.buffer_bytes
+            self._buffered_messages >= options.buffer_messages or total_size > options.buffer_bytes
         ):
             self._begin_flush(is_waiting=False)
             return False
         # Messages without a key fill one lane's batch at a time.
-        key = record.order_key
-        lane = hash(key) if key else self._sequence // options.batch_messages
+        lane = hash(order_key) if order_key else self._sequence // options.batch_messages
         self._sequence += 1
         self._buffered_messages += 1
-        self._buffered_bytes = size
-        record.sequence = self._sequence
-        record.queued_at = time.monotonic()
-        self._lanes[lane % LANES].append(record)
+        self._buffered_bytes = total_size
+        fields = (
+            head,
+            payload,
+            size,
+            order_key,
+            recipient,
+            self._sequence,
+            time.monotonic(),
+            False,
+        )
+        self._lanes[lane % LANES].append(fields, size)
         return True
 
     def _begin_flush(
@@ -208,8 +216,22 @@ def delay_until(deliver_at: datetime | float, delay: float | None) -> float | No
     return None if remaining <= 0 else remaining
 
 
-def buffer_timeout(record: Record) -> PublishError:
-    return record.failure("the producer's buffer stayed full until the delivery timeout", None)
+def buffer_timeout(head: bytes) -> NotStored:
+    error = NotStored("the producer's buffer stayed full until the delivery timeout")
+    error.id = decode_id(head)
+    return error
+
+
+def _payload_bytes(payload: object, key: str | None) -> bytes:
+    if isinstance(payload, str):
+        return payload.encode()
+    if isinstance(payload, bytearray):
+        return bytes(payload)  # The caller may change it while the message is queued.
+    if payload is not None:
+        raise TypeError(f"payload must be bytes or str; got {type(payload).__name__}")
+    if key is None:
+        raise ValueError("a tombstone (payload None) needs a key")
+    return b""
 
 
 def _with_trace_context(
