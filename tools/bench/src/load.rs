@@ -34,9 +34,6 @@ pub(crate) struct Load {
     pub(crate) form: Encoding,
     /// Whether each message has a unique ID. Without IDs, the requests are built in advance.
     pub(crate) has_ids: bool,
-    /// The number of the first writer. It is part of the message IDs, and keeps those of different
-    /// loads distinct.
-    pub(crate) first: usize,
 }
 
 /// The distribution of messages over topics.
@@ -95,7 +92,6 @@ impl Load {
             topics,
             form: Encoding::Json,
             has_ids: true,
-            first: 0,
         }
     }
 

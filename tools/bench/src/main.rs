@@ -14,7 +14,6 @@ mod load;
 mod nats;
 mod node;
 mod nodes;
-mod open_loop;
 mod payload;
 mod requests;
 mod scrub;

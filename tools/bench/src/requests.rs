@@ -62,7 +62,7 @@ impl RequestCycle {
 impl RequestGenerator {
     fn of(load: Load, writer: usize) -> Self {
         let count = distinct_requests(load) * load.batch;
-        let seed = (load.first + writer) as u64;
+        let seed = writer as u64;
         let payloads = PayloadPool::new(load.payload, load.bytes, count, seed);
         Self { load, writer, number: 0, payloads, body: Vec::new() }
     }
@@ -106,7 +106,7 @@ impl RequestGenerator {
     fn write_json(&self, body: &mut Vec<u8>, position: usize) -> io::Result<()> {
         write!(body, "{{\"topic\":\"topic-{}\",", self.topic(position))?;
         if self.load.has_ids {
-            let writer = self.load.first + self.writer;
+            let writer = self.writer;
             let number = self.number;
             write!(body, "\"id\":\"{writer}-{number}-{position}\",")?;
         }
@@ -117,7 +117,7 @@ impl RequestGenerator {
     }
 
     fn write_binary(&self, body: &mut Vec<u8>, position: usize) {
-        let writer = self.load.first + self.writer;
+        let writer = self.writer;
         let number = self.number;
         let is_new_topic = position == 0 || self.topic(position) != self.topic(position - 1);
         let topic = is_new_topic.then(|| format!("topic-{}", self.topic(position)));
@@ -132,7 +132,7 @@ impl RequestGenerator {
     }
 
     fn write_nats(&self, body: &mut Vec<u8>, position: usize) -> io::Result<()> {
-        let writer = self.load.first + self.writer;
+        let writer = self.writer;
         let topic = self.topic(position);
         let payload = self.payload_with_id(position);
         write!(
@@ -146,7 +146,7 @@ impl RequestGenerator {
     fn payload_with_id(&self, position: usize) -> String {
         let mut payload = self.payload(position).to_owned();
         if self.load.has_ids {
-            let writer = self.load.first + self.writer;
+            let writer = self.writer;
             let id = format!("{writer}-{}-{position} ", self.number);
             payload.replace_range(..id.len(), &id);
         }

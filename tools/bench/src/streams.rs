@@ -75,7 +75,7 @@ impl System for Streams {
 
     async fn writer(&self, load: Load, number: usize) -> anyhow::Result<StreamWriter> {
         // The requests name this inbox as their reply subject.
-        let inbox = format!("writer-{}", load.first + number);
+        let inbox = format!("writer-{number}");
         let client = JetStream::open(self.address(number), &inbox).await?;
         let requests = RequestCycle::of(Load { form: Encoding::Nats, ..load }, number);
         Ok(StreamWriter { client, requests, batch: load.batch })

@@ -8,9 +8,9 @@ use hdrhistogram::Histogram;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 
+use super::open_loop::OpenLoop;
 use crate::connection::take_retries;
 use crate::load::{CONNECTIONS, DIGITS, Load, TOPICS};
-use crate::open_loop::OpenLoop;
 use crate::system::{Received, Subscriber, System};
 
 /// An acknowledged message counts as lost if nothing arrives for this long.

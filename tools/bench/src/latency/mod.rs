@@ -11,6 +11,7 @@
 //! | `KAFKA_CLASSPATH`, `NATS_SERVER`, `BENCH_SERVER` | The paths of the servers |
 
 mod delivery;
+mod open_loop;
 mod report;
 
 use std::path::Path;

@@ -42,21 +42,19 @@ enum Case {
     Single,
     ClusterBatched,
     ClusterSingle,
-    Latency,
     Consume,
     Topics,
     Soak,
     Restart,
 }
 
-const CASES: [(&str, Case); 11] = [
+const CASES: [(&str, Case); 10] = [
     ("batched", Case::Batched),
     ("json", Case::Json),
     ("binary", Case::Binary),
     ("single", Case::Single),
     ("cluster-batched", Case::ClusterBatched),
     ("cluster-single", Case::ClusterSingle),
-    ("latency", Case::Latency),
     ("consume", Case::Consume),
     ("topics", Case::Topics),
     ("soak", Case::Soak),
@@ -101,19 +99,9 @@ async fn run_case(settings: &Settings, case: Case) -> anyhow::Result<()> {
         Case::Single => publish(1, single).run(settings).await,
         Case::ClusterBatched => publish(REPLICAS, batched).run(settings).await,
         Case::ClusterSingle => publish(REPLICAS, single).run(settings).await,
-        Case::Latency => compare_latency(settings, [single, batched]).await,
         Case::Consume => Comparison::of(1, Workload::Consume).run(settings).await,
         Case::Topics => topics::run(settings).await,
         Case::Soak => soak::run(settings, batched).await,
         Case::Restart => restart::run(settings, batched).await,
     }
-}
-
-async fn compare_latency(settings: &Settings, loads: [Load; 2]) -> anyhow::Result<()> {
-    for load in loads {
-        println!("Messages per request: {}\n", load.batch);
-        Comparison::of(REPLICAS, Workload::Latency(load)).run(settings).await?;
-        println!();
-    }
-    Ok(())
 }

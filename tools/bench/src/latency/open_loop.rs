@@ -9,25 +9,24 @@ use anyhow::ensure;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::load::Load;
-use super::system::{System, Writer};
+use crate::load::Load;
+use crate::system::{System, Writer};
 
 /// The connections of a load, which stay open between runs. Each has one request in flight, so
 /// there must be enough of them that a slow response does not delay the next request.
-pub(crate) struct OpenLoop<W> {
+pub(super) struct OpenLoop<W> {
     publishers: Vec<Publisher<W>>,
     /// Messages per request.
     batch: usize,
 }
 
 /// An acknowledged request.
-pub(crate) struct Sent {
+pub(super) struct Sent {
     /// The numbers of the writer and of its request, as in the IDs of the messages.
-    pub(crate) writer: usize,
-    pub(crate) request: usize,
-    pub(crate) due_at: Instant,
-    pub(crate) sent_at: Instant,
-    pub(crate) acknowledged_at: Instant,
+    pub(super) writer: usize,
+    pub(super) request: usize,
+    pub(super) due_at: Instant,
+    pub(super) sent_at: Instant,
 }
 
 /// A connection whose next request is prepared.
@@ -48,12 +47,12 @@ struct Schedule {
 }
 
 impl<W: Writer> OpenLoop<W> {
-    pub(crate) async fn connect<S: System<Writer = W>>(
+    pub(super) async fn connect<S: System<Writer = W>>(
         system: &S,
         load: Load,
     ) -> anyhow::Result<Self> {
         let mut publishers = Vec::new();
-        for (mut writer, number) in load.connect(system).await?.into_iter().zip(load.first..) {
+        for (number, mut writer) in load.connect(system).await?.into_iter().enumerate() {
             writer.prepare();
             publishers.push(Publisher { writer, number, next_request: 0 });
         }
@@ -61,7 +60,7 @@ impl<W: Writer> OpenLoop<W> {
     }
 
     /// Publishes `rate` messages per second, and waits until all are acknowledged.
-    pub(crate) async fn run(&mut self, rate: f64, duration: Duration) -> anyhow::Result<Vec<Sent>> {
+    pub(super) async fn run(&mut self, rate: f64, duration: Duration) -> anyhow::Result<Vec<Sent>> {
         let request_rate = rate / self.batch as f64;
         let request_count = (duration.as_secs_f64() * request_rate) as u64;
         ensure!(request_count > 0, "{duration:?} at {rate} messages/s is too short for a request");
@@ -101,7 +100,6 @@ impl<W: Writer> Publisher<W> {
                 request: self.next_request,
                 due_at,
                 sent_at,
-                acknowledged_at: Instant::now(),
             });
             self.next_request += 1;
             self.writer.prepare();
