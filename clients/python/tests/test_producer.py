@@ -289,3 +289,47 @@ def test_outcome_that_races_with_the_loop_is_delivered(order):
         if wake.called:
             mailbox.resolve_futures()
         assert future.set_result.call_count == 2
+
+
+@pytest.mark.parametrize("method", ["result", "exception"])
+@pytest.mark.parametrize("is_same_batch", [True, False])
+def test_callback_cannot_wait_for_a_message_that_it_holds_up(start_node, method, is_same_batch):
+    errors = []
+    with (
+        Client([start_node().url]) as client,
+        client.producer(ProducerOptions(linger=20)) as sender,
+    ):
+
+        def wait_for_next(_):
+            awaited = second if is_same_batch else sender.send("t", "third", key="k")
+            try:
+                getattr(awaited, method)()
+            except RuntimeError as error:
+                errors.append(str(error))
+
+        first = sender.send("t", "first", key="k")
+        second = sender.send("t", "second", key="k")
+        first.add_done_callback(wait_for_next)
+        sender.flush()
+    assert errors == ["waiting for this message would deadlock in a future's callback"]
+    assert isinstance(second.result(), Receipt)
+
+
+def test_callback_may_wait_for_a_message_of_another_producer(start_node):
+    receipts = []
+    with (
+        Client([start_node().url]) as client,
+        client.producer() as other,
+        client.producer(ProducerOptions(linger=20)) as producer,
+    ):
+        first = producer.send("t", "first")
+        first.add_done_callback(lambda _: receipts.append(other.send("t", "second").result()))
+    assert [type(receipt) for receipt in receipts] == [Receipt]
+
+
+def test_duration_that_is_not_a_number_is_refused_by_name(start_node):
+    with (
+        Client([start_node().url]) as client,
+        pytest.raises(TypeError, match="delay must be a number; got str"),
+    ):
+        client.producer().send("t", "late", delay="10m")

@@ -18,6 +18,7 @@ from concurrent.futures._base import FINISHED, LOGGER, PENDING, _Waiter
 
 from ._codec import Receipt
 from ._errors import ClosedError
+from ._lane import resolving
 
 Callback = Callable[[Future[Receipt]], object]
 
@@ -71,6 +72,7 @@ class ReceiptFuture(Future[Receipt]):
     def result(self, timeout: float | None = None) -> Receipt:
         if isinstance(self._outcome, Receipt):
             return self._outcome
+        self._refuse_deadlock(timeout)
         try:
             return super().result(timeout)
         finally:
@@ -79,6 +81,7 @@ class ReceiptFuture(Future[Receipt]):
     def exception(self, timeout: float | None = None) -> BaseException | None:
         outcome = self._outcome
         if outcome is None:
+            self._refuse_deadlock(timeout)
             return super().exception(timeout)
         return None if isinstance(outcome, Receipt) else outcome
 
@@ -132,6 +135,12 @@ class ReceiptFuture(Future[Receipt]):
     @property
     def _waiters(self) -> list[_Waiter]:  # type: ignore[override]
         return self._condition.waiters
+
+    def _refuse_deadlock(self, timeout: float | None) -> None:
+        """Refuses an endless wait in a callback that holds up this very message."""
+        lane = resolving.lane
+        if timeout is None and lane is not None and not self.done() and lane.holds(self):
+            raise RuntimeError("waiting for this message would deadlock in a future's callback")
 
     def _finish(self, condition: _LazyCondition) -> None:
         """Copies the outcome to the state of `Future`, and wakes the waiters, once."""

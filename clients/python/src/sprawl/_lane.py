@@ -8,12 +8,21 @@ from collections.abc import Callable, Sequence
 from ._codec import Receipt, decode_results, encode_batch
 from ._errors import RequestError, TransportError
 from ._options import ProducerOptions
-from ._records import Fields, Outcome, Record, Records
+from ._records import Fields, Outcome, Recipient, Record, Records
 from ._senders import Senders
 from ._transport import FAILOVER_STATUSES, Transport, backoff
 
 #: An attempt just before the delivery timeout still gets this long.
 ATTEMPT_SECONDS_MIN = 1.0
+
+
+class _Resolving(threading.local):
+    """The lane whose callbacks the current thread is running."""
+
+    lane: "Lane | None" = None
+
+
+resolving = _Resolving()
 
 
 class Lane:
@@ -45,8 +54,8 @@ class Lane:
         self._last_error: RequestError | None = None
         # A 413 lowers this limit until the refused messages are done.
         self._retry_messages_max = options.batch_messages
-        #: The thread that is running the callbacks of futures.
-        self.thread: threading.Thread | None = None
+        # The messages whose callbacks are running.
+        self._finished = Records()
 
     def append(self, fields: Fields, size: int) -> None:
         """Queues a message, and wakes the thread if it starts or fills the next batch."""
@@ -80,6 +89,10 @@ class Lane:
     def is_done_through(self, sequence: int) -> bool:
         first_queued = self._queue.first().sequence if self._queue else math.inf
         return min(first_queued, self._first_in_flight) > sequence
+
+    def holds(self, recipient: Recipient) -> bool:
+        """Whether a message is queued or being resolved. Only the lane's own thread calls this."""
+        return recipient in self._finished.recipients() or recipient in self._queue.recipients()
 
     def _is_batch_full(self) -> bool:
         return (
@@ -118,12 +131,14 @@ class Lane:
                 self._transport.publish_outages.succeeded()
         if len(finished) < len(batch):
             size = finished.size()
-        self.thread = threading.current_thread()
+        self._finished = finished
+        resolving.lane = self
         for recipient, outcome in zip(finished.recipients(), outcomes, strict=True):
             recipient.resolve(outcome)
+        resolving.lane = None
+        self._finished = Records()
         with self._changed:
             self._first_in_flight = math.inf
-            self.thread = None
             self._on_done(len(finished), size)
             self._is_scheduled = bool(self._queue)
             return self._is_scheduled

@@ -17,7 +17,11 @@ DURATION_SECONDS_MAX = 7 * 24 * 3600
 
 
 def check_range(name: str, value: float, low: float, high: float = math.inf) -> None:
-    if not low <= value <= high:
+    try:
+        is_within = low <= value <= high
+    except TypeError:
+        raise TypeError(f"{name} must be a number; got {type(value).__name__}") from None
+    if not is_within:
         bounds = f"at least {low}" if high == math.inf else f"from {low} to {high}"
         raise ValueError(f"{name} must be {bounds}; got {value}")
 

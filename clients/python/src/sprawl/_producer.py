@@ -15,7 +15,7 @@ from ._codec import Receipt, decode_id, encode_head, encode_id
 from ._errors import ClosedError, NotStored, close_error
 from ._fork import ProcessLocal
 from ._future import ReceiptFuture
-from ._lane import Lane
+from ._lane import Lane, resolving
 from ._monitor import Monitor
 from ._options import ProducerOptions, deadline_after
 from ._records import OrderKey, Recipient
@@ -190,7 +190,7 @@ class Producer(ProcessLocal):
     ) -> Callable[[], bool]:
         """Ends the linger of all queued messages, and returns the test for their completion."""
         self._enter_process()
-        if is_waiting and any(lane.thread is threading.current_thread() for lane in self._lanes):
+        if is_waiting and resolving.lane in self._lanes:
             raise RuntimeError("flush and close would deadlock in a future's callback")
         with self._changed:
             sequence = self._sequence
