@@ -488,6 +488,11 @@ impl SmallLimits {
         }
     }
 
+    /// Adds to a limit, if it is shrunk.
+    pub(super) fn raise(&mut self, limit: Limit, by: u64) {
+        self.0.entry(limit).and_modify(|value| *value += by);
+    }
+
     /// Leaves these limits at their values of production.
     pub(super) fn restore(&mut self, limits: &[Limit]) {
         self.0.retain(|limit, _| !limits.contains(limit));

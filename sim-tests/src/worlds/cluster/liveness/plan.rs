@@ -1,6 +1,7 @@
 //! The lasting faults of a `--liveness` plan.
 
 use serde::{Deserialize, Serialize};
+use sprawl_core::small_limits::Limit;
 
 use crate::plan::SimRng;
 use crate::worlds::cluster::plan::ClusterPlan;
@@ -86,6 +87,11 @@ impl ClusterPlan {
             // always adds its group and commits an offset. Over lossy, relayed links, every such
             // transaction would time out before it could commit.
             kafka.transaction_timeout_ms = kafka.transaction_timeout_ms.max(RELAYED_TIMEOUT_MS);
+        }
+        if self.security.is_some() {
+            // While it has a backlog, each node's audit log keeps one batch in progress. In a shard
+            // with no further room, the probes could never publish.
+            self.limits.raise(Limit::PendingBatches, self.starts_ms.len() as u64);
         }
         self
     }
