@@ -437,6 +437,9 @@ const AVAILABILITY: &[Invariant] = &[
     // if it is in the ISR of a corrupt partition.
     // Exempt: A Kafka client does not ask a lost node for metadata once a request to that node has
     // timed out. Each such lookup could outlast a transaction.
+    // Exempt: A Kafka client looks up the leader again after an empty fetch from a lost node. An
+    // isolated leader reports its old end without an error (R9), and real clients refresh their
+    // metadata only every five minutes.
     liveness("MajorityMakesProgress"),
     // Under lasting faults, each partition answers a read that needs a commit within 30 s, or a
     // healthy node reports a problem with it. Checked: `--liveness`.

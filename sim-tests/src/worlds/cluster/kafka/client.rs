@@ -171,6 +171,15 @@ impl Client {
         self.addresses.remove(target);
     }
 
+    /// Drops the cached address of a broker if its machine has a lasting fault.
+    pub(super) fn forget_if_lost(&mut self, target: &Target) {
+        let Some(host) = self.addresses.get(target).map(SocketAddr::ip) else { return };
+        let machines = self.shared.endpoints.all();
+        if machines.iter().any(|one| one.is_hidden() && ip(one.number) == host) {
+            self.forget(target);
+        }
+    }
+
     /// Returns the cached address of a broker, or asks a random node for it.
     pub(super) async fn locate(&mut self, target: &Target) -> Option<SocketAddr> {
         if let Some(address) = self.addresses.get(target) {
