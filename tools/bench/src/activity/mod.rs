@@ -13,7 +13,7 @@ pub(crate) struct ActivityMeter {
     servers: Vec<Snapshot>,
 }
 
-/// What the servers did during a measurement, summed over all of them.
+/// The total activity of all servers during a measurement.
 #[derive(Clone, Default)]
 pub(crate) struct Activity {
     messages: u64,
