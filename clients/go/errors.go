@@ -130,7 +130,7 @@ type CloseError struct {
 }
 
 func (e *CloseError) Error() string {
-	return fmt.Sprintf("sprawl: closed with %d unsent and %d unsettled messages: %v",
+	return fmt.Sprintf("sprawl: closed with %d unconfirmed and %d unsettled messages: %v",
 		e.Unsent, e.Unsettled, e.Err)
 }
 

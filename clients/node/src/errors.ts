@@ -65,7 +65,7 @@ export class CloseError extends SprawlError {
     readonly unsettled: number,
     cause?: unknown,
   ) {
-    super(`closed with ${unsent} messages not sent and ${unsettled} not settled`, { cause });
+    super(`closed with ${unsent} messages unconfirmed and ${unsettled} not settled`, { cause });
   }
 }
 

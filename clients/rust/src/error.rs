@@ -68,7 +68,7 @@ pub enum Error {
 
 /// The work that a close left undone at its deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("close timed out with {unsent} unsent and {unsettled} unsettled messages")]
+#[error("close timed out with {unsent} unconfirmed and {unsettled} unsettled messages")]
 #[non_exhaustive]
 pub struct CloseError {
     /// The number of queued messages that failed. Their receipts say whether they may be stored.

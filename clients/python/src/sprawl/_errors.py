@@ -77,7 +77,7 @@ def api_error(
 
 
 def close_error(*, unsent: int = 0, unsettled: int = 0) -> CloseError:
-    error = CloseError(f"closed with {unsent} messages not sent and {unsettled} not settled")
+    error = CloseError(f"closed with {unsent} messages unconfirmed and {unsettled} not settled")
     error.unsent = unsent
     error.unsettled = unsettled
     return error

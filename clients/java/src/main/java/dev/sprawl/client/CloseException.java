@@ -8,8 +8,8 @@ public final class CloseException extends SprawlException {
   private final long unsettled;
 
   CloseException(long unsent, long unsettled) {
-    super("close timed out with " + unsent + " unsent and " + unsettled + " unsettled messages",
-        null);
+    super("close timed out with " + unsent + " unconfirmed and " + unsettled
+        + " unsettled messages", null);
     this.unsent = unsent;
     this.unsettled = unsettled;
   }
