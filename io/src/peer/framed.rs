@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use sprawl_core::small_limits::Limit;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::Instant;
@@ -226,10 +226,9 @@ async fn write_batch<W: AsyncWrite + Unpin>(
         if body.len() < Limit::PeerLargeFrameBytes.get(LARGE_BYTES) {
             buffer.extend_from_slice(&body);
         } else {
-            counters.writes.add(2);
-            writer.write_all(buffer).await?;
+            counters.writes.increment();
+            writer.write_all_buf(&mut Buf::chain(&buffer[..], body)).await?;
             buffer.clear();
-            writer.write_all(&body).await?;
         }
     }
     if !buffer.is_empty() {

@@ -383,12 +383,15 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
             }
             sleep(QUOTA_RETRY_INTERVAL).await;
         }
-        let mut body = vec![0_u8; length];
-        let Ok(read) = timeout(wait_max, self.input.read_exact(&mut body)).await else {
-            return Err(Closed::Ended);
+        let mut body = BytesMut::with_capacity(length);
+        let read_all = async {
+            while body.len() < length {
+                self.read_part(&mut body, length).await?;
+            }
+            io::Result::Ok(())
         };
-        read?;
-        Ok((body.into(), FrameCharge::Large { _share: share }))
+        timeout(wait_max, read_all).await.map_err(|_| Closed::Ended)??;
+        Ok((body.freeze(), FrameCharge::Large { _share: share }))
     }
 
     /// Reads a frame's bytes, and charges them to the client's quota as they arrive.
@@ -397,11 +400,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         let mut reservation: Option<Reservation> = None;
         let is_charged = length > Limit::KafkaSmallFrameBytes.applied_to(length, SMALL_FRAME_BYTES);
         while body.len() < length {
-            let missing = length - body.len();
-            let read = self.input.read_buf(&mut (&mut body).limit(missing)).await?;
-            if read == 0 {
-                return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
-            }
+            let read = self.read_part(&mut body, length).await?;
             while is_charged && !self.reserve(&mut reservation, read) {
                 if reservation.is_some() {
                     // Partly read frames that waited for each other would never finish.
@@ -411,6 +410,15 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
             }
         }
         Ok((body.freeze(), FrameCharge::Ordinary { _reservation: reservation }))
+    }
+
+    /// Appends the next bytes of a body of `length` bytes, and returns their number.
+    async fn read_part(&mut self, body: &mut BytesMut, length: usize) -> io::Result<usize> {
+        let missing = length - body.len();
+        match self.input.read_buf(&mut body.limit(missing)).await? {
+            0 => Err(io::ErrorKind::UnexpectedEof.into()),
+            read => Ok(read),
+        }
     }
 
     fn reserve(&self, reservation: &mut Option<Reservation>, bytes: usize) -> bool {

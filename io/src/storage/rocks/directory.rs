@@ -1,14 +1,14 @@
 //! The directory of the segment files on a real file system.
 
 use std::fs::{self, OpenOptions};
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rustix::buffer::spare_capacity;
-use rustix::io::{pread, retry_on_intr};
+use rustix::io::{pread, pwritev, retry_on_intr};
 
 use super::ballast::Ballast;
 use super::space;
@@ -101,6 +101,21 @@ impl File for SegmentFile {
 
     fn write_at(&self, position: u64, bytes: &[u8]) -> io::Result<()> {
         self.0.write_all_at(bytes, position)
+    }
+
+    fn write_both_at(&self, position: u64, first: &[u8], second: &[u8]) -> io::Result<()> {
+        let mut parts = &mut [IoSlice::new(first), IoSlice::new(second)][..];
+        let end = position + (first.len() + second.len()) as u64;
+        let mut at = position;
+        while at < end {
+            let written = retry_on_intr(|| pwritev(&self.0, parts, at))?;
+            if written == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            IoSlice::advance_slices(&mut parts, written);
+            at += written as u64;
+        }
+        Ok(())
     }
 
     fn length(&self) -> io::Result<u64> {

@@ -21,6 +21,8 @@ use crate::storage::{CommitError, Usage};
 
 /// Bytes that an [`Appender`] collects for one write. They fit in the processor's cache.
 const APPEND_BUFFER_BYTES: usize = 256 << 10;
+/// The size above which a copy into that buffer costs more than the system call that it saves.
+const COPIED_BYTES_MAX: usize = 32 << 10;
 
 /// One directory of a file system. All operations may block.
 pub trait FileSystem: Send + Sync {
@@ -88,6 +90,19 @@ pub trait File: Send + Sync {
     ///
     /// Any I/O error. A part of the bytes may have been written.
     fn write_at(&self, position: u64, bytes: &[u8]) -> io::Result<()>;
+
+    /// Writes all of `first`, and all of `second` behind it.
+    ///
+    /// # Errors
+    ///
+    /// As [`write_at`](Self::write_at).
+    #[doc(hidden)]
+    fn write_both_at(&self, position: u64, first: &[u8], second: &[u8]) -> io::Result<()> {
+        if !first.is_empty() {
+            self.write_at(position, first)?;
+        }
+        self.write_at(position + first.len() as u64, second)
+    }
 
     /// Returns the length of the file.
     ///
@@ -166,7 +181,7 @@ impl fmt::Display for FileId {
     }
 }
 
-/// Appends to a file through a buffer.
+/// Appends to a file. Small parts are collected in a buffer, and large ones are not copied.
 pub(super) struct Appender {
     file: Arc<dyn File>,
     /// The position of the buffer's first byte.
@@ -189,15 +204,16 @@ impl Appender {
     }
 
     pub(super) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if bytes.len() > Limit::AppendBufferBytes.get(COPIED_BYTES_MAX) {
+            self.file.write_both_at(self.written, &self.buffer, bytes)?;
+            self.written = self.position() + bytes.len() as u64;
+            self.buffer.clear();
+            return Ok(());
+        }
         if self.buffer.len() + bytes.len() > Limit::AppendBufferBytes.get(APPEND_BUFFER_BYTES) {
             self.flush()?;
         }
-        if bytes.len() > Limit::AppendBufferBytes.get(APPEND_BUFFER_BYTES) {
-            self.file.write_at(self.written, bytes)?;
-            self.written += bytes.len() as u64;
-        } else {
-            self.buffer.extend_from_slice(bytes);
-        }
+        self.buffer.extend_from_slice(bytes);
         Ok(())
     }
 
