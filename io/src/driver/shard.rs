@@ -490,7 +490,8 @@ where
     }
 
     async fn store(&mut self) {
-        let stores = std::mem::take(&mut self.stores);
+        let mut stores = std::mem::take(&mut self.stores);
+        stores.iter_mut().for_each(|store| self.storage.prepare(store));
         // The map keeps the last number of each partition. Its writes become durable in order, so
         // that number stands for the earlier ones too.
         let numbers: BTreeMap<PartitionId, u64> =

@@ -10,7 +10,9 @@ use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::time::WallTime;
 use sprawl_core::zoo::is_planted;
 
-use super::values::{DecryptError, ENTRY_OVERHEAD_BYTES, ValueKey, has_entry_mark};
+use super::values::{
+    DecryptError, ENTRY_OVERHEAD_BYTES, ValueKey, has_entry_mark, is_encrypted_entry,
+};
 use crate::keyring::{DataKeys, Keyring};
 use crate::storage::{
     Batch, Cell, CommitError, MetadataWrite, Progress, ReadError, ReadRange, Reclaim, Storage,
@@ -46,6 +48,15 @@ impl<S: Storage> Storage for EncryptedStorage<S> {
 
     fn is_blocking(&self) -> bool {
         self.storage.is_blocking()
+    }
+
+    /// Encrypts the messages. The writer still reads control records and checkpoints, to learn which
+    /// format of the data directory they need.
+    fn prepare(&self, store: &mut WriteBatch) {
+        let Some(keyring) = &self.keyring else { return };
+        for record in store.records.iter_mut().filter(|record| record.header().is_message) {
+            *record = keyring.encrypt_entry(store.partition, record);
+        }
     }
 
     async fn write(&self, batch: &Batch) -> Result<(), CommitError> {
@@ -216,7 +227,10 @@ fn encrypt(keyring: &Keyring, batch: &Batch) -> Result<Batch, CommitError> {
 
 fn encrypt_store(keyring: &Keyring, store: &WriteBatch) -> WriteBatch {
     let partition = store.partition;
-    let records = store.records.iter().map(|record| keyring.encrypt_entry(partition, record));
+    let records = store.records.iter().map(|record| match is_encrypted_entry(record) {
+        true => record.clone(),
+        false => keyring.encrypt_entry(partition, record),
+    });
     let checkpoint = store.checkpoint.as_ref().map(|checkpoint| {
         if is_planted("checkpoint-stored-in-clear") {
             return checkpoint.clone();

@@ -194,6 +194,11 @@ pub trait Storage: Clone + Send + Sync + 'static {
         Self::IS_BLOCKING
     }
 
+    /// Does a part of the work of [`write`](Self::write) in advance. All shards call it at once, so
+    /// that the one writer has less to do.
+    #[doc(hidden)]
+    fn prepare(&self, _store: &mut WriteBatch) {}
+
     /// Writes a batch, which may be lost until it is synced. Called by one task at a time, possibly
     /// during a sync.
     ///
