@@ -50,6 +50,9 @@ const UNSYNCED_BATCHES_MAX: usize = 4;
 /// Maximum time that a write which no caller awaits is delayed for batching. Submitting an awaited
 /// job ends the delay.
 const UNAWAITED_LINGER: Duration = Duration::from_millis(5);
+/// The delay ends when the writer has rested this many times as long as its previous write took.
+/// Consumers wait for the sync, so a node with few writes should not put it off.
+const LINGER_PER_WRITE_TIME: u32 = 4;
 /// Maximum number of jobs queued for the writer.
 pub(crate) const QUEUE_JOBS_MAX: usize = 4_096;
 /// Delay before retrying a write to a full disk.
@@ -121,6 +124,8 @@ pub(crate) struct Writer<D: Disk> {
     queue: Queue,
     /// The time to retry jobs that failed for lack of space.
     retry_at: Option<Instant>,
+    /// The time until which jobs that no caller awaits are delayed.
+    lingers_until: Instant,
     written: mpsc::Sender<Callbacks>,
     /// The number of batches that the syncer has yet to complete.
     unsynced: Arc<AtomicUsize>,
@@ -227,6 +232,7 @@ impl<D: Disk> Writer<D> {
             awaited,
             queue: Queue::default(),
             retry_at: None,
+            lingers_until: next_usage_check,
             written,
             unsynced,
             syncer_ended,
@@ -304,9 +310,13 @@ impl<D: Disk> Writer<D> {
             }
 
             while let Some(job) = self.queue.next() {
+                let began = Instant::now();
                 self.disk_wait.begin(Waiter::Writer);
                 self.write(job).await?;
                 self.disk_wait.end(Waiter::Writer);
+                let ended = Instant::now();
+                let rest = (ended - began) * LINGER_PER_WRITE_TIME;
+                self.lingers_until = ended + rest.min(UNAWAITED_LINGER);
                 self.check_disk_usage().await;
             }
         }
@@ -322,13 +332,20 @@ impl<D: Disk> Writer<D> {
         }
     }
 
-    /// Delays the jobs in `fresh`, which no caller awaits, for up to `UNAWAITED_LINGER` so that
-    /// later jobs can join their batch.
+    /// Delays the jobs in `fresh`, which no caller awaits, so that later jobs can join their batch.
     async fn linger(&mut self, fresh: &mut Vec<Job>) {
-        tokio::select! {
-            biased;
-            () = self.awaited.notified() => {}
-            () = tokio::time::sleep(UNAWAITED_LINGER) => {}
+        let now = Instant::now();
+        // Only with a blocking storage does the time of a write include its sync.
+        let until = match self.storage.is_blocking() {
+            true => self.lingers_until,
+            false => now + UNAWAITED_LINGER,
+        };
+        if until > now {
+            tokio::select! {
+                biased;
+                () = self.awaited.notified() => {}
+                () = tokio::time::sleep_until(until) => {}
+            }
         }
         self.receive_queued(fresh);
     }
