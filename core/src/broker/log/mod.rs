@@ -499,8 +499,10 @@ impl Replica {
         let has_grown = entries >= entries_max
             || Limit::CheckpointBytes.is_reached(bytes_since, CHECKPOINT_BYTES);
         // A checkpoint rewrites the whole state, so a large state waits for as many bytes of log.
+        // Saved ids wait for more: they are there because the partition is busy.
+        let cost = || state_bytes.max(PINNED_BYTES_PER_ID as usize * self.state.dedup.saved_len());
         let is_worthwhile =
-            has_grown && bytes_since + Limit::SmallStateBytes.get(SMALL_STATE_BYTES) >= state_bytes;
+            has_grown && bytes_since + Limit::SmallStateBytes.get(SMALL_STATE_BYTES) >= cost();
         let is_wanted = due || (entries > 0 && is_worthwhile);
         if !self.may_checkpoint() || !is_wanted {
             return None;

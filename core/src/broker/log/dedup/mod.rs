@@ -240,7 +240,12 @@ impl DedupWindow {
 
     fn first_unsaved(&self) -> Option<&DedupEntry> {
         let front = self.ids.front().filter(|first| first.at >= self.saved_below);
-        front.or_else(|| self.ids.get(self.ids.count_before(|entry| entry.at < self.saved_below)))
+        front.or_else(|| self.ids.get(self.saved_len()))
+    }
+
+    /// The number of ids that checkpoints hold.
+    pub(super) fn saved_len(&self) -> usize {
+        self.ids.count_before(|entry| entry.at < self.saved_below)
     }
 
     /// The approximate size of the entries below `index` that stay on disk for their ids.
