@@ -103,9 +103,10 @@ impl File for SegmentFile {
         self.0.write_all_at(bytes, position)
     }
 
-    fn write_both_at(&self, position: u64, first: &[u8], second: &[u8]) -> io::Result<()> {
-        let mut parts = &mut [IoSlice::new(first), IoSlice::new(second)][..];
-        let end = position + (first.len() + second.len()) as u64;
+    fn write_parts_at(&self, position: u64, parts: &[Bytes]) -> io::Result<()> {
+        let end = position + parts.iter().map(|part| part.len() as u64).sum::<u64>();
+        let mut slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(part)).collect();
+        let mut parts = &mut slices[..];
         let mut at = position;
         while at < end {
             let written = retry_on_intr(|| pwritev(&self.0, parts, at))?;

@@ -13,16 +13,16 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use sprawl_core::small_limits::Limit;
 
 use crate::storage::{CommitError, Usage};
 
-/// Bytes that an [`Appender`] collects for one write. They fit in the processor's cache.
+/// Bytes that an [`Appender`] collects for one write.
 const APPEND_BUFFER_BYTES: usize = 256 << 10;
-/// The size above which a copy into that buffer costs more than the system call that it saves.
-const COPIED_BYTES_MAX: usize = 32 << 10;
+/// The size up to which it is cheaper to copy bytes together than to write them as separate parts.
+const COPIED_BYTES_MAX: usize = 4 << 10;
 
 /// One directory of a file system. All operations may block.
 pub trait FileSystem: Send + Sync {
@@ -91,17 +91,14 @@ pub trait File: Send + Sync {
     /// Any I/O error. A part of the bytes may have been written.
     fn write_at(&self, position: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Writes all of `first`, and all of `second` behind it.
+    /// Writes all of `parts`, one behind the other.
     ///
     /// # Errors
     ///
     /// As [`write_at`](Self::write_at).
     #[doc(hidden)]
-    fn write_both_at(&self, position: u64, first: &[u8], second: &[u8]) -> io::Result<()> {
-        if !first.is_empty() {
-            self.write_at(position, first)?;
-        }
-        self.write_at(position + first.len() as u64, second)
+    fn write_parts_at(&self, position: u64, parts: &[Bytes]) -> io::Result<()> {
+        self.write_at(position, &parts.concat())
     }
 
     /// Returns the length of the file.
@@ -181,17 +178,26 @@ impl fmt::Display for FileId {
     }
 }
 
-/// Appends to a file. Small parts are collected in a buffer, and large ones are not copied.
+/// Appends to a file in large writes, without copying large entries.
 pub(super) struct Appender {
     file: Arc<dyn File>,
-    /// The position of the buffer's first byte.
+    /// The position of the first byte that has not been written.
     written: u64,
-    buffer: Vec<u8>,
+    /// The bytes that have not been written: first `parts`, and then `buffer`.
+    parts: Vec<Bytes>,
+    buffer: BytesMut,
+    unwritten_bytes: usize,
 }
 
 impl Appender {
     pub(super) fn new(file: Arc<dyn File>, position: u64) -> Self {
-        Self { file, written: position, buffer: Vec::new() }
+        Self {
+            file,
+            written: position,
+            parts: Vec::new(),
+            buffer: BytesMut::new(),
+            unwritten_bytes: 0,
+        }
     }
 
     pub(super) fn file(&self) -> &Arc<dyn File> {
@@ -200,37 +206,59 @@ impl Appender {
 
     /// The position of the next byte.
     pub(super) fn position(&self) -> u64 {
-        self.written + self.buffer.len() as u64
+        self.written + self.unwritten_bytes as u64
     }
 
+    /// Appends a copy of `bytes`.
     pub(super) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if bytes.len() > Limit::AppendBufferBytes.get(COPIED_BYTES_MAX) {
-            self.file.write_both_at(self.written, &self.buffer, bytes)?;
-            self.written = self.position() + bytes.len() as u64;
-            self.buffer.clear();
-            return Ok(());
-        }
-        if self.buffer.len() + bytes.len() > Limit::AppendBufferBytes.get(APPEND_BUFFER_BYTES) {
-            self.flush()?;
-        }
         self.buffer.extend_from_slice(bytes);
-        Ok(())
+        self.on_appended(bytes.len())
+    }
+
+    /// Appends `bytes`, and copies them only if they are few.
+    pub(super) fn append_shared(&mut self, bytes: &Bytes) -> io::Result<()> {
+        if bytes.len() <= Limit::AppendBufferBytes.get(COPIED_BYTES_MAX) {
+            return self.append(bytes);
+        }
+        self.end_buffer();
+        self.parts.push(bytes.clone());
+        self.on_appended(bytes.len())
     }
 
     pub(super) fn flush(&mut self) -> io::Result<()> {
-        if !self.buffer.is_empty() {
-            self.file.write_at(self.written, &self.buffer)?;
-            self.written += self.buffer.len() as u64;
-            self.buffer.clear();
+        self.end_buffer();
+        if !self.parts.is_empty() {
+            self.file.write_parts_at(self.written, &self.parts)?;
+            self.reset(self.position());
         }
         Ok(())
     }
 
     /// Discards everything from `position` on.
     pub(super) fn truncate(&mut self, position: u64) -> io::Result<()> {
-        self.buffer.clear();
-        self.written = position;
+        self.reset(position);
         self.file.truncate(position)
+    }
+
+    fn on_appended(&mut self, bytes: usize) -> io::Result<()> {
+        self.unwritten_bytes += bytes;
+        if self.unwritten_bytes > Limit::AppendBufferBytes.get(APPEND_BUFFER_BYTES) {
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    fn end_buffer(&mut self) {
+        if !self.buffer.is_empty() {
+            self.parts.push(self.buffer.split().freeze());
+        }
+    }
+
+    fn reset(&mut self, position: u64) {
+        self.written = position;
+        self.parts.clear();
+        self.buffer.clear();
+        self.unwritten_bytes = 0;
     }
 }
 

@@ -107,7 +107,7 @@ impl Extent {
 /// Writes an entry as part of an extent.
 pub(super) fn append_entry(appender: &mut Appender, record: &Record) -> io::Result<()> {
     appender.append(&(record.len() as u32).to_le_bytes())?;
-    appender.append(record.bytes())
+    appender.append_shared(record.bytes())
 }
 
 /// A range of a partition's log that is stored in one file.
