@@ -8,7 +8,7 @@ use sprawl_io::handle::NodeHandle;
 use sprawl_server_backups::Backups;
 use sprawl_server_http::api;
 use sprawl_server_http::api::{ApiState, ClientListener, ListenerProtocol, StartOption};
-use sprawl_server_http::net::connection::{ConnectionContext, PING_INTERVAL, serve_connection};
+use sprawl_server_http::net::connection::{ConnectionContext, PING_INTERVAL, Site, serve_site};
 use sprawl_server_jobs::{Connectors, Jobs};
 use sprawl_server_kafka::Kafka;
 use sprawl_server_mirrors::Mirrors;
@@ -147,7 +147,8 @@ pub async fn serve_with_options(
             stopping: CancellationToken::new(),
         };
         let slots = ConnectionSlots::new(HEALTH_CONNECTIONS_MAX);
-        tokio::spawn(acceptor.of(ClientProtocol::Http, &slots).run(listener, ctx, spawn_plain));
+        let accept_loop = acceptor.of(ClientProtocol::Http, &slots);
+        tokio::spawn(accept_loop.run(listener, ctx.into(), spawn_plain));
     }
     let slots = ConnectionSlots::new(limits.connections_max);
     let mqtt_slots =
@@ -156,7 +157,8 @@ pub async fn serve_with_options(
     let accepting = acceptor.http(
         listeners.api,
         &slots,
-        api::router(state, origins.clone()),
+        api::router(state.clone(), origins.clone()),
+        api::ShortPath::new(state, origins.clone()),
         ClientProtocol::Http,
     );
     let kafka = acceptor.kafka(protocols.kafka, protocols.kafka_default_partitions, kafka, &slots);
@@ -166,7 +168,7 @@ pub async fn serve_with_options(
     #[cfg(not(madsim))]
     let grpc = protocols.grpc.map(|listener| {
         let router = sprawl_server_grpc::router(service.clone());
-        acceptor.http(listener, &slots, router, ClientProtocol::Grpc)
+        acceptor.http(listener, &slots, router, None, ClientProtocol::Grpc)
     });
     #[cfg(madsim)]
     let grpc = None::<std::future::Pending<Infallible>>;
@@ -348,6 +350,7 @@ impl Acceptor<'_> {
         listener: TcpListener,
         slots: &ConnectionSlots,
         router: axum::Router,
+        short_path: Option<api::ShortPath>,
         protocol: ClientProtocol,
     ) -> Infallible {
         let ping_interval = match protocol {
@@ -364,7 +367,7 @@ impl Acceptor<'_> {
             ping_interval,
             stopping: self.shutdown.clone(),
         };
-        self.of(protocol, slots).run(listener, ctx, spawn).await
+        self.of(protocol, slots).run(listener, Site { ctx, short_path }, spawn).await
     }
 
     /// Hands each connection to `front_end`, with TLS if it is configured.
@@ -390,20 +393,20 @@ async fn if_on(accepting: Option<impl Future<Output = Infallible>>) -> Infallibl
     accepting.await
 }
 
-fn spawn_plain(stream: TcpStream, permit: ConnectionPermit, ctx: ConnectionContext) {
-    tokio::spawn(serve_connection(stream, permit, ctx));
+fn spawn_plain(stream: TcpStream, permit: ConnectionPermit, site: Site) {
+    tokio::spawn(serve_site(stream, permit, site));
 }
 
 /// Returns the function that spawns the task of an HTTP connection.
 #[cfg(not(madsim))]
 fn api_connection_server(
     tls: Option<Arc<sprawl_server_service::tls::ClientTls>>,
-) -> impl Fn(TcpStream, ConnectionPermit, ConnectionContext) + Clone + Send + 'static {
+) -> impl Fn(TcpStream, ConnectionPermit, Site) + Clone + Send + 'static {
     use sprawl_server_http::net::https;
-    move |stream, permit: ConnectionPermit, ctx| {
-        let Some(tls) = tls.clone() else { return spawn_plain(stream, permit, ctx) };
+    move |stream, permit: ConnectionPermit, site| {
+        let Some(tls) = tls.clone() else { return spawn_plain(stream, permit, site) };
         let connection = permit.connection.clone();
         let permit = move |verified| front_ends::with_certificate(permit, verified);
-        tokio::spawn(https::serve_connection(stream, connection, tls, permit, ctx));
+        tokio::spawn(https::serve_site(stream, connection, tls, permit, site));
     }
 }

@@ -32,6 +32,9 @@ const PREVIEW_CHARS: usize = 60;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Lists the dead letters of a topic, oldest first
+    ///
+    /// TOPIC is the topic on which a message failed. PARTITION and OFFSET are its position in the
+    /// dead-letter topic, which is what `redrive --offsets` takes.
     List {
         #[command(flatten)]
         selection: Selection,

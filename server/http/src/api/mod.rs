@@ -27,6 +27,8 @@ pub use cluster::status::{ClientListener, ListenerProtocol};
 use monitoring::http_metrics::HttpMetrics;
 #[cfg(not(madsim))]
 pub use monitoring::otlp::start_metric_export;
+#[doc(hidden)]
+pub use short_path::ShortPath;
 
 mod audit;
 mod auth;
@@ -53,6 +55,7 @@ mod registry;
 mod request_spans;
 mod routes;
 mod same_origin;
+mod short_path;
 mod sse;
 mod store;
 mod streams;

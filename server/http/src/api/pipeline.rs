@@ -4,7 +4,7 @@
 //! permission; compression, the audit log and connection quotas; and the handler.
 //!
 //! Each axum layer costs several allocations per request, so the steps share two layers, or one if
-//! no access check lies between them.
+//! no access check lies between them. [`super::short_path`] runs the same steps without a router.
 
 use std::sync::Arc;
 
@@ -26,28 +26,46 @@ pub(super) struct Outer {
     pub(super) includes_inner: bool,
 }
 
-/// The outer layer: applies CORS, and counts, times and logs each response. Never logs a body.
+/// The outer layer of the router.
 pub(super) async fn outer(
-    State(state): State<Arc<Outer>>,
+    State(outer): State<Arc<Outer>>,
     request: Request,
     next: Next,
 ) -> Response {
-    let began = Instant::now();
-    let Outer { state, origins, includes_inner } = &*state;
-    let method = request.method().clone();
     let route = request.extensions().get::<MatchedPath>().cloned();
-    let is_registry = request.uri().path().starts_with(registry::PREFIX);
+    let route = route.as_ref().map(MatchedPath::as_str);
     let next = |request| async {
-        match includes_inner {
-            true => inner(State(state.clone()), request, next).await,
+        match outer.includes_inner {
+            true => inner_steps(&outer.state, route, request, |request| next.run(request)).await,
             false => next.run(request).await,
         }
     };
+    outer_steps(&outer.state, &outer.origins, route, request, next).await
+}
+
+/// The inner layer of the router.
+pub(super) async fn inner(State(state): State<ApiState>, request: Request, next: Next) -> Response {
+    let route = request.extensions().get::<MatchedPath>().cloned();
+    let route = route.as_ref().map(MatchedPath::as_str);
+    inner_steps(&state, route, request, |request| next.run(request)).await
+}
+
+/// Applies CORS, and counts, times and logs each response. Never logs a body.
+pub(super) async fn outer_steps<F: Future<Output = Response>>(
+    state: &ApiState,
+    origins: &AllowedOrigins,
+    route: Option<&str>,
+    request: Request,
+    next: impl FnOnce(Request) -> F,
+) -> Response {
+    let began = Instant::now();
+    let method = request.method().clone();
+    let is_registry = request.uri().path().starts_with(registry::PREFIX);
     let mut response = cors::apply(origins, request, next).await;
     if is_registry {
         response = Box::pin(registry::add_error_fields(response)).await;
     }
-    let route = route.as_ref().map_or("none", MatchedPath::as_str);
+    let route = route.unwrap_or("none");
     let status = response.status().as_u16();
     let latency = began.elapsed();
     state.http_metrics.record(route, status, latency);
@@ -58,27 +76,29 @@ pub(super) async fn outer(
     response
 }
 
-/// The inner layer: compression, the audit log and connection quotas, from the outside in.
-pub(super) async fn inner(State(state): State<ApiState>, request: Request, next: Next) -> Response {
+/// Applies compression, the audit log and connection quotas, from the outside in.
+pub(super) async fn inner_steps<F: Future<Output = Response>>(
+    state: &ApiState,
+    route: Option<&str>,
+    request: Request,
+    next: impl FnOnce(Request) -> F,
+) -> Response {
     let service = &state.service;
     #[cfg(not(madsim))]
     let coding = super::compress::accepted_coding(request.headers());
     let pending = if service.is_auditing()
-        && let Some(route) = request.extensions().get::<MatchedPath>()
-        && let Some(action) = routes::audit_action(request.method(), route.as_str())
+        && let Some(route) = route
+        && let Some(action) = routes::audit_action(request.method(), route)
     {
         audit::record::begin(service, &request, action)
     } else {
         None
     };
-    let joining = match service.check_joined() {
-        Err(error) if request.extensions().get::<MatchedPath>().is_some() => Some(error),
-        Ok(()) | Err(_) => None,
-    };
+    let joining = service.check_joined().err().filter(|_| route.is_some());
 
-    let mut response = match quotas::limit_connections(service, &request) {
+    let mut response = match quotas::limit_connections(service, route, &request) {
         Some(rejection) => rejection,
-        None => next.run(request).await,
+        None => next(request).await,
     };
 
     // A joining node may not know yet what exists, so the client must retry and not trust a 404.

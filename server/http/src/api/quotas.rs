@@ -1,7 +1,7 @@
 //! /quotas: creates, lists, describes, replaces and deletes quotas. Also the middleware that counts
 //! connections.
 
-use axum::extract::{MatchedPath, Request as HttpRequest, State};
+use axum::extract::{Request as HttpRequest, State};
 use axum::http::header::CONNECTION;
 use axum::http::{HeaderValue, Method, StatusCode, Version};
 use axum::response::{IntoResponse as _, Response};
@@ -273,12 +273,16 @@ pub(super) async fn delete_quota(
 
 /// Counts the connection of an authenticated request towards its principal's quotas. Returns the
 /// rejection if one of them has no room.
-pub(super) fn limit_connections(service: &Service, request: &HttpRequest) -> Option<Response> {
+pub(super) fn limit_connections(
+    service: &Service,
+    route: Option<&str>,
+    request: &HttpRequest,
+) -> Option<Response> {
     if !service.has_quotas() && !service.checks_permissions() {
         return None;
     }
     let caller = caller(request.extensions());
-    let route = request.extensions().get().map_or("", MatchedPath::as_str);
+    let route = route.unwrap_or_default();
     let is_publish = request.method() == Method::POST
         && ["/publish", "/batch", "/messages", "/append"].iter().any(|end| route.ends_with(end));
     let is_consume = request.method() == Method::GET

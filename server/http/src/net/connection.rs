@@ -9,6 +9,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::response::Response;
+use futures_util::future::{Either, FutureExt as _};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
@@ -22,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
 use super::write_timeout::WriteTimeout;
+use crate::api::ShortPath;
 
 /// Maximum number of concurrent requests on one HTTP/2 connection.
 #[cfg(not(madsim))]
@@ -45,21 +47,43 @@ pub struct ConnectionContext {
     pub stopping: CancellationToken,
 }
 
+/// The context of a listener's connections, with the short path if it serves the full API.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Site {
+    /// The router and the limits.
+    pub ctx: ConnectionContext,
+    /// Answers some requests instead of the router.
+    pub short_path: Option<ShortPath>,
+}
+
+impl From<ConnectionContext> for Site {
+    fn from(ctx: ConnectionContext) -> Self {
+        Self { ctx, short_path: None }
+    }
+}
+
 /// Serves one connection until it closes.
 pub async fn serve_connection(stream: TcpStream, permit: ConnectionPermit, ctx: ConnectionContext) {
+    serve_site(stream, permit, ctx.into()).await;
+}
+
+/// Like [`serve_connection`], with a short path.
+#[doc(hidden)]
+pub async fn serve_site(stream: TcpStream, permit: ConnectionPermit, site: Site) {
     let stream = TrackedStream::new(stream, permit.connection.clone());
-    let stream = LazyFlush::new(WriteTimeout::new(stream, ctx.limits.write_wait_max));
-    serve_stream(stream, permit, &ctx).await;
+    let stream = LazyFlush::new(WriteTimeout::new(stream, site.ctx.limits.write_wait_max));
+    serve_stream(stream, permit, &site).await;
 }
 
 /// Serves HTTP on an open stream until it closes.
 pub(super) async fn serve_stream(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     permit: ConnectionPermit,
-    ctx: &ConnectionContext,
+    site: &Site,
 ) {
     let connection = permit.connection.clone();
-    if let Err(error) = serve_http(stream, permit, ctx).await {
+    if let Err(error) = serve_http(stream, permit, site).await {
         if error.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse) {
             connection.refuse(Refusal::Protocol, &error);
         }
@@ -73,38 +97,39 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     permit: ConnectionPermit,
-    ctx: &ConnectionContext,
+    site: &Site,
 ) -> Result<(), BoxError> {
-    http1(stream, permit, ctx).await
+    http1(stream, permit, site).await
 }
 
 #[cfg(not(madsim))]
 async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     permit: ConnectionPermit,
-    ctx: &ConnectionContext,
+    site: &Site,
 ) -> Result<(), BoxError> {
     use super::preface::{HttpVersion, detect_version};
+    let ctx = &site.ctx;
     let opened = tokio::select! {
         biased;
         opened = detect_version(stream, ctx.limits.head_wait_max) => opened,
         () = ctx.stopping.cancelled() => return Ok(()),
     };
     match opened? {
-        (HttpVersion::Http1, stream) => http1(stream, permit, ctx).await,
-        (HttpVersion::Http2, stream) => http2(stream, permit, ctx).await,
+        (HttpVersion::Http1, stream) => http1(stream, permit, site).await,
+        (HttpVersion::Http2, stream) => http2(stream, permit, site).await,
     }
 }
 
 async fn http1(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     permit: ConnectionPermit,
-    ctx: &ConnectionContext,
+    site: &Site,
 ) -> Result<(), BoxError> {
-    let router = ctx.router.clone();
-    let service = hyper::service::service_fn(move |request| {
-        handle_request(router.clone(), request, permit.clone())
-    });
+    let ctx = &site.ctx;
+    let site = site.clone();
+    let service =
+        hyper::service::service_fn(move |request| handle_request(&site, request, permit.clone()));
     let connection = http1::Builder::new()
         .timer(ClockTimer)
         .header_read_timeout(ctx.limits.head_wait_max)
@@ -120,14 +145,15 @@ async fn http1(
 async fn http2(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     permit: ConnectionPermit,
-    ctx: &ConnectionContext,
+    site: &Site,
 ) -> Result<(), BoxError> {
     use super::h2::{StreamExecutor, chunked};
-    let router = ctx.router.clone();
+    let ctx = &site.ctx;
+    let site = site.clone();
     let (liveness, stream) = sprawl_server_service::net::liveness::Liveness::watch(stream);
     let service = hyper::service::service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(liveness.clone());
-        let response = handle_request(router.clone(), request, permit.clone());
+        let response = handle_request(&site, request, permit.clone());
         async move { chunked(response.await?) }
     });
     let head_bytes_max = u32::try_from(HEAD_BYTES_MAX).unwrap_or(u32::MAX);
@@ -149,6 +175,8 @@ async fn run_until_shutdown<C: Future<Output = hyper::Result<()>>>(
     shutdown: &CancellationToken,
     finish: impl FnOnce(Pin<&mut C>),
 ) -> Result<(), BoxError> {
+    // Each poll locks the token, so a shared one would be contended.
+    let shutdown = shutdown.child_token();
     tokio::select! {
         biased;
         ended = connection.as_mut() => return Ok(ended?),
@@ -158,14 +186,19 @@ async fn run_until_shutdown<C: Future<Output = hyper::Result<()>>>(
     Ok(connection.await?)
 }
 
-async fn handle_request(
-    router: Router,
+fn handle_request(
+    site: &Site,
     mut request: hyper::Request<Incoming>,
     mut permit: ConnectionPermit,
-) -> Result<Response, Infallible> {
+) -> impl Future<Output = Result<Response, Infallible>> + use<> {
     permit.on_request(request.headers());
     request.extensions_mut().insert(permit);
-    router.oneshot(request.map(Body::new)).await
+    let request = request.map(Body::new);
+    match site.short_path.as_ref().zip(ShortPath::route_of(&request)) {
+        // Without the box, each idle connection would keep room for this large future.
+        Some((path, route)) => Either::Left(Box::pin(path.clone().serve(route, request)).map(Ok)),
+        None => Either::Right(site.ctx.router.clone().oneshot(request)),
+    }
 }
 
 /// A hyper timer backed by the runtime's clock, which may be simulated.

@@ -27,10 +27,22 @@ pub(in crate::api) async fn authenticate(
     next: Next,
 ) -> Response {
     let route = route.as_ref().map_or("", MatchedPath::as_str);
-    if is_public(route, &request) {
-        return next.run(request).await;
+    match attach_caller(&service, route, &mut request).await {
+        Ok(()) => next.run(request).await,
+        Err(problem) => problem.into_response(),
     }
-    let authorization = take_authorization(route, &mut request);
+}
+
+/// The step of [`authenticate`], for a request whose route is known.
+pub(in crate::api) async fn attach_caller(
+    service: &Service,
+    route: &str,
+    request: &mut Request,
+) -> Result<(), Problem> {
+    if is_public(route, request) {
+        return Ok(());
+    }
+    let authorization = take_authorization(route, request);
     let permit = connection(request.extensions());
     let caller = permit.caller(Protocol::Http);
     let certificate = permit.certificate.clone();
@@ -42,13 +54,9 @@ pub(in crate::api) async fn authenticate(
         (None, Some(certificate)) => Presented::Certificate(certificate),
         (None, None) => Presented::Nothing(MISSING),
     };
-    match service.authenticate(caller, presented).await {
-        Ok(caller) => {
-            request.extensions_mut().insert(caller);
-            next.run(request).await
-        }
-        Err(error) => Problem::from(error).into_response(),
-    }
+    let caller = service.authenticate(caller, presented).await?;
+    request.extensions_mut().insert(caller);
+    Ok(())
 }
 
 fn is_public(route: &str, request: &Request) -> bool {

@@ -21,7 +21,7 @@ pub(crate) enum ResponseFormat {
 
 impl ResponseFormat {
     /// Chooses binary only if `Accept` names it, and does not prefer JSON.
-    fn negotiate(headers: &HeaderMap) -> Self {
+    pub(crate) fn negotiate(headers: &HeaderMap) -> Self {
         let binary = weight(headers, MEDIA_TYPE);
         if binary > 0.0 && binary >= weight(headers, "application/json") {
             Self::Binary

@@ -89,6 +89,7 @@ impl<S: Send + Sync> FromRequestParts<S> for PartitionPath {
 
 /// The query parameters of a request. A handler takes each parameter that it supports, then calls
 /// `finish` to reject the rest.
+#[derive(Default)]
 pub(crate) struct Query(Vec<(String, String)>);
 
 impl<S: Send + Sync> FromRequestParts<S> for Query {

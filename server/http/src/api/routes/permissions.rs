@@ -17,7 +17,7 @@ use utoipa::Modify;
 use utoipa::openapi::OpenApi;
 
 use super::permission_of;
-use crate::api::ApiState;
+use crate::api::{ApiState, caller};
 use crate::console;
 use crate::problem::{Kind, Problem, Stored};
 
@@ -84,23 +84,32 @@ pub(in crate::api) fn enforce(router: Router<ApiState>, state: &ApiState) -> Rou
 
 async fn check_route(
     State(service): State<Service>,
-    caller: Caller,
     route: MatchedPath,
     request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
+    let request = permitted(&service, route.as_str(), request).await?;
+    Ok(next.run(request).await)
+}
+
+/// Returns the request if its caller has the permission that `route` declares.
+pub(in crate::api) async fn permitted(
+    service: &Service,
+    route: &str,
+    request: Request,
+) -> Result<Request, Problem> {
     let (mut parts, body) = request.into_parts();
-    let Some(permission) = permission_of(parts.method.as_str(), route.as_str()) else {
-        let detail = format!("{} {} declares no permission", parts.method, route.as_str());
+    let Some(permission) = permission_of(parts.method.as_str(), route) else {
+        let detail = format!("{} {route} declares no permission", parts.method);
         return Err(Problem::new(Kind::PermissionDenied, detail));
     };
     let params = RawPathParams::from_request_parts(&mut parts, &()).await.ok();
-    let checked = permission.check(&service, &caller, &parts, params.as_ref());
+    let checked = permission.check(service, &caller(&parts.extensions), &parts, params.as_ref());
     checked.map_err(|problem| match permission {
         Permission::Topic(Action::Publish) => problem.of_publish(None, Stored::No),
         _ => problem,
     })?;
-    Ok(next.run(Request::from_parts(parts, body)).await)
+    Ok(Request::from_parts(parts, body))
 }
 
 impl Permission {
