@@ -26,8 +26,10 @@ use bytes::{Bytes, BytesMut};
 
 use super::control::ControlRecord;
 use super::draft::{Draft, PublishOptions};
+use super::id_list::is_dedup_record;
 use super::message::{BatchPosition, ExtendedFrame, ExtendedMessage, MessageKey, WriterBatch};
 use super::pack::PACK_MESSAGES_MAX;
+use super::survivor_block::is_compressed_block;
 use crate::checksum::{crc32c, crc32c_append};
 use crate::ids::{BadNumber, EntryIndex, Epoch, NUMBER_MAX, Offset, PartitionId, Priority};
 use crate::level::{BASE_LEVEL, GROUPS_LEVEL, PACKS_LEVEL, Versioned};
@@ -206,7 +208,8 @@ pub struct Record {
 
 impl Versioned for Record {
     fn level(&self) -> u32 {
-        if self.is_pack() || super::survivor_block::is_compressed_block(self) {
+        // A list of ids is slow to decode, and the node's one writer asks for every entry's level.
+        if self.is_pack() || is_dedup_record(self) || is_compressed_block(self) {
             return PACKS_LEVEL;
         }
         if self.is_extended() {

@@ -2,8 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::entry::Record;
 use crate::ids::EntryIndex;
 use crate::time::WallTime;
+use crate::wire;
+
+/// The start of the frame of a `ControlRecord::Dedup`: its format, and the number of that variant.
+const FRAME_START: [u8; 2] = [wire::FORMAT, 19];
 
 /// A control record about the dedup window.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -56,5 +61,25 @@ impl IdList {
     /// Whether one entry has the ids of several of this partition's messages.
     pub(super) fn has_packs(&self) -> bool {
         self.ids.iter().any(|one| one.entries == 0 && one.partition.is_none())
+    }
+}
+
+/// Whether an entry holds a [`DedupRecord`], without decoding it.
+pub(super) fn is_dedup_record(record: &Record) -> bool {
+    !record.header().is_message
+        && record.frame_and_payload().is_ok_and(|(frame, _)| frame.starts_with(&FRAME_START))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::broker::log::control::ControlRecord;
+    use crate::level::{PACKS_LEVEL, Versioned as _};
+
+    #[test]
+    fn dedup_record_is_recognized_by_the_start_of_its_frame() {
+        let record = ControlRecord::Dedup(Box::new(DedupRecord::Evicted { below: EntryIndex(7) }));
+        assert!(wire::encode(&record).starts_with(&FRAME_START));
+        assert_eq!(record.level(), PACKS_LEVEL);
     }
 }
