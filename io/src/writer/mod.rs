@@ -53,6 +53,8 @@ const UNAWAITED_LINGER: Duration = Duration::from_millis(5);
 /// The delay ends when the writer has rested this many times as long as its previous write took.
 /// Consumers wait for the sync, so a node with few writes should not put it off.
 const LINGER_PER_WRITE_TIME: u32 = 4;
+/// A timer rounds up to this, so a shorter delay is left out.
+const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 /// Maximum number of jobs queued for the writer.
 pub(crate) const QUEUE_JOBS_MAX: usize = 4_096;
 /// Delay before retrying a write to a full disk.
@@ -340,7 +342,7 @@ impl<D: Disk> Writer<D> {
             true => self.lingers_until,
             false => now + UNAWAITED_LINGER,
         };
-        if until > now {
+        if until > now + TIMER_RESOLUTION {
             tokio::select! {
                 biased;
                 () = self.awaited.notified() => {}
