@@ -186,6 +186,8 @@ impl DurableConsumer {
                 // Only `fill_buf` is cancellation-safe, so the timeout covers nothing else.
                 let filled = self.client.stream.fill_buf();
                 if tokio::time::timeout(RECEIVE_WAIT, filled).await.is_err() {
+                    // A cluster drops pulls until all of its servers know a new consumer.
+                    self.outstanding = 0;
                     break;
                 }
             }
