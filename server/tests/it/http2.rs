@@ -177,3 +177,54 @@ mod interop {
         assert_eq!(get(&node.address, "/health").status, 200);
     }
 }
+
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
+
+fn write_frame(socket: &mut TcpStream, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+    let length = (payload.len() as u32).to_be_bytes();
+    let frame = [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat();
+    socket.write_all(&frame).expect("write a frame");
+}
+
+/// Reads frames up to one that `is_last` accepts by its type and flags, and returns their types.
+fn read_frames(socket: &mut TcpStream, is_last: impl Fn(u8, u8) -> bool) -> Vec<u8> {
+    let mut kinds = Vec::new();
+    loop {
+        let mut header = [0; 9];
+        socket.read_exact(&mut header).expect("read a frame's header");
+        let length = u32::from_be_bytes([0, header[0], header[1], header[2]]);
+        socket.read_exact(&mut vec![0; length as usize]).expect("read a frame's payload");
+        kinds.push(header[3]);
+        if is_last(header[3], header[4]) {
+            return kinds;
+        }
+    }
+}
+
+#[test]
+fn stream_that_is_answered_before_its_body_arrives_is_not_reset() {
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let node = Node::start(&folder.path().join("data"));
+    let mut socket = TcpStream::connect(&node.address).expect("connect to the node");
+    socket.set_read_timeout(Some(Duration::from_secs(60))).expect("set a timeout");
+    socket.write_all(PREFACE).expect("write the preface");
+    write_frame(&mut socket, SETTINGS, 0, 0, &[]);
+    // HPACK for POST http://node/nowhere, with a content length of 4.
+    let head = b"\x83\x86\x04\x08/nowhere\x01\x04node\x0f\x0d\x014";
+    write_frame(&mut socket, HEADERS, END_HEADERS, 1, head);
+    read_frames(&mut socket, |kind, flags| kind == DATA && flags & END_STREAM != 0);
+
+    // The answer to a ping follows everything that the node has sent before.
+    write_frame(&mut socket, PING, 0, 0, &[0; 8]);
+    let mut later = read_frames(&mut socket, |kind, _| kind == PING);
+    write_frame(&mut socket, DATA, END_STREAM, 1, b"late");
+    write_frame(&mut socket, PING, 0, 0, &[0; 8]);
+    later.extend(read_frames(&mut socket, |kind, _| kind == PING));
+    assert!(!later.contains(&RST_STREAM), "{later:?}");
+}

@@ -128,8 +128,9 @@ async fn http1(
 ) -> Result<(), BoxError> {
     let ctx = &site.ctx;
     let site = site.clone();
-    let service =
-        hyper::service::service_fn(move |request| handle_request(&site, request, permit.clone()));
+    let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
+        handle_request(&site, request.map(Body::new), permit.clone())
+    });
     let connection = http1::Builder::new()
         .timer(ClockTimer)
         .header_read_timeout(ctx.limits.head_wait_max)
@@ -148,11 +149,13 @@ async fn http2(
     site: &Site,
 ) -> Result<(), BoxError> {
     use super::h2::{StreamExecutor, chunked};
+    use super::unread_body::DiscardOnDrop;
     let ctx = &site.ctx;
     let site = site.clone();
     let (liveness, stream) = sprawl_server_service::net::liveness::Liveness::watch(stream);
     let service = hyper::service::service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(liveness.clone());
+        let request = request.map(|body| Body::new(DiscardOnDrop::new(body)));
         let response = handle_request(&site, request, permit.clone());
         async move { chunked(response.await?) }
     });
@@ -188,12 +191,11 @@ async fn run_until_shutdown<C: Future<Output = hyper::Result<()>>>(
 
 fn handle_request(
     site: &Site,
-    mut request: hyper::Request<Incoming>,
+    mut request: hyper::Request<Body>,
     mut permit: ConnectionPermit,
 ) -> impl Future<Output = Result<Response, Infallible>> + use<> {
     permit.on_request(request.headers());
     request.extensions_mut().insert(permit);
-    let request = request.map(Body::new);
     match site.short_path.as_ref().zip(ShortPath::route_of(&request)) {
         // Without the box, each idle connection would keep room for this large future.
         Some((path, route)) => Either::Left(Box::pin(path.clone().serve(route, request)).map(Ok)),

@@ -7,4 +7,6 @@ pub(crate) mod h2;
 pub mod https;
 #[cfg(not(madsim))]
 pub(crate) mod preface;
+#[cfg(not(madsim))]
+mod unread_body;
 pub mod write_timeout;

@@ -126,7 +126,8 @@ fn too_large(limit: usize) -> Problem {
     )
 }
 
-async fn discard(body: &mut Body) {
+/// Reads the rest of a body without keeping it, up to [`DISCARDED_BYTES_MAX`].
+pub(crate) async fn discard(body: &mut Body) {
     let mut discarded = 0;
     while let Some(Ok(frame)) = body.frame().await {
         discarded += frame.data_ref().map_or(0, Bytes::len);
