@@ -1,4 +1,4 @@
-"""Measures backups of three nodes into MinIO. See docs/reference/benchmarks.md.
+"""Measures backups of three nodes into MinIO. See docs/reference/benchmarks-scale.md.
 
 Usage: SPRAWL_BINARIES=target/fast python3 -B tools/bench/backup.py [MEGABYTES]
 

@@ -1,4 +1,4 @@
-"""Measures a mirror's lag between two clusters of three nodes. See docs/reference/benchmarks.md.
+"""Measures a mirror's lag between two clusters. See docs/reference/benchmarks-scale.md.
 
 Usage: SPRAWL_BINARIES=target/fast python3 -B tools/bench/mirror_lag.py [RATE]
 """

@@ -1,4 +1,4 @@
-"""Measures MQTT beside mosquitto, and a fleet on three nodes. See docs/reference/benchmarks.md.
+"""Measures MQTT beside mosquitto, and a fleet of devices. See docs/reference/benchmarks-scale.md.
 
 Usage: SPRAWL_BINARIES=target/fast python3 -B tools/bench/mqtt.py rates|fleet [SCALE]
 

@@ -1,4 +1,4 @@
-"""Measures SQL jobs on auction bids, after the Nexmark benchmark. See docs/reference/benchmarks.md.
+"""Measures SQL jobs on auction bids, after Nexmark. See docs/reference/benchmarks-scale.md.
 
 Usage: SPRAWL_BINARIES=target/fast python3 -B tools/bench/nexmark.py [BIDS]
 """
