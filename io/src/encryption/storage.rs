@@ -50,8 +50,8 @@ impl<S: Storage> Storage for EncryptedStorage<S> {
         self.storage.is_blocking()
     }
 
-    /// Encrypts the messages. The writer still reads control records and checkpoints, to learn which
-    /// format of the data directory they need.
+    /// Encrypts the messages. The writer still reads control records and checkpoints, to learn
+    /// which format of the data directory they need.
     fn prepare(&self, store: &mut WriteBatch) {
         let Some(keyring) = &self.keyring else { return };
         for record in store.records.iter_mut().filter(|record| record.header().is_message) {
