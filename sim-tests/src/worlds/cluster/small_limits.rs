@@ -383,6 +383,10 @@ impl ClusterPlan {
             self.limits.restore(&[MqttAheadMessages, MqttBatchBytes]);
             // A lost connection that one call leaves out, and so its will, waits for a long poll.
             self.limits.0.remove(&MqttGoneConnections);
+            if is_slow {
+                // A tiny mailbox sends every delivery through the backlog, and its round trips.
+                self.limits.0.remove(&MqttMailbox);
+            }
         }
         let is_queued = self.limits.has(OpenTransactions);
         if let Some(kafka) = self.kafka.as_mut().filter(|kafka| kafka.is_kafka_4 && is_queued) {
