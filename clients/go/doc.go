@@ -8,7 +8,7 @@
 package sprawl
 
 // Version is the version of this module.
-const Version = "0.2.0"
+const Version = "0.3.0"
 
 // Ptr returns a pointer to value, for optional fields such as [Message.Priority].
 func Ptr[T any](value T) *T { return &value }

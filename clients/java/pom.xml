@@ -3,7 +3,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>dev.sprawl</groupId>
   <artifactId>sprawl-client</artifactId>
-  <version>0.2.0</version>
+  <version>0.3.0</version>
   <name>Sprawl client</name>
   <description>Java client for the Sprawl publish/subscribe broker</description>
 

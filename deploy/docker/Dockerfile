@@ -1,5 +1,5 @@
 # From the root of the repository:
-#   docker build -f deploy/docker/Dockerfile -t sprawl:0.2.0 \
+#   docker build -f deploy/docker/Dockerfile -t sprawl:0.3.0 \
 #     --build-arg SPRAWL_COMMIT="$(git rev-parse --short HEAD)" .
 
 # The runtime image must have the C and C++ libraries of the build image, or newer ones.

@@ -16,7 +16,7 @@ x-environment: &environment
   MINIO_SECRET_KEY: &minio-password ${MINIO_PASSWORD:-password-for-development-only}
 
 x-node: &node
-  image: ${SPRAWL_IMAGE:-sprawl:0.2.0}
+  image: ${SPRAWL_IMAGE:-sprawl:0.3.0}
   # The default image is local; node-1 builds it.
   pull_policy: never
   depends_on: [minio]

@@ -1,4 +1,4 @@
-# Build with this folder as the context: docker build -t sprawl-operator:0.2.0 deploy/operator
+# Build with this folder as the context: docker build -t sprawl-operator:0.3.0 deploy/operator
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY Cargo.toml Cargo.lock ./

@@ -214,7 +214,7 @@ spec:
                     type: boolean
                 type: object
               image:
-                default: sprawl:0.2.0
+                default: sprawl:0.3.0
                 description: Image of the nodes. A change starts a rolling upgrade.
                 pattern: ^\S+$
                 type: string

@@ -4,7 +4,7 @@ metadata:
   name: demo
 spec:
   replicas: 3
-  image: sprawl:0.2.0
+  image: sprawl:0.3.0
   storage:
     size: 10Gi
   resources:

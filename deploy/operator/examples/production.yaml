@@ -4,7 +4,7 @@ metadata:
   name: production
 spec:
   replicas: 3
-  image: sprawl:0.2.0
+  image: sprawl:0.3.0
   storage:
     size: 200Gi
     storageClassName: fast

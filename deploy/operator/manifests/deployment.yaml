@@ -27,7 +27,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: operator
-          image: sprawl-operator:0.2.0
+          image: sprawl-operator:0.3.0
           args: [run, "--listen=0.0.0.0:8080"]
           ports:
             - name: metrics
