@@ -7,6 +7,10 @@ use std::time::Duration;
 use crate::invariants::Findings;
 use crate::time::elapsed;
 
+/// The verdict on a run with `--until` that has found nothing, which does not mean that it passes.
+pub(crate) const PARTIAL_VERDICT: &str = "no invariant was violated up to this time; some are \
+    checked only at the end of a run, so omit --until to check them all";
+
 /// The condition on which a run stops early. The default never stops it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct StopCondition {

@@ -10,7 +10,7 @@ use super::select::RunSelector;
 use super::{exit, parse_duration};
 use crate::explain::{Heading, Timeline, render_page};
 use crate::trace::RunOptions;
-use crate::until::StopCondition;
+use crate::until::{PARTIAL_VERDICT, StopCondition};
 
 #[derive(Args)]
 pub(super) struct ExplainArgs {
@@ -60,7 +60,10 @@ impl ExplainArgs {
         })?;
         println!("wrote {} ({} KiB)", file.display(), text.len() >> 10);
         if result.violations().is_empty() {
-            println!("no invariant was violated");
+            match self.until {
+                Some(_) => println!("{PARTIAL_VERDICT}"),
+                None => println!("no invariant was violated"),
+            }
         }
         for (invariant, detail) in result.violations() {
             println!("{invariant}: {detail}");

@@ -12,7 +12,7 @@ use super::{exit, parse_duration};
 use crate::event_log::{LogFilter, PartitionName, StatusColumns, Verbosity};
 use crate::search::case::{RunResult, SeedSpec, TestCase, WorldKind};
 use crate::trace::RunOptions;
-use crate::until::StopCondition;
+use crate::until::{PARTIAL_VERDICT, StopCondition};
 
 /// The values of `--log`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -158,6 +158,9 @@ impl ReplayArgs {
             println!("{invariant}: {detail}");
         }
         if result.violations().is_empty() {
+            if self.until.is_some() {
+                eprintln!("{PARTIAL_VERDICT}");
+            }
             self.which.bug.print_where_caught();
         } else {
             println!(
