@@ -181,6 +181,8 @@ pub struct VoterClocks {
     passed: BTreeMap<DiskId, ClockReading>,
     /// A lower bound on cluster time.
     lower_bound: ClockReading,
+    /// The newest time on this node's disk at startup, in microseconds.
+    stored: u64,
 }
 
 impl VoterClocks {
@@ -188,8 +190,9 @@ impl VoterClocks {
     /// cluster time at startup.
     #[must_use]
     pub fn after(newest: WallTime) -> Self {
-        let reached = ClockReading { at: Time(0), micros: newest.0.saturating_mul(1_000) };
-        Self { lower_bound: reached, ..Self::default() }
+        let stored = newest.0.saturating_mul(1_000);
+        let lower_bound = ClockReading { at: Time(0), micros: stored };
+        Self { lower_bound, stored, ..Self::default() }
     }
 
     /// Returns the lower bound on cluster time, in microseconds.
@@ -245,17 +248,31 @@ impl VoterClocks {
         Some(clocks[clocks.len() / 2])
     }
 
-    /// Returns the time that a majority of the voters have certainly passed, if `local` is clearly
-    /// behind it. A boot adopts the time in a response, and so lags by that response's delay.
-    /// Slewing would take over half an hour for each second of it.
-    pub(crate) fn catch_up(&self, now: Time, voters: &[DiskId], local: u64) -> Option<u64> {
-        let readings = voters.iter().filter_map(|voter| self.passed.get(voter));
-        let fresh = readings.filter(|reading| reading.is_fresh(now));
-        let mut times: Vec<u64> = fresh.map(|reading| reading.extrapolate(now)).collect();
+    /// Returns the time to skip ahead to, if `local` is clearly behind the voters. Slewing would
+    /// take over half an hour for each second of the lag.
+    ///
+    /// A boot adopts the time in a response, and so lags by that response's delay. It skips to the
+    /// time that a majority of the voters have certainly passed. A majority can lag too, if it took
+    /// its time from a slow wall clock while another node kept running. One voter's time is
+    /// therefore enough, as far as a majority of the wall clocks confirm it.
+    pub(crate) fn catch_up(
+        &mut self,
+        now: Now,
+        me: DiskId,
+        voters: &[DiskId],
+        local: u64,
+    ) -> Option<u64> {
+        // This also drops the stale readings of `passed`.
+        let walls = self.wall_clocks(now, me, voters);
+        let mut times: Vec<u64> =
+            self.passed.values().map(|reading| reading.extrapolate(now.since_start)).collect();
         times.sort_unstable();
         let majority = voters.len() / 2 + 1;
-        let passed = times[times.len().checked_sub(majority)?];
-        should_skip(local, passed).then_some(passed)
+        let passed_by_majority = |sorted: &[u64]| sorted.iter().nth_back(majority - 1).copied();
+        let latest = *times.last()?;
+        let confirmed = passed_by_majority(&walls).map(|wall| wall.min(latest));
+        let candidates = passed_by_majority(&times).into_iter().chain(confirmed);
+        candidates.filter(|passed| should_skip(local, *passed)).max()
     }
 
     /// Returns the initial cluster time of a boot, in microseconds.
@@ -266,9 +283,9 @@ impl VoterClocks {
     /// correct clock. That is the safe direction: a time that is ahead expires ids and messages
     /// early, while one that is behind only delays them.
     ///
-    /// The result is also never below the lower bound from this node's or a voter's disk, because
-    /// any number of clocks may be behind at startup. The exception is a stored time that is far
-    /// ahead of a time which the clocks confirm.
+    /// The result is also never below the newest time on this node's disk, because any number of
+    /// clocks may be behind at startup. If no voter knows the time, their disks count too. The
+    /// exception is a stored time that is far ahead of a time which the clocks confirm.
     pub fn beginning(&mut self, now: Now, me: DiskId, voters: &[DiskId]) -> Option<u64> {
         let clocks = self.wall_clocks(now, me, voters);
         let majority = voters.len() / 2 + 1;
@@ -286,7 +303,12 @@ impl VoterClocks {
             Some(_) => agreeing >= majority || agrees(now.wall.0.saturating_mul(1_000)),
             None => agreeing == voters.len(),
         };
-        let reached = self.reached(now.since_start);
+        // The lower bound advances with a monotonic clock, and so can overtake a cluster that runs
+        // on a slow wall clock. A boot that started ahead of its peers would stay so for hours.
+        let reached = match reported {
+            Some(_) => self.stored,
+            None => self.reached(now.since_start),
+        };
         let is_wrong = is_far_ahead(WallTime(reached / 1_000), WallTime(initial / 1_000));
         Some(if is_confirmed && is_wrong { initial } else { initial.max(reached) })
     }
@@ -416,23 +438,55 @@ mod tests {
         clocks.reaches(Time(7), 9_000_000);
         clocks.reaches(Time(8), 6_000_000);
         assert_eq!(clocks.beginning(now(10, 1_000), me, &[me, b, c]), Some(9_000_003));
-        // The bound also holds against a voter that trusted the slow clocks.
+        // This node's stored time also holds against a voter that trusted the slow clocks.
         clocks.answered(b, (Time(10), Time(10)), WallTime(1_000), Some(1_000_000));
-        assert_eq!(clocks.beginning(now(10, 1_000), me, &[me, b, c]), Some(9_000_003));
+        assert_eq!(clocks.beginning(now(10, 1_000), me, &[me, b, c]), Some(5_000_000));
     }
 
     #[test]
-    fn lagging_node_skips_ahead_only_to_what_a_majority_has_passed() {
-        let voters @ [_, b, c] = [1, 2, 3].map(DiskId);
+    fn boot_follows_a_running_voter_that_has_passed_its_stored_time() {
+        let [me, voter] = [1, 2].map(DiskId);
+        let mut clocks = VoterClocks::after(WallTime(4_000));
+        // This node has waited for seven seconds, and the voter's wall clock is five behind.
+        let at = Time(7_000_000);
+        clocks.answered(voter, (at, at), WallTime(6_000), Some(6_000_000));
+        assert_eq!(clocks.beginning(now(at.0, 11_000), me, &[voter]), Some(6_000_000));
+        // The voter's own lower bound drifts with its monotonic clock for as long as it runs.
+        clocks.reaches(at, 30_000_000);
+        assert_eq!(clocks.beginning(now(at.0, 11_000), me, &[voter]), Some(6_000_000));
+    }
+
+    #[test]
+    fn lagging_node_skips_ahead_to_what_a_majority_has_passed() {
+        let voters @ [me, b, c] = [1, 2, 3].map(DiskId);
         let received = Time(1_000_000);
+        let catch_up = |clocks: &mut VoterClocks, local| {
+            clocks.catch_up(now(received.0, 0), me, &voters, local)
+        };
         let mut clocks = VoterClocks::default();
         clocks.answered(b, (Time(0), received), WallTime(0), Some(109_000_000));
-        assert_eq!(clocks.catch_up(received, &voters, 100_000_000), None, "one of three");
+        assert_eq!(catch_up(&mut clocks, 100_000_000), None, "one of three");
         clocks.answered(c, (Time(0), received), WallTime(0), Some(103_000_000));
-        assert_eq!(clocks.catch_up(received, &voters, 100_000_000), Some(103_000_000));
-        assert_eq!(clocks.catch_up(received, &voters, 102_950_000), None, "a small lag is slewed");
-        assert_eq!(clocks.catch_up(received, &voters, 104_000_000), None, "time never goes back");
-        assert_eq!(clocks.catch_up(received, &voters, 1_000_000), None, "a wrong clock");
+        assert_eq!(catch_up(&mut clocks, 100_000_000), Some(103_000_000));
+        assert_eq!(catch_up(&mut clocks, 102_950_000), None, "a small lag is slewed");
+        assert_eq!(catch_up(&mut clocks, 104_000_000), None, "time never goes back");
+        assert_eq!(catch_up(&mut clocks, 1_000_000), None, "a wrong clock");
+    }
+
+    #[test]
+    fn lagging_majority_skips_ahead_to_a_voter_that_the_wall_clocks_confirm() {
+        let voters @ [me, b, c] = [1, 2, 3].map(DiskId);
+        // This node and `b` have the cluster time 100 s, which is this node's wall clock.
+        let catch_up = |wall_of_b, wall_of_c, time_of_c| {
+            let mut clocks = VoterClocks::default();
+            clocks.answered(b, (Time(0), Time(0)), WallTime(wall_of_b), Some(100_000_000));
+            clocks.answered(c, (Time(0), Time(0)), WallTime(wall_of_c), Some(time_of_c));
+            clocks.catch_up(now(0, 100_000), me, &voters, 100_000_000)
+        };
+        assert_eq!(catch_up(105_000, 105_000, 105_000_000), Some(105_000_000));
+        assert_eq!(catch_up(103_000, 105_000, 105_000_000), Some(103_000_000));
+        assert_eq!(catch_up(100_000, 105_000, 105_000_000), None, "one wrong clock");
+        assert_eq!(catch_up(105_000, 105_000, 100_000_000), None, "voters that agree slew");
     }
 
     #[test]

@@ -160,13 +160,14 @@ impl Control {
         }
         let local = self.clock.micros_at(now.since_start);
         let voters = self.voters();
-        if is_used && let Some(passed) = self.clocks.catch_up(now.since_start, &voters, local) {
+        let me = self.registration.disk;
+        if is_used && let Some(passed) = self.clocks.catch_up(now, me, &voters, local) {
             self.clock.set(now.since_start, passed);
             return effects.push(ControlEffect::Tell(self.clock));
         }
         let target = match is_used {
-            true => self.clocks.target(now, self.registration.disk, &voters, local),
-            false => self.clocks.beginning(now, self.registration.disk, &voters),
+            true => self.clocks.target(now, me, &voters, local),
+            false => self.clocks.beginning(now, me, &voters),
         };
         let Some(target) = target.filter(|target| target.abs_diff(local) >= DIFFERENCE_MIN) else {
             return;
