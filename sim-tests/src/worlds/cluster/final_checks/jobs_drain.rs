@@ -20,6 +20,8 @@ pub(super) async fn stop_workload(world: &mut World) {
 }
 
 async fn drain(world: &mut World, streams: &StreamsWorkload) -> Result<(), String> {
+    // The response to a `CREATE` includes the job's status.
+    streams.lengthen_timeouts();
     let limit = world.began.elapsed() + CONVERGE_LIMIT;
     wait_until(world, limit, |_| streams.uncreated_job().is_none()).await;
     if let Some(detail) = streams.uncreated_job() {

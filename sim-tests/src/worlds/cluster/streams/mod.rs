@@ -192,7 +192,6 @@ impl StreamsWorkload {
     pub(super) fn stop(&self) {
         self.observer.log_world("the streams workload stops");
         self.state().is_stopped = true;
-        self.lengthen_timeouts();
     }
 
     pub(super) fn is_idle(&self) -> bool {
