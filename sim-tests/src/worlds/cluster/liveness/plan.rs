@@ -79,13 +79,15 @@ impl ClusterPlan {
         let count = rng.pick(&[1, 1, 2, 2, 3]);
         self.lasting = (0..count).map(|_| LastingFault::sample(&mut rng)).collect();
         let is_lossy = self.link.loss_permille >= LOSSY_LINK_PERMILLE;
+        let is_queued = self.limits.has(Limit::OpenTransactions);
         if let Some(kafka) = self.kafka.as_mut()
             && is_lossy
-            && (kafka.is_kafka_4 || kafka.processors > 0)
+            && (kafka.is_kafka_4 || kafka.processors > 0 || is_queued)
         {
             // With KIP-890, each partition takes a round trip to the coordinator, and a processor
-            // always adds its group and commits an offset. Over lossy, relayed links, every such
-            // transaction would time out before it could commit.
+            // always adds its group and commits an offset. With room for few open transactions,
+            // each waits for the others. Over lossy, relayed links, every such transaction would
+            // time out before it could commit.
             kafka.transaction_timeout_ms = kafka.transaction_timeout_ms.max(RELAYED_TIMEOUT_MS);
         }
         if self.security.is_some() {
