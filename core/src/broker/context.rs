@@ -3,7 +3,7 @@
 //! state that a fetch or pull keeps during a read is defined here too.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::activity::ActivityMeter;
@@ -222,6 +222,9 @@ pub(crate) struct ShardResources {
     pub(crate) large_compactions: Arc<()>,
     /// Counting semaphores for the small and the large rounds of local compaction.
     pub(crate) compaction_rounds: [Arc<()>; 2],
+    /// The tickets of the large rounds that wait for a permit, oldest first. A partition leaves the
+    /// queue by dropping its ticket.
+    pub(crate) waiting_large_rounds: VecDeque<Weak<()>>,
     /// The earliest time for the next upload of a partial segment: one for normal uploads, and one
     /// for urgent uploads that free disk space.
     next_upload_slots: [Time; 2],

@@ -34,7 +34,7 @@
 //! *Without it:* a consumer of a change topic that restarts for 30 s misses the changes in between.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::Partition;
@@ -102,6 +102,8 @@ pub(super) struct LocalCompaction {
     is_growing: bool,
     /// Whether this leader has begun a round.
     has_begun: bool,
+    /// The round's place in the shard's queue of large rounds, while it waits for a permit.
+    ticket: Option<Arc<()>>,
 }
 
 #[derive(Debug, Default)]
@@ -132,6 +134,20 @@ impl LocalCompaction {
     /// The size of the round's blocks that are not known to be committed.
     pub(super) fn uncommitted_bytes(&self) -> usize {
         self.uncommitted.iter().map(|(_, bytes)| bytes).sum()
+    }
+
+    /// Joins the queue of large rounds if necessary, and returns whether this round is its first.
+    ///
+    /// A busy partition asks for a permit at every input, and an idle one only at `POLL_INTERVAL`.
+    /// Without the queue, a few busy tables could keep an idle one from ever being compacted.
+    fn has_turn(&mut self, queue: &mut VecDeque<Weak<()>>) -> bool {
+        let ticket = self.ticket.get_or_insert_with(|| {
+            let ticket = Arc::new(());
+            queue.retain(|waiting| waiting.strong_count() > 0);
+            queue.push_back(Arc::downgrade(&ticket));
+            ticket
+        });
+        queue.iter().find_map(Weak::upgrade).is_some_and(|first| Arc::ptr_eq(&first, ticket))
     }
 }
 
@@ -307,11 +323,14 @@ impl Partition {
         }
         let is_large = state.survivors.bytes() + state.time_index.bytes()
             > Limit::LargeRoundBytes.get(SMALL_ROUND_BYTES);
+        let has_turn =
+            !is_large || self.compaction.has_turn(&mut ctx.resources.waiting_large_rounds);
         let permits = &ctx.resources.compaction_rounds[usize::from(is_large)];
-        if Arc::strong_count(permits) > ROUNDS_MAX[usize::from(is_large)] {
+        if !has_turn || Arc::strong_count(permits) > ROUNDS_MAX[usize::from(is_large)] {
             self.compaction.check_at = Some(now + POLL_INTERVAL);
             return;
         }
+        self.compaction.ticket = None;
         let retention = if self.view.topic.is_internal() {
             INTERNAL_TOMBSTONE_RETENTION
         } else {
@@ -428,5 +447,28 @@ impl Partition {
         let room = bytes_max?.saturating_sub(state.time_index.charged_bytes());
         let is_exact = matches!(self.compaction.phase, Phase::Idle | Phase::Begun(..));
         if is_exact { state.survivors.keep_from(room, state.end) } else { None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_rounds_take_turns_in_the_order_of_their_first_attempts() {
+        let mut queue = VecDeque::new();
+        let [mut busy, mut deposed, mut idle] = std::array::from_fn(|_| LocalCompaction::default());
+        assert!(busy.has_turn(&mut queue));
+        assert!(!deposed.has_turn(&mut queue));
+        assert!(!idle.has_turn(&mut queue));
+
+        // The busy partition has had its round, and wants another.
+        busy.ticket = None;
+        assert!(!busy.has_turn(&mut queue));
+        assert!(!idle.has_turn(&mut queue));
+
+        drop(deposed);
+        assert!(!busy.has_turn(&mut queue));
+        assert!(idle.has_turn(&mut queue));
     }
 }

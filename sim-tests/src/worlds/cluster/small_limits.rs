@@ -416,8 +416,9 @@ impl ClusterPlan {
             self.limits.0.entry(QueuedProposals).and_modify(|value| *value *= 4);
         }
         if self.shares_topics() {
-            // SupersededRecordsGo allows for one round, after the wait of a small table.
-            self.limits.restore(&[RoundKeys, GrowthKeys, SmallTableBytes]);
+            // SupersededRecordsGo allows for one round, after the wait of a small table. Such a
+            // table does not queue behind the large ones.
+            self.limits.restore(&[RoundKeys, GrowthKeys, SmallTableBytes, LargeRoundBytes]);
         }
         if self.allows_full_disk() {
             // Each round copies the survivors to the end of the log, where they stay until the
