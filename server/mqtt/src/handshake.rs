@@ -118,8 +118,14 @@ async fn open(
     let expiry_secs = session_expiry(settings, wanted_expiry);
     let receive_max = connect.receive_max.unwrap_or(NonZeroU16::MAX).get().into();
     let clean_start = connect.clean_start;
-    let request =
-        ConnectRequest { client: client.clone(), clean_start, expiry_secs, will, receive_max };
+    let request = ConnectRequest {
+        client: client.clone(),
+        clean_start,
+        expiry_secs,
+        will,
+        receive_max,
+        has_reason_codes: version == Version::V5,
+    };
     let opened = mqtt.open_mqtt_session(caller, request).await;
     let (session, session_present) = opened.map_err(|failure| {
         permit.connection.refuse(Refusal::Session, &format_args!("{failure} (client {client})"));

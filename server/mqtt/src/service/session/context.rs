@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use sprawl_core::cluster::access::Action;
 use sprawl_core::tasks::mqtt::{
-    Disconnect, MqttTopic, OPERATIONS_MAX, Operation, SessionEpoch, SessionError, SessionReply,
-    SessionRequest, Update, Updated,
+    Disconnect, MqttTopic, OPERATIONS_MAX, Operation, Qos, SessionEpoch, SessionError,
+    SessionReply, SessionRequest, Update, Updated,
 };
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::mqtt::unexpected_reply;
@@ -34,6 +34,8 @@ pub(super) struct SessionContext {
     pub(super) is_persistent: bool,
     /// The MQTT topic of the connection's will.
     pub(super) will_topic: Option<MqttTopic>,
+    /// Whether an acknowledgement can tell the client that its message was refused.
+    pub(super) has_reason_codes: bool,
     /// The number of the latest update.
     pub(super) sequence: AtomicU64,
     /// The number of the node's pauses after which the connection still had its session.
@@ -55,6 +57,12 @@ impl ReceiveWindow {
 }
 
 impl SessionContext {
+    /// Whether the refusal of a message closes the connection, so that the client sends it again
+    /// on the next one. The requests behind it must then not be carried out (rule H15).
+    pub(super) fn is_resent_if_refused(&self, qos: Qos) -> bool {
+        !self.has_reason_codes && qos != Qos::AtMostOnce
+    }
+
     /// Applies operations, and returns the result of each. Only one call may be in flight.
     pub(super) async fn update(
         &self,

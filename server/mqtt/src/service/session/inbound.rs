@@ -22,6 +22,8 @@ pub(super) struct Inbound {
     context: Arc<SessionContext>,
     waiting: VecDeque<QueuedRequest>,
     bytes: usize,
+    /// Whether a request has failed in a way that ends the connection.
+    is_stopped: bool,
     /// The packet ids of QoS 2 messages for which the client has not sent PUBREL.
     pub(super) unreleased: BTreeSet<PacketId>,
 }
@@ -48,7 +50,14 @@ pub(super) enum Route {
 impl Inbound {
     pub(super) fn new(context: Arc<SessionContext>, unreleased: &[u16]) -> Self {
         let unreleased = unreleased.iter().copied().filter_map(PacketId::new).collect();
-        Self { context, waiting: VecDeque::new(), bytes: 0, unreleased }
+        Self { context, waiting: VecDeque::new(), bytes: 0, is_stopped: false, unreleased }
+    }
+
+    /// Drops the waiting requests and all later ones, so that none overtakes one that has failed.
+    pub(super) fn stop(&mut self) {
+        self.waiting = VecDeque::new();
+        self.bytes = 0;
+        self.is_stopped = true;
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -57,6 +66,9 @@ impl Inbound {
     }
 
     pub(super) fn push(&mut self, request: ClientRequest, bytes: usize) {
+        if self.is_stopped {
+            return;
+        }
         let mut is_repeat = false;
         match &request {
             ClientRequest::Publish(Publication { packet_id: Some(id), message })
@@ -182,6 +194,9 @@ impl SessionContext {
                     let at = place.as_ref().ok().copied();
                     let outcome = place.map(drop);
                     answers.push((at, SessionEvent::Published(packet_id, qos, outcome)));
+                    if at.is_none() && self.is_resent_if_refused(qos) {
+                        break;
+                    }
                 }
                 ClientRequest::Release(id) => {
                     answers.push((Some(operations.len()), SessionEvent::Released(id)));

@@ -44,7 +44,7 @@ impl Mqtt {
         caller: Caller,
         request: ConnectRequest,
     ) -> Result<(MqttSession, bool), SessionFailure> {
-        let ConnectRequest { client, clean_start, expiry_secs, will, receive_max } = request;
+        let ConnectRequest { client, clean_start, expiry_secs, will, receive_max, .. } = request;
         if client.len() > CLIENT_ID_BYTES_MAX || client.contains('\0') {
             return Err(SessionError::InvalidClientId.into());
         }
@@ -88,6 +88,7 @@ impl Mqtt {
             epoch,
             is_persistent,
             will_topic,
+            has_reason_codes: request.has_reason_codes,
             sequence: AtomicU64::new(0),
             pauses,
             has_used_outbox: AtomicBool::new(false),

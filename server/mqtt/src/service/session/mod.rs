@@ -229,8 +229,7 @@ impl MqttSession {
                 }
                 Poll::Ready(Ok(done)) => self.on_done(done),
                 Poll::Ready(Err(failure)) => {
-                    // Later requests must not overtake the failed one.
-                    self.inbound = Inbound::new(self.context.clone(), &[]);
+                    self.inbound.stop();
                     return Err(failure);
                 }
             }
@@ -315,6 +314,11 @@ impl MqttSession {
             // No PUBREL follows a failed PUBREC.
             if let SessionEvent::Published(Some(id), Qos::ExactlyOnce, Err(_)) = &answer {
                 self.inbound.unreleased.remove(id);
+            }
+            if let SessionEvent::Published(_, qos, Err(_)) = &answer
+                && self.context.is_resent_if_refused(*qos)
+            {
+                self.inbound.stop();
             }
             self.answers.push_back(answer);
         }

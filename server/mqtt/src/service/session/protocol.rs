@@ -22,6 +22,8 @@ pub(crate) struct ConnectRequest {
     pub(crate) will: Option<(MqttMessage, u32)>,
     /// The number of unacknowledged messages that the client accepts.
     pub(crate) receive_max: usize,
+    /// Whether an acknowledgement can tell the client that its message was refused.
+    pub(crate) has_reason_codes: bool,
 }
 
 /// A request of the client. A session answers them in order.

@@ -6,7 +6,11 @@
 //! so a completed publish precedes those of the client's next connection, unless its topic is
 //! stalled.
 //!
-//! *Without it:* a reading overtakes "online" on the will's topic, or QoS 1 overtakes QoS 2.
+//! MQTT 3.1.1 can refuse a message only by closing the connection, after which the client sends it
+//! again. The node therefore drops the requests that wait behind such a message.
+//!
+//! *Without it:* a reading overtakes "online" on the will's topic, or QoS 1 overtakes QoS 2. A
+//! message that met a full disk is stored after its successors.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -139,6 +143,17 @@ impl SessionContext {
             }
             for (at, outcome) in places.into_iter().zip(self.submit(batch, bytes).await) {
                 outcomes[at] = outcome;
+            }
+            // No retry may overtake a refused message that the client will send again.
+            let mut refusal = None;
+            for (message, outcome) in messages.iter().zip(&mut outcomes) {
+                if is_open(outcome) {
+                    if let Some(error) = refusal.clone() {
+                        *outcome = Err(error);
+                    }
+                } else if refusal.is_none() && self.is_resent_if_refused(message.qos) {
+                    refusal = outcome.clone().err();
+                }
             }
             let Some(Err(error)) = outcomes.iter().find(|outcome| is_open(outcome)) else {
                 return Ok(outcomes);
