@@ -205,6 +205,18 @@ impl SimDisk {
         Some(found)
     }
 
+    /// Whether a replica needs an entry no more, once its whole log is committed. Retention and
+    /// compaction release entries at once, but only a later checkpoint deletes them.
+    pub(crate) fn has_released(&self, partition: PartitionId, index: EntryIndex) -> bool {
+        let state = self.lock();
+        let mut replica = state.replay(partition, state.begin_recovery(partition), false);
+        if replica.damaged().is_some() || replica.is_filling() {
+            return false;
+        }
+        replica.apply_to(replica.last());
+        index < replica.begins()
+    }
+
     /// Returns the total size of all log entries.
     pub(crate) fn log_bytes(&self) -> usize {
         self.lock().durable.log_bytes()

@@ -177,9 +177,8 @@ async fn unhealed(world: &World, originals: &Originals) -> Option<String> {
     for (&key, original) in originals {
         let (partition, index) = key;
         let lacks = |it: &&Machine| it.disk().readable_entry(key).as_ref() != Some(original);
-        if let Some(machine) =
-            holders(world, partition).into_iter().filter(lacks).find(|it| retains(it, key))
-        {
+        let needs = |it: &&Machine| retains(it, key) && !it.disk().has_released(partition, index);
+        if let Some(machine) = holders(world, partition).into_iter().filter(lacks).find(needs) {
             return Some(format!(
                 "machine {} lacks entry {index} of partition {partition}",
                 machine.number

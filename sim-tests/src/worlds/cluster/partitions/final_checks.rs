@@ -64,9 +64,11 @@ impl World {
             }
             for damage @ Damage { partition, index, .. } in &world.damage {
                 let mut holders = world.holders(*partition).into_iter();
-                if let Some(node) =
-                    holders.find(|node| !damage.is_intact_on(node) && damage.is_retained_on(node))
-                {
+                if let Some(node) = holders.find(|node| {
+                    !damage.is_intact_on(node)
+                        && damage.is_retained_on(node)
+                        && !node.disk.has_released(*partition, *index)
+                }) {
                     let machine = node.machine;
                     return Err(format!(
                         "machine {machine} lacks entry {index} of partition {partition}"
