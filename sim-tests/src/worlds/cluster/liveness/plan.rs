@@ -90,6 +90,11 @@ impl ClusterPlan {
             // time out before it could commit.
             kafka.transaction_timeout_ms = kafka.transaction_timeout_ms.max(RELAYED_TIMEOUT_MS);
         }
+        if self.streams.is_some() && is_lossy {
+            // A job's status waits for the steps before it to commit. With a commit for each of
+            // them over lossy, relayed links, a busy task would never answer in time.
+            self.limits.restore(&[Limit::TaskBatchRows]);
+        }
         if self.security.is_some() {
             // While it has a backlog, each node's audit log keeps one batch in progress. In a shard
             // with no further room, the probes could never publish.
