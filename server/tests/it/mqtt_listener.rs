@@ -12,7 +12,7 @@ use crate::process::{Node, SPRAWL, command, eventually, run};
 use crate::sprawlctl::stderr_of;
 use crate::sprawlctl_admin::{fails, json_output, succeeds};
 
-/// An MQTT 3.1.1 client with a persistent session. Its packets are shorter than 128 bytes.
+/// An MQTT 3.1.1 client with a persistent session.
 pub(crate) struct Device(TcpStream);
 
 impl Device {
@@ -55,8 +55,7 @@ impl Device {
     }
 
     fn send(&mut self, first: u8, parts: &[&[u8]]) {
-        let body = parts.concat();
-        self.0.write_all(&[&[first, body.len() as u8], &body[..]].concat()).expect("send a packet");
+        self.0.write_all(&packet(first, parts)).expect("send a packet");
     }
 
     fn expect(&mut self, wanted: &[u8]) {
@@ -68,6 +67,19 @@ impl Device {
     fn expect_close(mut self) {
         assert_eq!(self.0.read(&mut [0]).expect("the node closes the connection"), 0);
     }
+}
+
+fn packet(first: u8, parts: &[&[u8]]) -> Vec<u8> {
+    let body = parts.concat();
+    let mut packet = vec![first];
+    let mut length = body.len();
+    while length >= 0x80 {
+        packet.push(length as u8 | 0x80);
+        length >>= 7;
+    }
+    packet.push(length as u8);
+    packet.extend(body);
+    packet
 }
 
 fn text(value: &str) -> Vec<u8> {
@@ -191,6 +203,22 @@ fn retained_messages_are_filtered_and_their_deletion_is_audited() {
         page["events"].get(0).cloned()
     });
     assert_eq!(event["resource"], "/mqtt/retained?name=a%2F1");
+}
+
+#[test]
+fn no_message_overtakes_one_that_the_limit_on_retained_messages_refuses() {
+    let (_folder, node) = start(&["--mqtt-port=0", "--mqtt-max-retained-size=1MiB"]);
+    let mut device = Device::connect(&node, "pump");
+    device.send(0x33, &[&text("manual"), &[0, 1], &vec![b'x'; 980_000]]);
+    device.expect(&[0x40, 2, 0, 1]);
+    await_metric(&node, r#"sprawl_mqtt_retained_messages{partition="4"} 1"#);
+
+    // In one write, so that the node takes both as one batch.
+    let refused = packet(0x33, &[&text("level"), &[0, 2], &[b'x'; 4_000]]);
+    let behind = packet(0x32, &[&text("level"), &[0, 3], b"42"]);
+    device.0.write_all(&[refused, behind].concat()).expect("send the packets");
+    device.expect_close();
+    assert_eq!(read_all(&node.address, "mqtt").len(), 1);
 }
 
 #[test]

@@ -105,7 +105,14 @@ impl SessionContext {
         messages: &[&MqttMessage],
     ) -> Result<Vec<Result<(), SessionFailure>>, SessionFailure> {
         self.mqtt.await_subscriptions(messages).await;
-        let verdicts = self.mqtt.admit_retained(messages).await?;
+        let mut verdicts = self.mqtt.admit_retained(messages).await?;
+        // No message may overtake a refused one that the client will send again.
+        let first_resent = (0..messages.len())
+            .find(|&at| verdicts[at].is_err() && self.is_resent_if_refused(messages[at].qos));
+        if let Some(at) = first_resent {
+            let refusal = verdicts[at];
+            verdicts[at..].fill(refusal);
+        }
         let admitted = messages.iter().zip(&verdicts).filter(|(_, verdict)| verdict.is_ok());
         let admitted: Vec<&MqttMessage> = admitted.map(|(message, _)| *message).collect();
         let mut stored = self.store(&admitted).await?.into_iter();
