@@ -90,9 +90,14 @@ class Node(launcher.Node):
         except urllib.error.HTTPError as problem:
             return json.load(problem)
 
-    def control(self, *words):
+    def run_control(self, *words):
         words = [self.binaries / "sprawlctl", "-n", self.url, *words]
-        return subprocess.check_output(words, text=True).strip()
+        return subprocess.run(words, stdout=subprocess.PIPE, text=True)
+
+    def control(self, *words):
+        ran = self.run_control(*words)
+        ran.check_returncode()
+        return ran.stdout.strip()
 
 
 def cluster(stack, folder, minio):
@@ -227,8 +232,11 @@ def kills(stack, folder, minio):
     say(f"all disks are lost after {MESSAGES + quarter} messages")
     nodes = cluster(stack, folder, minio)
     say(nodes[0].control("restore", "--check"))
-    say(restored := nodes[0].control("--output", "json", "restore"))
-    restored = json.loads(restored)
+    restore = nodes[0].run_control("--output", "json", "restore")
+    say(restore.stdout.strip())
+    restored = json.loads(restore.stdout)
+    # The command fails if it knows of messages that the archive lacks.
+    assert restore.returncode == (1 if restored["lost"] else 0), restore
     assert restored["message_count"] + restored["lost"] <= MESSAGES + quarter
     whole(nodes)
     assert read(nodes[2], restored["message_count"])[:MESSAGES] == found
