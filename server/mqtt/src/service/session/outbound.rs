@@ -196,11 +196,28 @@ impl Outbound {
                 }
             }
         }
+        self.free_empty_queues();
+        self.shares.send_acknowledgements();
+        Ok(None)
+    }
+
+    /// Frees the memory that collections keep when they become empty. Most connections are idle.
+    fn free_empty_queues(&mut self) {
         if self.ready.is_empty() {
             self.ready = VecDeque::new();
         }
-        self.shares.send_acknowledgements();
-        Ok(None)
+        if self.retained.is_empty() {
+            self.retained = VecDeque::new();
+        }
+        if self.queued.is_empty() {
+            self.queued = VecDeque::new();
+        }
+        if self.receipts.is_empty() {
+            self.receipts = Vec::new();
+        }
+        if self.in_flight.is_empty() {
+            self.in_flight = BTreeMap::new();
+        }
     }
 
     /// Stops the work for a filter that the client has removed or replaced.

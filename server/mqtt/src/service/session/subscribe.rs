@@ -1,6 +1,6 @@
 //! Adds and removes the subscriptions of a session.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -24,7 +24,8 @@ pub(super) struct Subscriptions {
     mqtt: Mqtt,
     number: u64,
     /// The subscriptions of each [`Kind`], so that a message is not compared with all of them.
-    by_kind: [BTreeMap<TopicFilter, Arc<MqttSubscription>>; 3],
+    /// Each list is sorted by filter. For the usual few, it is much smaller than a map.
+    by_kind: [Vec<Arc<MqttSubscription>>; 3],
 }
 
 #[derive(Clone, Copy)]
@@ -53,30 +54,32 @@ impl Subscriptions {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<MqttSubscription>> + Clone {
-        self.by_kind.iter().flat_map(BTreeMap::values)
+        self.by_kind.iter().flatten()
     }
 
     pub(super) fn shared(&self) -> impl Iterator<Item = &Arc<MqttSubscription>> {
-        self.by_kind[Kind::Shared as usize].values()
+        self.by_kind[Kind::Shared as usize].iter()
     }
 
     /// Returns the subscriptions that match a topic and are not shared.
     pub(super) fn matching(&self, topic: &MqttTopic) -> impl Iterator<Item = &MqttSubscription> {
         let exact = topic.as_str().parse::<TopicFilter>().ok();
-        let exact = exact.and_then(|filter| self.by_kind[Kind::Exact as usize].get(&filter));
-        let wild = self.by_kind[Kind::Wildcard as usize].values();
+        let plain = &self.by_kind[Kind::Exact as usize];
+        let exact = exact.and_then(|filter| Some(&plain[place_of(&filter, plain).ok()?]));
+        let wild = self.by_kind[Kind::Wildcard as usize].iter();
         exact.into_iter().chain(wild.filter(|one| one.filter.matches(topic))).map(|one| &**one)
     }
 
     /// Returns the places of the new filters that exceed the limit on subscriptions.
     pub(super) fn excess(&self, requests: &[FilterRequest]) -> BTreeSet<usize> {
-        let count: usize = self.by_kind.iter().map(BTreeMap::len).sum();
+        let count: usize = self.by_kind.iter().map(Vec::len).sum();
         let room = (self.mqtt.state.limits.subscriptions_max as usize).saturating_sub(count);
         let mut added = BTreeSet::new();
         let mut excess = BTreeSet::new();
         for (at, request) in requests.iter().enumerate() {
             let Ok(filter) = request.filter.parse::<TopicFilter>() else { continue };
-            if self.by_kind[Kind::of(&filter)].contains_key(&filter) || added.contains(&filter) {
+            let exists = place_of(&filter, &self.by_kind[Kind::of(&filter)]).is_ok();
+            if exists || added.contains(&filter) {
                 continue;
             }
             _ = if added.len() < room { added.insert(filter) } else { excess.insert(at) };
@@ -86,44 +89,49 @@ impl Subscriptions {
 
     /// Returns whether the subscription is new. One that replaces another keeps its start.
     pub(super) fn insert(&mut self, mut subscription: MqttSubscription) -> bool {
-        let kind = Kind::of(&subscription.filter);
-        let old = self.by_kind[kind].remove(&subscription.filter);
-        match &old {
-            Some(old) => subscription.from.clone_from(&old.from),
-            None => {
-                _ = self
-                    .mqtt
-                    .service
-                    .mqtt_statistics()
-                    .subscriptions
-                    .fetch_add(1, Ordering::Relaxed)
-            }
+        let list = &mut self.by_kind[Kind::of(&subscription.filter)];
+        let place = place_of(&subscription.filter, list);
+        if let Ok(at) = place {
+            subscription.from.clone_from(&list[at].from);
         }
         let subscription = Arc::new(subscription);
         self.mqtt.state.hub.lock().subscribe(self.number, &subscription);
-        self.by_kind[kind].insert(subscription.filter.clone(), subscription);
-        old.is_none()
+        match place {
+            Ok(at) => list[at] = subscription,
+            Err(at) => {
+                list.insert(at, subscription);
+                self.mqtt.service.mqtt_statistics().subscriptions.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        place.is_err()
     }
 
     /// Returns whether the subscription existed.
     pub(super) fn remove(&mut self, filter: &TopicFilter) -> bool {
-        let existed = self.by_kind[Kind::of(filter)].remove(filter).is_some();
+        let list = &mut self.by_kind[Kind::of(filter)];
+        let Ok(at) = place_of(filter, list) else { return false };
+        list.remove(at);
+        self.unregister(filter);
+        true
+    }
+
+    fn unregister(&self, filter: &TopicFilter) {
         self.mqtt.state.hub.lock().unsubscribe(self.number, filter);
-        self.mqtt
-            .service
-            .mqtt_statistics()
-            .subscriptions
-            .fetch_sub(existed.into(), Ordering::Relaxed);
-        existed
+        self.mqtt.service.mqtt_statistics().subscriptions.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Drop for Subscriptions {
     fn drop(&mut self) {
-        for filter in self.iter().map(|one| one.filter.clone()).collect::<Vec<_>>() {
-            self.remove(&filter);
+        for subscription in self.iter() {
+            self.unregister(&subscription.filter);
         }
     }
+}
+
+/// Returns the place of a filter in a sorted list, or else the place at which it belongs.
+fn place_of(filter: &TopicFilter, list: &[Arc<MqttSubscription>]) -> Result<usize, usize> {
+    list.binary_search_by(|one| one.filter.cmp(filter))
 }
 
 impl SessionContext {
