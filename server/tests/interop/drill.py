@@ -147,8 +147,13 @@ def whole(nodes):
 
 
 def archived(nodes, count):
-    is_done = lambda held: (held["disk"][0], held["cloud"][0]) == (0, count)
-    eventually(f"{count} messages are in the bucket alone", lambda: is_done(tiers(nodes)))
+    def is_done():
+        # The topic exists once a node has raised a warning, and is archived like any other.
+        events = nodes[0].ask("/topics/_events").get("message_count") or 0
+        held = tiers(nodes)
+        return (held["disk"][0], held["cloud"][0]) == (0, count + events)
+
+    eventually(f"{count} messages are in the bucket alone", is_done)
     show(nodes)
 
 
