@@ -454,6 +454,8 @@ const AVAILABILITY: &[Invariant] = &[
     // Long polls can keep such a table full, and the alert is then right.
     // Exempt: `SprawlForwardingRetries` may fire if a topic was resized in every round of scrapes.
     // Nodes retry requests while a key range moves, and until the leader has the new metadata.
+    // Exempt: The check counts any retry as that alert. If a topic was resized in only some rounds,
+    // it applies the alert's own threshold, 5 % of the node's calls, to all rounds together.
     safety("MonitoringTellsTheTruth"),
     // Within 90 s, both ends of a congested link use a relay; within 90 s of its recovery, neither
     // does. Checked: final check under `--routing`.

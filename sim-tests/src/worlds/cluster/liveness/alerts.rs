@@ -29,7 +29,7 @@ pub(super) struct Truth {
 }
 
 /// The metrics of one node, by name and labels.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Scrape(BTreeMap<String, f64>);
 
 /// The condition of an alert on its metric.
@@ -52,6 +52,8 @@ const ANY: Fires = Fires::AtLeast(1.0);
 const AUDIT_METRIC: &str = "sprawl_audit_dropped_events_total";
 const FALSE_ALERT: &str = "fires without a cause";
 const RETRIES_METRIC: &str = "sprawl_call_retries_total";
+/// The share of retries among all calls above which `SprawlForwardingRetries` fires in production.
+const RETRY_SHARE_MAX: f64 = 0.05;
 
 /// The alerts that each node of the healthy majority must get right.
 pub(super) const ALERTS: &[(&str, &str, Fires, Verdict)] = &[
@@ -102,6 +104,13 @@ impl Scrape {
             own_name == name && (label.is_empty() || labels.split(',').any(|own| own == label))
         });
         selected.map(|(_, value)| *value).reduce(|sum, value| sum + value)
+    }
+
+    /// Whether too few of the calls since an earlier scrape were retries to raise the alert.
+    pub(super) fn retries_rarely(&self, earlier: &Self) -> bool {
+        let rise =
+            |metric| self.value(metric).unwrap_or(0.0) - earlier.value(metric).unwrap_or(0.0);
+        rise(RETRIES_METRIC) <= RETRY_SHARE_MAX * rise("sprawl_calls_total")
     }
 
     /// Describes each alert that is false or missing on a node of the healthy majority.
