@@ -141,7 +141,11 @@ def partition(node):
 
 
 def whole(nodes):
-    is_well = lambda: all(node.ask("/health")["status"] == "ok" for node in nodes)
+    def is_well():
+        # The drill's producer does stop, so `topic_silent` is a correct warning.
+        findings = [one for node in nodes for one in node.ask("/health")["findings"]]
+        return all(one["code"] == "topic_silent" for one in findings)
+
     serves = lambda shown: shown["serving"] and len(shown["in_sync"]) == 3
     eventually("three copies count", lambda: serves(partition(nodes[0])) and is_well())
 
