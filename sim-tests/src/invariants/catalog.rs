@@ -299,6 +299,8 @@ const REPLICATION: &[Invariant] = &[
     // Checked: final check under `--repair`.
     // Exempt: Runs with fewer than three running nodes, and partitions that were corrupted before
     // the check.
+    // Exempt: An entry that retention or compaction has released, which the next checkpoint
+    // deletes.
     liveness("ReplicasHeal"),
     // In a topic that allows it, a replica outside the ISR takes over within 60 s when the only
     // member dies, and the ISR is complete again after that member's return. The checks of

@@ -205,9 +205,19 @@ impl SimDisk {
         Some(found)
     }
 
+    /// Whether an entry is not before the start of the log that a restart would recover.
+    pub(crate) fn retains(&self, partition: PartitionId, index: EntryIndex) -> bool {
+        self.trimmed_replica(partition).is_none_or(|replica| replica.first() <= index)
+    }
+
+    /// Whether a replica has to repair an entry if it is damaged.
+    pub(crate) fn must_repair(&self, partition: PartitionId, index: EntryIndex) -> bool {
+        self.retains(partition, index) && !self.has_released(partition, index)
+    }
+
     /// Whether a replica needs an entry no more, once its whole log is committed. Retention and
     /// compaction release entries at once, but only a later checkpoint deletes them.
-    pub(crate) fn has_released(&self, partition: PartitionId, index: EntryIndex) -> bool {
+    fn has_released(&self, partition: PartitionId, index: EntryIndex) -> bool {
         let state = self.lock();
         let mut replica = state.replay(partition, state.begin_recovery(partition), false);
         if replica.damaged().is_some() || replica.is_filling() {

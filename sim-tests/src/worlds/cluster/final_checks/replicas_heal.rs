@@ -147,20 +147,15 @@ fn scrub(world: &World) {
     }
 }
 
-/// Whether a replica still has to hold an entry.
-fn retains(machine: &Machine, entry: (PartitionId, EntryIndex)) -> bool {
-    let (partition, index) = entry;
-    machine.trimmed_replica(partition).is_none_or(|replica| replica.first() <= index)
-}
-
 /// Lets time pass, and checks LastCopyIsKept.
 async fn watch(world: &mut World, originals: &Originals, duration: Duration) {
     let gone = |world: &World| {
         originals.iter().find_map(|(&key, original)| {
             let has = |it: &Machine| it.disk().readable_entry(key).as_ref() == Some(original);
             let is_needed = || {
-                let all = holders(world, key.0);
-                !all.is_empty() && all.iter().all(|it| retains(it, key))
+                let (partition, index) = key;
+                let all = holders(world, partition);
+                !all.is_empty() && all.iter().all(|it| it.disk().retains(partition, index))
             };
             (!world.machines.iter().any(has) && is_needed()).then_some(key)
         })
@@ -177,7 +172,7 @@ async fn unhealed(world: &World, originals: &Originals) -> Option<String> {
     for (&key, original) in originals {
         let (partition, index) = key;
         let lacks = |it: &&Machine| it.disk().readable_entry(key).as_ref() != Some(original);
-        let needs = |it: &&Machine| retains(it, key) && !it.disk().has_released(partition, index);
+        let needs = |it: &&Machine| it.disk().must_repair(partition, index);
         if let Some(machine) = holders(world, partition).into_iter().filter(lacks).find(needs) {
             return Some(format!(
                 "machine {} lacks entry {index} of partition {partition}",

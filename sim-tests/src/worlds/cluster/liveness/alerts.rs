@@ -53,7 +53,7 @@ const AUDIT_METRIC: &str = "sprawl_audit_dropped_events_total";
 const FALSE_ALERT: &str = "fires without a cause";
 const RETRIES_METRIC: &str = "sprawl_call_retries_total";
 /// The share of retries among all calls above which `SprawlForwardingRetries` fires in production.
-const RETRY_SHARE_MAX: f64 = 0.05;
+pub(super) const RETRY_SHARE_MAX: f64 = 0.05;
 
 /// The alerts that each node of the healthy majority must get right.
 pub(super) const ALERTS: &[(&str, &str, Fires, Verdict)] = &[

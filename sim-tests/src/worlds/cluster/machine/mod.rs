@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use madsim::runtime::Handle;
-use sprawl_core::broker::log::Replica;
 use sprawl_core::ids::{Boot, DiskId, EntryIndex, PartitionId};
 use sprawl_io::data_dir::{self, IDENTITY_FILE};
 use sprawl_io::handle::NodeHandle;
@@ -243,11 +242,6 @@ impl Machine {
     /// Returns the last synced entry of a partition on the disk, if any.
     pub(super) fn log_end(&self, partition: PartitionId) -> Option<EntryIndex> {
         self.lock().disk.log_end(partition)
-    }
-
-    /// Returns the replica that a restart would recover, if the start of its log has been trimmed.
-    pub(super) fn trimmed_replica(&self, partition: PartitionId) -> Option<Arc<Replica>> {
-        self.lock().disk.trimmed_replica(partition)
     }
 
     /// Returns the disk, for direct inspection and fault injection.

@@ -42,8 +42,7 @@ impl Damage {
 
     /// Whether the entry is not before the start of a node's log.
     pub(super) fn is_retained_on(&self, node: &Node) -> bool {
-        let trimmed = node.disk.trimmed_replica(self.partition);
-        trimmed.is_none_or(|replica| replica.first() <= self.index)
+        node.disk.retains(self.partition, self.index)
     }
 }
 

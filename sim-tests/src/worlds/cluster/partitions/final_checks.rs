@@ -65,9 +65,7 @@ impl World {
             for damage @ Damage { partition, index, .. } in &world.damage {
                 let mut holders = world.holders(*partition).into_iter();
                 if let Some(node) = holders.find(|node| {
-                    !damage.is_intact_on(node)
-                        && damage.is_retained_on(node)
-                        && !node.disk.has_released(*partition, *index)
+                    !damage.is_intact_on(node) && node.disk.must_repair(*partition, *index)
                 }) {
                     let machine = node.machine;
                     return Err(format!(
