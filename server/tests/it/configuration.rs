@@ -212,7 +212,10 @@ fn cluster_member_starts_with_an_unresolvable_seed() {
     let data = folder.path().join("data");
     assert_eq!(Node::start(&data).stop().code(), Some(0));
     let node = Node::start_with(&data, &["--seeds", "nowhere.invalid:1"]);
-    assert!(node.log().contains("nowhere.invalid:1"), "{}", node.log());
+    // Seeds are resolved in the background, so the node may be ready first.
+    eventually("a warning about the seed", || {
+        node.log().contains("nowhere.invalid:1").then_some(())
+    });
 }
 
 #[test]
