@@ -325,6 +325,8 @@ const METADATA: &[Invariant] = &[
     safety("LogDurable"),
     // A Raft log entry has one content and one predecessor, and a member acknowledges it only once
     // it is on disk. Checked: Raft model.
+    // Exempt: The founder's first entry, if it was lost unsynced before the first election. The
+    // founder writes it again, with its current address.
     safety("LogMatching"),
     // A Raft leader holds all committed entries, and no log loses one. Checked: Raft model.
     safety("LeaderCompleteness"),

@@ -12,7 +12,7 @@ use sprawl_core::cluster::metadata::{IsrMember, IsrState, View};
 use sprawl_core::ids::{DiskId, NodeId, PartitionId, TopicName};
 use sprawl_core::state_machine::InvariantViolation;
 use sprawl_core::testing::placement_checker::PlacementChecker;
-use sprawl_core::testing::raft_model::{RaftCounts, RaftEvent, RaftModel, Voters};
+use sprawl_core::testing::raft_model::{RaftCounts, RaftEvent, RaftModel, Recovered, Voters};
 use sprawl_io::raft::PendingEffects;
 use tokio::sync::oneshot;
 
@@ -489,6 +489,14 @@ impl ObserverState {
         }
         let checked = self.raft.observe(node, event);
         self.check(checked);
+        // The first entry holds the founder's address, and has no term of its own. If the founder
+        // loses it before its first election, no other node has seen it, and it may be replaced.
+        let is_blank =
+            matches!(event, RaftEvent::Recovered(found) if *found == Recovered::default());
+        let has_written = !self.voters.is_empty();
+        if is_blank && has_written && self.raft.counts().elections == 0 {
+            self.raft = RaftModel::default();
+        }
     }
 
     fn on_access_policy(&self, machine: usize, view: &View) {
