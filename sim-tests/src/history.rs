@@ -258,6 +258,8 @@ pub(crate) struct History {
     pub(crate) purged: BTreeMap<u32, Offset>,
     /// Removals in the order in which they were observed. Start offsets increase within a topic.
     pub(crate) removals: Vec<Removal>,
+    /// For each topic and start offset, the time at which the last fetch that reported it was sent.
+    pub(crate) starts_reported_ms: BTreeMap<(u32, Offset), u64>,
     /// Offsets that a read skipped without returning a message, with the time of the first skip.
     pub(crate) skipped: BTreeMap<(u32, Offset), u64>,
     /// Results of lookups by time.
@@ -318,6 +320,12 @@ impl History {
         if start > before {
             self.removals.push(Removal { topic, start, at_ms });
         }
+    }
+
+    /// Whether a fetch that was sent after `at_ms` reported that an offset was still retained.
+    pub(crate) fn was_retained_after(&self, topic: u32, offset: Offset, at_ms: u64) -> bool {
+        let mut starts = self.starts_reported_ms.range((topic, Offset(0))..=(topic, offset));
+        starts.any(|(_, &sent_ms)| sent_ms > at_ms)
     }
 
     /// Returns the highest start offset reported for a topic.

@@ -38,6 +38,8 @@ pub(crate) fn check_page(
         format!("fetch of topic {topic} from {from}: {what}; next {next}, log range {start}..{end}")
     };
     history.observe_start(page.topic, Offset(page.start), asked.to_ms);
+    let reported_ms = history.starts_reported_ms.entry((page.topic, Offset(page.start)));
+    reported_ms.and_modify(|ms| *ms = asked.from_ms.max(*ms)).or_insert(asked.from_ms);
     let mut least = page.from;
     for seen in &page.messages {
         if seen.offset.0 < least || seen.offset.0 >= page.next {
@@ -82,8 +84,9 @@ pub(crate) fn check_skipped(history: &History, findings: &Findings) {
 /// Checks seeks by time and lookups by id.
 ///
 /// A message stored after the requested time must be at or after the returned offset. A message
-/// with a known offset must be found, unless it expired or was removed. In a corrupt topic the
-/// start offset may be unknown, so any message eligible for removal by retention may be missing.
+/// with a known offset must be found, unless it had expired or had been removed by then. In a
+/// corrupt topic the start offset may be unknown, so any message eligible for removal by retention
+/// may be missing.
 pub(crate) fn check_seeks(
     history: &History,
     is_corrupt: impl Fn(u32) -> bool,
@@ -112,8 +115,11 @@ pub(crate) fn check_seeks(
     for (id, when) in &history.failed_id_lookups {
         let Some(message) = history.published.get(id) else { continue };
         let removed = message.position().is_none_or(|(_, at)| {
-            at < history.start_of(message.topic)
-                || is_corrupt(message.topic) && may_be_removed(history, message, at.0, *when)
+            let is_removed_by_now = at < history.start_of(message.topic);
+            if is_corrupt(message.topic) {
+                return is_removed_by_now || may_be_removed(history, message, at.0, *when);
+            }
+            is_removed_by_now && !history.was_retained_after(message.topic, at, *when)
         });
         if !removed && !may_be_absent(message, *when) {
             let at = wording::optional(message.position().map(wording::position), "no offset");
@@ -196,6 +202,24 @@ mod tests {
         assert_eq!(violations(1_000, 0, 6, None), [""; 0], "it may have been stored then");
         assert_eq!(violations(900, 6, 7, None), [""; 0], "it was removed");
         assert_eq!(violations(900, 0, 6, Some(2_000)), [""; 0], "it had expired");
+    }
+
+    #[test]
+    fn later_removal_does_not_excuse_a_failed_lookup() {
+        let violations = |fetched_ms| {
+            let mut history = history(None);
+            let findings = Findings::default();
+            history.failed_id_lookups.push(("a".to_owned(), 3_000));
+            for (start, from_ms) in [(5, fetched_ms), (6, 9_000)] {
+                let page = FetchPage { start, ..FetchPage::default() };
+                let asked = RequestWindow { from_ms, to_ms: from_ms + 500, ..Default::default() };
+                check_page(&mut history, &page, asked, &findings);
+            }
+            check_seeks(&history, |_| false, &findings);
+            findings.violations().into_keys().collect::<Vec<_>>()
+        };
+        assert_eq!(violations(3_001), ["NoSkip"]);
+        assert_eq!(violations(2_900), [""; 0], "the removal may have followed that fetch");
     }
 
     #[test]
