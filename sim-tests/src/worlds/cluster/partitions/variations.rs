@@ -23,6 +23,7 @@ impl PartitionsPlan {
             1 => self.slow_joiner(&mut rng),
             2 if self.nodes == REPLICAS_MIN as usize + 1 => self.crash_with_a_surplus(&mut rng),
             3..=5 => return self.with_stale_views(&mut rng),
+            6 if self.nodes > REPLICAS_MIN as usize => self.surplus_with_a_last_copy(&mut rng),
             _ => return self,
         };
         // Most other faults would interrupt the sequence.
@@ -73,6 +74,24 @@ impl PartitionsPlan {
             Fault { at_ms: crashed_ms, what: FaultKind::Wipe { node: wiped, down_ms: 2_500 } },
             Fault { at_ms: crashed_ms, what: crash },
             Fault { at_ms: crashed_ms + 2_400, what: stale },
+        ]
+    }
+
+    /// The replication factor is lowered while a node is down that may have the only intact copy of
+    /// an entry. The other replicas have found the damage, and wait for that node.
+    fn surplus_with_a_last_copy(&mut self, rng: &mut SimRng) -> Vec<Fault> {
+        self.topics[0].replication = REPLICAS_MIN + 1;
+        let node = rng.range(0, self.nodes as u64 - 1) as usize;
+        let damaged_ms = rng.range(1_000, 3_000);
+        let shrunk_ms = damaged_ms + rng.range(500, 3_000);
+        let damage = FaultKind::Damage { topic: 0, entries: rng.range(2, 6) };
+        let isolation = FaultKind::Isolate { node, for_ms: rng.range(4_000, 6_000) };
+        let shrink = FaultKind::Replicate { topic: 0, factor: REPLICAS_MIN };
+        vec![
+            Fault { at_ms: damaged_ms, what: damage },
+            Fault { at_ms: damaged_ms, what: isolation },
+            Fault { at_ms: damaged_ms + rng.range(0, 3_000), what: FaultKind::Scrub },
+            Fault { at_ms: shrunk_ms, what: shrink },
         ]
     }
 
