@@ -82,6 +82,7 @@ impl BugSearch<'_> {
                 let spec = SeedSpec { short: true, ..SeedSpec::new(seed, WorldKind::Ageing) };
                 run_violates(&spec.case(), invariant, Some(name))
             }
+            SearchWorld::Sessions => violates(WorldKind::Tasks(TaskWorld::Sessions)),
             SearchWorld::Job => violates(WorldKind::Tasks(TaskWorld::Job)),
             SearchWorld::Storage => violates(WorldKind::Storage),
             SearchWorld::Mirror => violates(WorldKind::Mirror),
@@ -107,6 +108,7 @@ impl BugSearch<'_> {
             SearchWorld::Gossip
             | SearchWorld::Churn
             | SearchWorld::Storage
+            | SearchWorld::Sessions
             | SearchWorld::Job
             | SearchWorld::Ageing
             | SearchWorld::Mirror => return None,

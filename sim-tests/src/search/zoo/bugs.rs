@@ -147,12 +147,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // A snapshot install waits behind writes that are blocked by a full disk.
     cluster("replacements-wait", "X2", "RoomReturns", &["few-nodes", "kept-for-long"]),
     // A restored partition assumes that it has entries that were never archived.
-    cluster(
-        "restored-beyond-archive",
-        "O6",
-        "RestoreIsAPrefix",
-        &["few-nodes", "slow-store", "small-segments"],
-    ),
+    cluster("restored-beyond-archive", "O6", "RecoveryMatchesArchive", &["lean", "recovery"]),
     // Partition placement depends on an order that differs between nodes.
     cluster("placement-unordered", "M4", "PlacementAgrees", &["spare-nodes"]),
     // Partition placement ignores zones.
@@ -812,8 +807,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     coordinator("resubscription-keeps-targets", "–", "ConsumerGroupFollowsProtocol", &[]),
     // A renewal does not extend the lease in the share session.
     cluster("share-renewal-keeps-expiry", "Q13", "RenewedLockHolds", &["few-nodes", "kafka-4"]),
-    // PUBREL does not free the stored packet id.
-    cluster("mqtt-release-keeps-row", "H5", "MqttExactlyOnce", &["few-nodes", "mqtt"]),
+    // PUBREL does not free the stored packet id, so the next message with that id is discarded.
+    sessions("mqtt-release-keeps-row", "H5", "MqttAtLeastOnce"),
     // A row that arrives out of order inside a session window moves its end back.
     job("session-window-end-moves-back", "–", "JobMatchesBatch"),
     // A right row of an interval join expires by the formula for left rows.
@@ -897,6 +892,10 @@ const fn coordinator(
     needs: RequiredConditions,
 ) -> PlantedBug {
     PlantedBug { name, rule, invariant, needs, world: SearchWorld::Coordinator }
+}
+
+const fn sessions(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {
+    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Sessions }
 }
 
 const fn job(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {

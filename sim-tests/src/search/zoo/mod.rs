@@ -36,6 +36,7 @@ impl PlantedBug {
             SearchWorld::Third => "third",
             SearchWorld::Partitions => "partitions",
             SearchWorld::Coordinator => "coordinator",
+            SearchWorld::Sessions => "sessions",
             SearchWorld::Job => "job",
             SearchWorld::Ageing => "ageing --short",
             SearchWorld::Gossip | SearchWorld::Churn => "gossip",
@@ -64,6 +65,8 @@ pub(crate) enum SearchWorld {
     Partitions,
     /// Kafka's coordinators on the state machines alone.
     Coordinator,
+    /// MQTT sessions on the state machines alone.
+    Sessions,
     /// A generated SQL job on the state machines alone.
     Job,
     /// A node that runs for weeks.
