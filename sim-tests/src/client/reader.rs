@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 use sprawl_core::ids::Offset;
 use sprawl_server::duration::rfc3339;
+use tokio::time::Instant;
 
 use super::{ClientContext, HttpClient, HttpResult, RunPhase, topic_name};
 use crate::env::clock;
@@ -16,6 +17,9 @@ use crate::plan::SimRng;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between two lookups while the node is down. It is shorter than most syncs.
 const RESTART_POLL: Duration = Duration::from_millis(5);
+/// The timeout of those lookups. A node retries a held read ever more rarely, so a single patient
+/// one would miss the moment at which a partition has a leader that does not serve yet.
+const RESTART_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Performs random reads until the fault phase ends.
 pub(crate) async fn read(ctx: ClientContext, topics: u32, mut rng: SimRng) {
@@ -54,7 +58,11 @@ async fn await_restart(ctx: &ClientContext, http: &mut HttpClient) {
         found.map(|(id, message)| (id.clone(), message.topic))
     };
     let Some((id, topic)) = newest else { return };
-    while ctx.phase() == RunPhase::Chaos && !look_up(ctx, http, &id, topic).await {
+    let deadline = Instant::now() + REQUEST_TIMEOUT;
+    while ctx.phase() == RunPhase::Chaos && Instant::now() < deadline {
+        if look_up(ctx, http, &id, topic, RESTART_TIMEOUT).await {
+            return;
+        }
         tokio::time::sleep(RESTART_POLL).await;
     }
 }
@@ -84,12 +92,18 @@ async fn by_id(ctx: &ClientContext, http: &mut HttpClient, rng: &mut SimRng) {
         found.map(|(id, message)| (id.clone(), message.topic))
     };
     let Some((id, topic)) = candidate else { return };
-    look_up(ctx, http, &id, topic).await;
+    look_up(ctx, http, &id, topic, REQUEST_TIMEOUT).await;
 }
 
 /// Checks the lookup of a stored message. Returns whether the node has answered.
-async fn look_up(ctx: &ClientContext, http: &mut HttpClient, id: &str, topic: u32) -> bool {
-    let (response, window) = fetch(ctx, http, topic, &format!("id={id}"), REQUEST_TIMEOUT).await;
+async fn look_up(
+    ctx: &ClientContext,
+    http: &mut HttpClient,
+    id: &str,
+    topic: u32,
+    timeout: Duration,
+) -> bool {
+    let (response, window) = fetch(ctx, http, topic, &format!("id={id}"), timeout).await;
     match &response {
         HttpResult::Response(404, _) => {
             ctx.history().failed_id_lookups.push((id.to_owned(), window.to_ms))
