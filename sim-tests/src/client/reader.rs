@@ -44,7 +44,7 @@ async fn by_offset(ctx: &ClientContext, http: &mut HttpClient, topic: u32, rng: 
     let (response, window) = fetch(ctx, http, topic, &query, REQUEST_TIMEOUT).await;
     if let Some(body) = response.ok() {
         observe_page(ctx, topic, Some(from), body, window);
-    } else if matches!(response, HttpResult::NoResponse) && rng.percent(20) {
+    } else if matches!(response, HttpResult::NoResponse) && rng.percent(70) {
         await_restart(ctx, http).await;
     }
 }
