@@ -214,6 +214,8 @@ impl Partition {
             StartFrom::Latest => self.replica.log_end(),
             StartFrom::Earliest => Offset(0),
             StartFrom::Offset(offset) => offset,
+            // The state may lack messages of earlier leaders, so `begin_serving` tries again.
+            StartFrom::Time(_) if !self.replica.serving() => return,
             // No message in the log is older than `at`, so no seek is needed.
             StartFrom::Time(at) if self.replica.begins_at_or_after(at) => {
                 let state = &self.replica.state;
@@ -370,6 +372,7 @@ impl Partition {
                 self.drop_cursor(id, ctx);
             }
         }
+        self.ensure_cursors(ctx);
     }
 
     /// Starts delivery from the committed cursor: at the start of a leader epoch, for a new cursor,
