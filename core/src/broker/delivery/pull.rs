@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::key_order::DeliveryId;
-use super::{Deliveries, InputTime, LogIndex, OffsetRange, Subscriber};
+use super::{Deliveries, InputTime, LogIndex, OffsetRange, RetryStep, Subscriber};
 use crate::broker::log::Record;
 use crate::broker::request::PrefetchOptions;
 use crate::ids::{MemberId, Offset, SubscriptionId};
 use crate::time::{Time, WallTime};
+use crate::zoo::is_planted;
 
 /// The consumer that pulls. The default is outside any group, and does not prefetch.
 #[derive(Clone, Copy, Debug, Default)]
@@ -41,6 +42,8 @@ pub(crate) struct CompletedRead<'a> {
     pub(crate) records: Vec<Record>,
     /// The offsets that are acknowledged without a delivery.
     pub(crate) superseded: BTreeSet<Offset>,
+    /// The time of the newest committed entry. Every delay up to it has ended.
+    pub(crate) log_time: WallTime,
 }
 
 #[derive(Debug, Default)]
@@ -98,7 +101,8 @@ impl Deliveries {
 
     /// Completes the read of a pull. Releases messages that were not read, exceed the window or
     /// `count_max`, or were acknowledged meanwhile. Acknowledges those that are expired, filtered
-    /// out or superseded by compaction. Holds those that wait for an earlier message of their key.
+    /// out or superseded by compaction. Holds those that wait for an earlier message of their key,
+    /// and parks those that are not due.
     pub(crate) fn deliver(
         &mut self,
         id: &SubscriptionId,
@@ -108,7 +112,7 @@ impl Deliveries {
         now: InputTime,
         ttl_time: WallTime,
     ) -> DeliveryOutcome {
-        let CompletedRead { ranges, records, superseded } = read;
+        let CompletedRead { ranges, records, superseded, log_time } = read;
         let mut outcome = DeliveryOutcome::default();
         let mut unread: BTreeSet<Offset> =
             ranges.iter().flat_map(|range| range.offsets()).collect();
@@ -131,6 +135,12 @@ impl Deliveries {
             } else if !subscriber.passes_filter(&record) {
                 outcome.filtered += 1;
                 unwanted.push(offset);
+            } else if is_early(&record, now.cluster.max(log_time)) {
+                let due = record.header().timing.due;
+                if let Some(deadline) = subscriber.park_until(offset, due) {
+                    self.deadlines.remove(&(deadline, id.clone(), offset));
+                    resumed.push((offset, RetryStep::Wait(due)));
+                }
             } else if subscriber.is_full() || outcome.messages.len() >= count_max {
                 continue;
             } else if let Some(withheld) = subscriber.withhold(&record, now.cluster) {
@@ -153,4 +163,11 @@ impl Deliveries {
         self.touched.insert(id.clone());
         outcome
     }
+}
+
+/// Whether a message was reserved before it is due. That happens if recovery passed its unreadable
+/// entry (rule P8a), and so never learned of the delay, and a repair or the archive supplied it.
+fn is_early(record: &Record, now: WallTime) -> bool {
+    let is_delay_forgotten = is_planted("delay-ignored") || is_planted("checkpoint-forgets-delays");
+    record.header().timing.due > now && !is_delay_forgotten
 }

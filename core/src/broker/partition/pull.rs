@@ -134,7 +134,8 @@ impl Partition {
         let now = ctx.input_time();
         let ttl_time = ctx.ttl_time();
         self.record_access(&records, ctx);
-        let read = CompletedRead { ranges: &ranges, records, superseded };
+        let log_time = self.replica.state.time;
+        let read = CompletedRead { ranges: &ranges, records, superseded, log_time };
         let outcome = self.deliveries.deliver(
             &subscription,
             pull.reservation,

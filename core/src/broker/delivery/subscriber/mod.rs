@@ -475,6 +475,15 @@ impl Subscriber {
         Some(RetryStep::Ready)
     }
 
+    /// Ends a lease without counting an attempt, and parks the message until `due`. Returns the
+    /// deadline of the lease.
+    pub(super) fn park_until(&mut self, offset: Offset, due: WallTime) -> Option<Time> {
+        let Lease { deadline, attempt, priority, .. } = self.end_lease(offset)?;
+        let parked = ParkedRetry { attempt, priority, due, committed: true, rejected: false };
+        self.parked.insert(offset, parked);
+        Some(deadline)
+    }
+
     fn unpark(&mut self, offset: Offset) {
         self.parked.remove(&offset);
         self.retrying.remove(&offset);
