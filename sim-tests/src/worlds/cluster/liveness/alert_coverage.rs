@@ -235,7 +235,8 @@ fn each_shipped_alert_is_checked_by_its_own_metric() {
 #[test]
 fn check_of_retries_has_the_threshold_of_the_shipped_alert() {
     let alerts = rules("alerts.yaml", "- alert: ");
-    let (_, rule) = alerts.iter().find(|(name, _)| name == "SprawlForwardingRetries").unwrap();
+    let found = alerts.iter().find(|(name, _)| name == "SprawlForwardingRetries");
+    let (_, rule) = found.expect("the alert is shipped");
     assert!(rule.contains(&format!(" > {RETRY_SHARE_MAX}\n")), "{rule}");
 }
 
