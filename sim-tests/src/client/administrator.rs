@@ -24,6 +24,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const REDRIVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of dead letters per redrive.
 const REDRIVE_MAX: u64 = 20;
+/// The same in a plan with a greedy client. A redrive is one batch, and each of that client's
+/// messages takes up to a tenth of the admission queue. The batch must fit in the half that the
+/// client leaves, as any request does in the queue of a real node.
+const GREEDY_REDRIVE_MAX: u64 = 3;
 /// The name of the scratch topic and subscription.
 const SCRATCH: &str = "scratch";
 
@@ -46,7 +50,14 @@ pub(crate) async fn configure(ctx: ClientContext, topic: u32, topic_plan: TopicP
 }
 
 /// Performs random admin operations until the fault phase ends.
-pub(crate) async fn run_admin(ctx: ClientContext, plan: AdminPlan, topics: u32, mut rng: SimRng) {
+pub(crate) async fn run_admin(
+    ctx: ClientContext,
+    plan: AdminPlan,
+    topics: u32,
+    has_greedy_client: bool,
+    mut rng: SimRng,
+) {
+    let redrive_max = if has_greedy_client { GREEDY_REDRIVE_MAX } else { REDRIVE_MAX };
     let mut http = HttpClient::default();
     let mut gone = Vec::new();
     let mut redrives = plan.redrives;
@@ -59,7 +70,9 @@ pub(crate) async fn run_admin(ctx: ClientContext, plan: AdminPlan, topics: u32, 
         let topic = rng.range(0, u64::from(topics) - 1) as u32;
         match rng.range(0, 2) {
             0 if plan.purges => purge(&ctx, &mut http, topic, &mut rng).await,
-            1 if redrives => redrives = redrive(&ctx, &mut http, topic, &mut rng).await,
+            1 if redrives => {
+                redrives = redrive(&ctx, &mut http, topic, redrive_max, &mut rng).await
+            }
             2 if plan.deletes => recreate_scratch(&ctx, &mut http, round, &mut gone).await,
             _ => {}
         }
@@ -89,9 +102,15 @@ async fn purge(ctx: &ClientContext, http: &mut HttpClient, topic: u32, rng: &mut
 
 /// Redrives the oldest dead letters of a topic. Returns false if the request got no response, in
 /// which case no further redrive may be requested.
-async fn redrive(ctx: &ClientContext, http: &mut HttpClient, topic: u32, rng: &mut SimRng) -> bool {
+async fn redrive(
+    ctx: &ClientContext,
+    http: &mut HttpClient,
+    topic: u32,
+    count_max: u64,
+    rng: &mut SimRng,
+) -> bool {
     let (_, letters) = read_dead_letters(ctx, http, topic, 0).await;
-    let count = rng.range(1, REDRIVE_MAX).min(letters.len() as u64);
+    let count = rng.range(1, count_max).min(letters.len() as u64);
     if count == 0 {
         return true;
     }

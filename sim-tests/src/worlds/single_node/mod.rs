@@ -218,7 +218,9 @@ impl World {
         }
         if let Some(plan) = self.plan.administrator.clone() {
             let rng = SimRng::new(seed, RngStream::Administrator as u64);
-            let task = client::run_admin(self.ctx.clone(), plan, self.plan.topics, rng);
+            let has_greedy_client = self.plan.greedy.is_some();
+            let task =
+                client::run_admin(self.ctx.clone(), plan, self.plan.topics, has_greedy_client, rng);
             client("administrator".to_owned()).spawn(task);
         }
     }
