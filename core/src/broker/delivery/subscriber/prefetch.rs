@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::{Lease, ParkedRetry, Subscriber};
+use super::{Lease, Subscriber};
 use crate::broker::delivery::key_order::key_hash;
 use crate::broker::log::{Cursor, Record};
 use crate::broker::request::StreamId;
@@ -130,10 +130,7 @@ impl Subscriber {
         let key = lease.key?;
         let mut others = self.leases.iter().filter(|(at, _)| **at != offset);
         let (&ahead, _) = others.find(|(_, other)| other.key == Some(key))?;
-        let Lease { deadline, attempt, priority, .. } = self.end_lease(offset)?;
-        let parked =
-            ParkedRetry { attempt, priority, due: DEFERRED, committed: true, rejected: false };
-        self.parked.insert(offset, parked);
+        let deadline = self.park_until(offset, DEFERRED)?;
         self.deferred.insert((ahead, offset));
         Some(deadline)
     }
