@@ -55,8 +55,8 @@ impl Probe {
         let mut topics: Vec<TopicName> = (0..TOPICS).map(topic).collect();
         self.subscribe(&id, &mut topics).await?;
         if !topics.is_empty() {
-            self.publish(&topics, "").await?;
-            let positions = self.consume(&id, &topics).await?;
+            let skipped = self.publish(&topics, "").await?;
+            let positions = self.consume(&id, &topics, skipped).await?;
             self.read(positions).await?;
             self.unsubscribe(&id).await?;
         }
@@ -126,7 +126,12 @@ impl Probe {
         }
     }
 
-    async fn publish(&self, topics: &[TopicName], suffix: &str) -> Result<(), Stalled> {
+    /// Publishes a message to each topic. Returns the topics that it skipped as unavailable.
+    async fn publish(
+        &self,
+        topics: &[TopicName],
+        suffix: &str,
+    ) -> Result<BTreeSet<TopicName>, Stalled> {
         let mut pending: Vec<_> =
             topics.iter().map(|one| (self.message_id(one) + suffix, one.clone())).collect();
         let mut uncertain = BTreeSet::new();
@@ -142,15 +147,18 @@ impl Probe {
             }
             self.messages.attempt(&self.machine, source, &mut pending, &mut uncertain).await;
         }
+        let skipped = pending.iter().map(|(_, topic)| topic.clone()).collect();
         self.messages.end_publish(pending, &uncertain);
-        result
+        result.map(|()| skipped)
     }
 
-    /// Pulls until the probe's messages have been received and acknowledged.
+    /// Pulls until the probe's messages have been received and acknowledged. A `skipped` topic gets
+    /// its message if it becomes available again.
     async fn consume(
         &self,
         id: &SubscriptionId,
         topics: &[TopicName],
+        mut skipped: BTreeSet<TopicName>,
     ) -> Result<Positions, Stalled> {
         let mut positions = Positions::new();
         let mut pulls = 0;
@@ -160,8 +168,10 @@ impl Probe {
             let Some(due) = topics.iter().find(is_due) else { return Ok(positions) };
             self.next_attempt(|| format!("the delivery from '{due}'")).await?;
             pulls += 1;
-            if pulls % PULLS_PER_MESSAGE == 0 && self.messages.may_remove(due) {
-                self.publish(std::slice::from_ref(due), &format!("-{pulls}")).await?;
+            let may_be_removed = pulls % PULLS_PER_MESSAGE == 0 && self.messages.may_remove(due);
+            if skipped.remove(due) || may_be_removed {
+                let suffix = format!("-{pulls}");
+                skipped.extend(self.publish(std::slice::from_ref(due), &suffix).await?);
             }
             let pull =
                 Request::Pull { subscription: id.clone(), count_max: PULL_COUNT, wait: PULL_WAIT };
