@@ -330,16 +330,12 @@ impl Forwarder {
 }
 
 impl ForwardedRequest {
-    /// Ends the request. After an attempt with an unknown outcome, a rejection becomes unknown too,
-    /// except for a fetch, which has no effect.
+    /// Ends the request. A fetch has no effect, so its rejection holds after any earlier attempt.
     fn into_result(self, response: Response) -> ForwardResult {
         let is_ack = matches!(&*self.request, Request::Settle { verdict: Settlement::Ack, .. });
-        let is_rejected = matches!(response, Response::Refused(_))
-            || is_ack
-                && matches!(&response, Response::Settled { expired, .. } if !expired.is_empty());
         let is_read = matches!(&*self.request, Request::Fetch { .. });
-        let is_in_doubt = is_rejected && self.retry.in_doubt && !is_read;
-        let response = if is_in_doubt { Response::Unknown } else { response };
+        let is_in_doubt = self.retry.in_doubt && !is_read;
+        let response = if is_in_doubt { after_unknown_attempt(response, is_ack) } else { response };
         ForwardResult { purpose: self.purpose, response }
     }
 
@@ -360,6 +356,14 @@ impl ForwardedRequest {
             ),
         }
     }
+}
+
+/// Returns the response to a retry that follows an attempt with an unknown outcome. A rejection
+/// becomes unknown too, and so does an ack that finds an expired token (rule R4).
+pub(crate) fn after_unknown_attempt(response: Response, is_ack: bool) -> Response {
+    let is_rejected = matches!(response, Response::Refused(_))
+        || is_ack && matches!(&response, Response::Settled { expired, .. } if !expired.is_empty());
+    if is_rejected { Response::Unknown } else { response }
 }
 
 /// Converts a failed call to the equivalent response.

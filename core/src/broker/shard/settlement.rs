@@ -104,7 +104,8 @@ impl Shard {
         let mut routed = self.settle_local(reply, subscription, tokens, settlement, retry, ctx);
         self.hold_settlement(id, &routed.settled_in, ctx);
         let had_unknown_attempt = retry.is_some_and(|retry| retry.in_doubt);
-        if had_unknown_attempt && settlement == Settlement::Ack && !routed.expired.is_empty() {
+        let is_ack = settlement == Settlement::Ack;
+        if had_unknown_attempt && is_ack && !routed.expired.is_empty() {
             // The tokens may have expired after that attempt acknowledged them (rule R4).
             routed.error = Some(Refused::NotReady);
         }
@@ -113,8 +114,12 @@ impl Shard {
             let subscription = subscription.clone();
             Request::Settle { subscription, tokens, verdict: settlement }
         };
+        let purpose = if had_unknown_attempt {
+            SiblingPurpose::SettleRetry { request: id, is_ack }
+        } else {
+            SiblingPurpose::SettlePart(id)
+        };
         for (shard, tokens) in routed.siblings {
-            let purpose = SiblingPurpose::SettlePart(id);
             if self.forward_to_sibling(shard, purpose, request(tokens), ctx).is_none() {
                 let completion = self.settle_requests.on_part_response(id, Response::Unknown);
                 self.complete(completion, ctx);

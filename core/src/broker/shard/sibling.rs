@@ -7,6 +7,7 @@ use super::{InputContext, Shard};
 use crate::broker::event::{Message, ShardEffect};
 use crate::broker::request::{ReplyTo, Request, Response};
 use crate::broker::routing::FORWARDS_MAX;
+use crate::broker::routing::attempts::after_unknown_attempt;
 use crate::broker::routing::request_class::{ClassCounts, RequestClass};
 use crate::error::Refused;
 use crate::ids::{RequestId, ShardId};
@@ -23,6 +24,8 @@ pub(super) enum SiblingPurpose {
     Whole(ReplyTo),
     /// One part of the response to this settle request.
     SettlePart(RequestId),
+    /// Such a part, which an earlier attempt with an unknown outcome may have settled.
+    SettleRetry { request: RequestId, is_ack: bool },
     /// The outcomes of some messages of this batch.
     BatchPart(RequestId),
 }
@@ -129,6 +132,10 @@ impl Shard {
         let completion = match self.sibling_requests.remove(id) {
             Some(SiblingPurpose::Whole(reply)) => Some((reply, response)),
             Some(SiblingPurpose::SettlePart(request)) => {
+                self.settle_requests.on_part_response(request, response)
+            }
+            Some(SiblingPurpose::SettleRetry { request, is_ack }) => {
+                let response = after_unknown_attempt(response, is_ack);
                 self.settle_requests.on_part_response(request, response)
             }
             Some(SiblingPurpose::BatchPart(batch)) => {

@@ -6,12 +6,12 @@ use sprawl_core::broker::request::{Request, Response, Settlement};
 use sprawl_core::cluster::metadata::{Change, PartitionChange, REPLICATION_LEVEL};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::error::Refused;
-use sprawl_core::ids::{Boot, Epoch};
+use sprawl_core::ids::{Boot, Epoch, shard_of};
 use sprawl_core::time::WallTime;
 
-use super::{pull, pulled, settle, subscribe};
+use super::{FORWARD_TIMEOUT, pull, pulled, settle, subscribe};
 use crate::harness::cluster::brokers::{BrokerCluster, Link, name};
-use crate::harness::{published, subscription};
+use crate::harness::{SHARDS, published, subscription};
 
 /// The leader changes while messages are waiting for their commit on the old leader.
 #[test]
@@ -134,4 +134,62 @@ fn new_leader_rejects_settlements_until_it_is_ready() {
     nodes.advance(Duration::from_secs(1));
     let response = &nodes.env.responses[&there];
     assert!(matches!(response, Response::Settled { count: 1, .. }), "{response:?}");
+}
+
+/// The old leader takes one token of an ack, but its response is lost. The retry finds that a
+/// sibling shard now leads that partition, and is not ready. The other token is never delivered.
+#[test]
+fn ack_in_doubt_stays_unknown_if_a_sibling_shard_rejects_its_retry() {
+    let mut nodes = BrokerCluster::new(3);
+    nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
+    let topics = ["t", "u", "v", "w", "x", "y", "z", "a", "b", "c", "d", "e"];
+    for topic in topics {
+        nodes.commit(Change::CreateTopic { name: name(topic), config: TopicConfig::default() });
+    }
+    subscribe(&mut nodes, &topics);
+    nodes.advance(Duration::from_secs(1));
+    let moving = nodes.first_partition("t");
+    let old = moving.led_by().expect("a leader");
+    let is_elsewhere = |topic: &&str| {
+        let other = nodes.first_partition(topic);
+        other.led_by() != Some(old) && shard_of(other.id, SHARDS) != shard_of(moving.id, SHARDS)
+    };
+    let other = topics.into_iter().find(is_elsewhere).expect("a topic on another node and shard");
+    let unreachable = nodes.first_partition(other).led_by().expect("a leader");
+    let next = *moving
+        .replicas
+        .iter()
+        .find(|one| ![old, unreachable].contains(one))
+        .expect("a third replica");
+    // The first token decides which shard takes the request.
+    let mut tokens = Vec::new();
+    for topic in [other, "t"] {
+        nodes.publish(next.0, topic, "a");
+        let id = pull(&mut nodes, next.0, Duration::ZERO);
+        tokens.push(pulled(&mut nodes, id)[0].token);
+    }
+    nodes.set_link(unreachable.0, Link::Down);
+    nodes.set_link(old.0, Link::ResponseLost);
+    let request =
+        Request::Settle { subscription: subscription(), tokens, verdict: Settlement::Ack };
+    let ack = nodes.send(next.0, request);
+    nodes.advance(Duration::from_secs(1));
+
+    nodes.env.partitioned = true;
+    let [filled, removed, lost, placed, dropped] = [const { Vec::new() }; 5];
+    let change = PartitionChange {
+        partition: moving.id,
+        epoch: Epoch(1),
+        version: 1,
+        leader: Some(next),
+        filled,
+        removed,
+        lost,
+        placed,
+        dropped,
+    };
+    nodes.commit(Change::Rule { rulings: vec![change] });
+    nodes.advance(FORWARD_TIMEOUT);
+    let response = nodes.env.responses.get(&ack);
+    assert!(matches!(response, Some(Response::Unknown)), "{response:?}");
 }
