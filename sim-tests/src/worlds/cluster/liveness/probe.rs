@@ -165,13 +165,14 @@ impl Probe {
         loop {
             let is_due =
                 |one: &&TopicName| !positions.contains_key(*one) && self.availability.of_topic(one);
-            let Some(due) = topics.iter().find(is_due) else { return Ok(positions) };
-            self.next_attempt(|| format!("the delivery from '{due}'")).await?;
+            let mut due: Vec<TopicName> = topics.iter().filter(is_due).cloned().collect();
+            let Some(first) = due.first() else { return Ok(positions) };
+            self.next_attempt(|| format!("the delivery from '{first}'")).await?;
             pulls += 1;
-            let may_be_removed = pulls % PULLS_PER_MESSAGE == 0 && self.messages.may_remove(due);
-            if skipped.remove(due) || may_be_removed {
-                let suffix = format!("-{pulls}");
-                skipped.extend(self.publish(std::slice::from_ref(due), &suffix).await?);
+            let replaces = pulls % PULLS_PER_MESSAGE == 0;
+            due.retain(|one| skipped.remove(one) || replaces && self.messages.may_remove(one));
+            if !due.is_empty() {
+                skipped.extend(self.publish(&due, &format!("-{pulls}")).await?);
             }
             let pull =
                 Request::Pull { subscription: id.clone(), count_max: PULL_COUNT, wait: PULL_WAIT };
