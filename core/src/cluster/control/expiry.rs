@@ -42,6 +42,11 @@ impl Control {
     /// last-use time in the metadata is stale, because the controller expires subscriptions based
     /// on that time.
     pub(super) fn record_use(&mut self, id: SubscriptionId, now: Now) {
+        // Before it is registered, a boot has only its own clock. A use that this clock put in the
+        // future would be recorded again by every sweep, and keep the subscription alive.
+        if !self.registered() {
+            return;
+        }
         let at = self.clock.at(now);
         let subscription = self.view.subscriptions.get(&id);
         if subscription.is_some_and(|subscription| {
