@@ -177,7 +177,11 @@ impl Probe {
             let pull =
                 Request::Pull { subscription: id.clone(), count_max: PULL_COUNT, wait: PULL_WAIT };
             let Some(Response::Pulled(batch)) = self.request(pull).await else { continue };
-            for one in batch.iter().filter(|one| self.is_own(one)) {
+            // Where retention keeps only the newest message, other clients may displace each of the
+            // probe's. The subscription starts with the probe, so theirs show progress too.
+            let counts =
+                |one: &&Delivered| self.is_own(one) || self.messages.may_remove(&one.topic);
+            for one in batch.iter().filter(counts) {
                 positions.insert(one.topic.clone(), (one.partition, one.record.header().offset));
             }
             self.acknowledge(id, batch).await?;
