@@ -296,10 +296,16 @@ impl SubscriberClient {
 
     /// Picks a random machine. Returns `None` if it is not running or has left.
     fn pick_machine(&mut self) -> Option<(Machine, NodeHandle)> {
-        let all = self.shared.messages.endpoints.all();
+        let mut all = self.shared.messages.endpoints.all();
+        // A client that catches up avoids those that have left. Each nack that it lost there would
+        // cost a whole lease, and a poison message needs many.
+        let is_member = |machine: &Machine| machine.state() != MachineState::Gone;
+        if self.is_healed() && all.iter().any(is_member) {
+            all.retain(is_member);
+        }
         let machine = all[self.rng.range(0, all.len() as u64 - 1) as usize].clone();
         let node = machine.handle()?;
-        (machine.state() != MachineState::Gone).then_some((machine, node))
+        is_member(&machine).then_some((machine, node))
     }
 
     /// Creates the subscription, retrying until that succeeds.
