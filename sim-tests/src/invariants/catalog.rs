@@ -444,6 +444,8 @@ const AVAILABILITY: &[Invariant] = &[
     // Exempt: A Kafka client looks up the leader again after an empty fetch from a lost node. An
     // isolated leader reports its old end without an error (R9), and real clients refresh their
     // metadata only every five minutes.
+    // Exempt: In a topic whose retention keeps only the newest message, a probe may receive another
+    // client's new message instead of its own. That message may have displaced the probe's.
     liveness("MajorityMakesProgress"),
     // Under lasting faults, each partition answers a read that needs a commit within 30 s, or a
     // healthy node reports a problem with it. Checked: `--liveness`.

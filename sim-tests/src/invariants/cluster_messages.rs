@@ -32,6 +32,8 @@ pub(crate) struct PublishHistory {
     pub(crate) seen: BTreeMap<MessagePosition, String>,
     /// Topics whose older messages retention may remove.
     pub(crate) trimmed: BTreeSet<TopicName>,
+    /// Those of the trimmed topics whose retention keeps only the newest message.
+    pub(crate) aged: BTreeSet<TopicName>,
     /// Topics that acknowledge messages before they are synced.
     pub(crate) early: BTreeSet<TopicName>,
     /// Messages whose TTL ends during the run, with their topics. They need not be read back.

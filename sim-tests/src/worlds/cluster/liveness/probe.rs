@@ -179,8 +179,7 @@ impl Probe {
             let Some(Response::Pulled(batch)) = self.request(pull).await else { continue };
             // Where retention keeps only the newest message, other clients may displace each of the
             // probe's. The subscription starts with the probe, so theirs show progress too.
-            let counts =
-                |one: &&Delivered| self.is_own(one) || self.messages.may_remove(&one.topic);
+            let counts = |one: &&Delivered| self.is_own(one) || self.messages.is_aged(&one.topic);
             for one in batch.iter().filter(counts) {
                 positions.insert(one.topic.clone(), (one.partition, one.record.header().offset));
             }

@@ -139,10 +139,11 @@ impl MessageHistory {
     pub(super) async fn run_aging_phase(self, age: Duration, seed: u64) {
         let mut rng = SimRng::new(seed, AGING_STREAM);
         let began = Instant::now();
-        self.lock().trimmed = (0..AGED_TOPICS).map(topic).collect();
+        let mut wanted: BTreeSet<TopicName> = (0..AGED_TOPICS).map(topic).collect();
+        self.lock().trimmed.clone_from(&wanted);
+        self.lock().aged.clone_from(&wanted);
         let min_retention =
             ConfigPatch { retention_bytes: Some(Some(1)), ..ConfigPatch::default() };
-        let mut wanted: BTreeSet<TopicName> = (0..AGED_TOPICS).map(topic).collect();
         for number in 0_u64.. {
             tokio::time::sleep(AGING_PAUSE).await;
             if began.elapsed() >= age {

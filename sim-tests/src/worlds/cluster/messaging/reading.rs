@@ -105,6 +105,11 @@ impl MessageHistory {
         self.lock().trimmed.contains(topic)
     }
 
+    /// Whether a topic's retention keeps only its newest message.
+    pub(crate) fn is_aged(&self, topic: &TopicName) -> bool {
+        self.lock().aged.contains(topic)
+    }
+
     /// Whether a message was acknowledged at this position, or has an unknown outcome.
     pub(crate) fn may_be_stored_at(&self, id: &str, position: &MessagePosition) -> bool {
         let sent = self.lock();
