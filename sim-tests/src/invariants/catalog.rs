@@ -123,6 +123,9 @@ const MESSAGES: &[Invariant] = &[
     // A read returns ascending offsets, from the requested position on. Checked: each read.
     safety("MonotonicPoll"),
     // A read by offset, time or id skips only expired messages. Checked: at the end.
+    // Exempt: A lookup by id of a message whose only entry on disk a fault has destroyed, once the
+    // node has deleted that entry. The message may be in the object store, but a lookup searches
+    // only the dedup window, which lacks the ids that recovery could not read (P8a).
     safety("NoSkip"),
     // A message that was purged, or deleted with its topic, never reappears. Checked:
     // `client/administrator.rs`.

@@ -16,8 +16,10 @@ struct DurableMessages {
     /// The offset of each producer sequence number.
     numbers: BTreeMap<ProducerSequence, Offset>,
     messages: Vec<Draft>,
-    /// The messages that a fault has destroyed, and that were not repaired.
-    destroyed: BTreeSet<Offset>,
+    /// The messages that a fault has destroyed, and that were not repaired, with their entries.
+    destroyed: BTreeMap<Offset, EntryIndex>,
+    /// The entries below this one were deleted from the disk.
+    deleted_below: EntryIndex,
 }
 
 /// Checks every entry that is written, and every entry that becomes durable.
@@ -80,10 +82,25 @@ impl LogChecker {
             return;
         };
         if is_destroyed {
-            held.destroyed.insert(header.offset);
+            held.destroyed.insert(header.offset, header.index);
         } else {
             held.destroyed.remove(&header.offset);
         }
+    }
+
+    /// Records that a partition's entries below `below` were deleted from the disk.
+    pub(crate) fn on_deleted(&mut self, partition: PartitionId, below: EntryIndex) {
+        if let Some(held) = self.durable.get_mut(&partition) {
+            held.deleted_below = held.deleted_below.max(below);
+        }
+    }
+
+    /// Whether a fault has destroyed a message's entry, and the node has since deleted that entry.
+    pub(crate) fn is_destroyed_and_deleted(&self, id: &str) -> bool {
+        self.durable.values().any(|held| {
+            let entry = held.ids.get(id).and_then(|offset| held.destroyed.get(offset));
+            entry.is_some_and(|entry| *entry < held.deleted_below)
+        })
     }
 
     /// Whether a retry has stored a message again after a fault destroyed its only copy.
@@ -99,7 +116,7 @@ impl LogChecker {
         let id = draft.envelope.id.to_string();
         let offset = record.header().offset;
         let held = self.durable.entry(partition).or_default();
-        if held.ids.get(&id).is_some_and(|first| held.destroyed.contains(first)) {
+        if held.ids.get(&id).is_some_and(|first| held.destroyed.contains_key(first)) {
             held.ids.remove(&id);
             self.replaced.insert(id.clone());
         }
@@ -209,6 +226,20 @@ mod tests {
         log.set_destroyed(P, &second, false);
         log.on_durable(P, &record(1, 3, 2, "a"));
         assert_eq!(violations(&log), ["NoDuplicateId"]);
+    }
+
+    #[test]
+    fn id_may_be_unknown_only_after_its_destroyed_entry_is_deleted() {
+        let mut log = LogChecker::default();
+        let destroyed = record(1, 2, 1, "b");
+        log.on_durable(P, &record(1, 1, 0, "a"));
+        log.on_durable(P, &destroyed);
+        log.set_destroyed(P, &destroyed, true);
+        log.on_deleted(P, EntryIndex(2));
+        assert!(!log.is_destroyed_and_deleted("a"));
+        assert!(!log.is_destroyed_and_deleted("b"));
+        log.on_deleted(P, EntryIndex(3));
+        assert!(log.is_destroyed_and_deleted("b"));
     }
 
     #[test]

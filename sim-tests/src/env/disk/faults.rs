@@ -50,6 +50,7 @@ impl DiskState {
         let removed = (partition, EntryIndex(0))..(partition, below);
         let removed: Vec<_> = self.durable.log.extract_if(removed, |_, _| true).collect();
         self.durable.trimmed.insert(partition);
+        self.findings.lock().log.on_deleted(partition, below);
         let intact = |((_, index), bytes)| {
             Record::open(partition, bytes).ok().filter(|record| record.header().index == index)
         };
