@@ -34,6 +34,9 @@ pub(crate) struct KafkaPlan {
     /// Number of group members that consume, transform and produce in transactions.
     #[serde(default)]
     pub(crate) processors: u64,
+    /// The session and rebalance timeout of their group, if it is not the usual one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) processor_timeout_ms: Option<u64>,
     #[serde(default)]
     pub(crate) has_administrator: bool,
     /// Whether transactions also write tombstones, and topics that other features resize, trim and
@@ -61,6 +64,7 @@ impl KafkaPlan {
             broken_percent: 0,
             compresses: false,
             processors: 0,
+            processor_timeout_ms: None,
             has_administrator: false,
             shares_topics: false,
             is_kafka_4: false,

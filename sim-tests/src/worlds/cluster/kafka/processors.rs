@@ -94,6 +94,13 @@ pub(super) fn coordinator() -> Target {
 }
 
 impl Client {
+    /// The processors' group, with the timeouts of the plan.
+    pub(super) fn processor_group(&self) -> Group {
+        let Some(timeout_ms) = self.shared.plan.processor_timeout_ms else { return PROCESSORS };
+        let timeout_ms = timeout_ms as i32;
+        Group { session_timeout_ms: timeout_ms, rebalance_timeout_ms: timeout_ms, ..PROCESSORS }
+    }
+
     /// Keeps one process running in a slot, as a supervisor does that cannot kill a stalled one.
     pub(super) async fn supervise(mut self, slot: u64) {
         let instance = self.rng.percent(50).then(|| text(&format!("instance-{slot}")));
@@ -170,7 +177,7 @@ impl Processor {
     }
 
     async fn join(&mut self) -> Option<()> {
-        let request = PROCESSORS.join_request(&self.membership);
+        let request = self.client.processor_group().join_request(&self.membership);
         let joined = self.client.call(&coordinator(), &request).await?;
         if [0, ResponseError::MemberIdRequired.code()].contains(&joined.error_code) {
             self.membership.member = joined.member_id.clone();

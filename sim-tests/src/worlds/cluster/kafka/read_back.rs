@@ -137,7 +137,7 @@ impl Client {
 
     /// Checks SilentMemberIsEvicted for a processor that has just sent its last heartbeat.
     pub(super) async fn await_eviction(&mut self, member: &StrBytes) {
-        let timeout = Duration::from_millis(PROCESSORS.session_timeout_ms as u64);
+        let timeout = Duration::from_millis(self.processor_group().session_timeout_ms as u64);
         let mut deadline = Deadline::new(timeout + TIMEOUT_SLACK);
         loop {
             let is_late = deadline.has_passed(&self.shared);

@@ -89,6 +89,8 @@ impl ClusterPlan {
             // each waits for the others. Over lossy, relayed links, every such transaction would
             // time out before it could commit.
             kafka.transaction_timeout_ms = kafka.transaction_timeout_ms.max(RELAYED_TIMEOUT_MS);
+            // A processor sends no heartbeat during a transaction, so its session must cover one.
+            kafka.processor_timeout_ms = Some(RELAYED_TIMEOUT_MS);
         }
         if self.streams.is_some() && is_lossy {
             // A job's status waits for the steps before it to commit. With a commit for each of
