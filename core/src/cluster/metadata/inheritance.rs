@@ -19,6 +19,14 @@ use crate::ids::{SubscriptionId, TopicName};
 use crate::level::DEFAULTS_LEVEL;
 use crate::time::WallTime;
 
+/// The effect of a change of the defaults on one topic.
+struct Inheritance {
+    /// The new values of the settings that it inherits.
+    patch: ConfigPatch,
+    /// The marks that its own values now need.
+    marks: Vec<SettingUpdate>,
+}
+
 impl View {
     /// Returns the marks that keep the limits in a patch from counting as inherited.
     #[doc(hidden)]
@@ -55,6 +63,24 @@ impl View {
         marks
     }
 
+    /// Returns the change that makes a topic follow the current defaults, if it was created or
+    /// configured from the older defaults `basis`. A node that lags does that.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn missed_defaults(
+        &self,
+        name: &TopicName,
+        basis: &ClusterDefaults,
+    ) -> Option<ConfigPatch> {
+        let current = self.defaults();
+        if current == *basis {
+            return None;
+        }
+        let topic = self.topics.get(name).filter(|topic| self.follows_defaults(topic))?;
+        let patch = self.inheritance(topic, basis, &current).patch;
+        (patch.apply(&topic.config) != topic.config).then_some(patch)
+    }
+
     /// Records that a new topic has marks for its own limits. A topic that is restored or mirrored
     /// has this record only if its source had it.
     pub(super) fn start_inheriting(&mut self, name: &TopicName) {
@@ -68,11 +94,7 @@ impl View {
         let new = self.defaults();
         let topics = self.topics.clone();
         for topic in topics.values() {
-            // A mirror has the settings of its source.
-            if self.routing(&topic.name) == Routing::Modulo
-                && self.write_mode(&topic.name) == WriteMode::Writable
-                && !topic.name.is_internal()
-            {
+            if self.follows_defaults(topic) {
                 self.pass_on_to_topic(topic, old, &new);
             }
         }
@@ -85,12 +107,38 @@ impl View {
         }
     }
 
+    fn follows_defaults(&self, topic: &Topic) -> bool {
+        // A mirror has the settings of its source.
+        self.routing(&topic.name) == Routing::Modulo
+            && self.write_mode(&topic.name) == WriteMode::Writable
+            && !topic.name.is_internal()
+    }
+
     fn pass_on_to_topic(&mut self, topic: &Topic, old: &ClusterDefaults, new: &ClusterDefaults) {
+        let Inheritance { patch, marks } = self.inheritance(topic, old, new);
+        for (key, value) in marks {
+            self.put_setting(key, value);
+        }
+        self.configure_topic(&topic.name, &patch, false);
+        if let Some(retention) = patch.retention {
+            for target in dead_letters(&topic.name).iter().chain(&topic.config.dead_letter_topic) {
+                self.extend_dead_letters(target, topic.config.retention, retention);
+            }
+        }
+    }
+
+    fn inheritance(
+        &self,
+        topic: &Topic,
+        old: &ClusterDefaults,
+        new: &ClusterDefaults,
+    ) -> Inheritance {
         let old = old.topic(Some(topic.config.replication));
         let new = new.topic(Some(topic.config.replication));
         let deletes = self.has_delete_policy(topic);
         let has_marks = self.settings.contains_key(&inheritance_key(&topic.name));
         let mut inherited = Vec::new();
+        let mut marks = Vec::new();
         for setting in ClusterDefault::ALL {
             let Some(config) = setting.topic_config() else { continue };
             let key = config_key(&topic.name, config);
@@ -108,7 +156,7 @@ impl View {
                 inherited.push(setting);
             } else if value == setting.of_topic(&new) && (is_retention || value.is_some()) {
                 // The next change would otherwise take the topic's own value for an inherited one.
-                self.put_setting(key, Some(mark(value)));
+                marks.push((key, Some(mark(value))));
             }
         }
         let inherits = |setting: ClusterDefault| inherited.contains(&setting);
@@ -121,12 +169,7 @@ impl View {
                 .then_some(new.message_bytes_max),
             ..ConfigPatch::default()
         };
-        self.configure_topic(&topic.name, &patch, false);
-        if inherits(ClusterDefault::Retention) {
-            for target in dead_letters(&topic.name).iter().chain(&topic.config.dead_letter_topic) {
-                self.extend_dead_letters(target, old.retention, new.retention);
-            }
-        }
+        Inheritance { patch, marks }
     }
 
     /// Keeps dead letters as long as the messages of their topic, unless they had a shorter
@@ -264,6 +307,26 @@ mod tests {
         let found = [native, heir, marked, own, table].map(|it| view.topics[&it].config.retention);
         assert_eq!(found, [week, Some(HOUR), week, None, None]);
         assert_eq!(view.topics[&dead].config.retention, None);
+    }
+
+    #[test]
+    fn topic_from_older_defaults_misses_only_what_it_inherits() {
+        let mut view = cluster();
+        let basis = view.defaults();
+        let earlier = create_modulo(&mut view, "earlier", basis.topic(None));
+        let week = ConfigPatch { retention: Some(Some(RETENTION_DEFAULT)), ..Default::default() };
+        let marks = view.own_limits(&"marked".parse().expect("a name"), &week);
+        set(&mut view, ClusterDefault::Retention, None);
+        let late = create_modulo(&mut view, "late", basis.topic(None));
+        let marked = create_modulo(&mut view, "marked", basis.topic(None));
+        apply(&mut view, Change::Set { updates: marks });
+        let native = create(&mut view, "native", week);
+
+        let missed = view.missed_defaults(&late, &basis);
+        assert_eq!(missed.map(|patch| patch.retention), Some(Some(None)));
+        for name in [earlier, marked, native] {
+            assert_eq!(view.missed_defaults(&name, &basis), None, "{name}");
+        }
     }
 
     #[test]

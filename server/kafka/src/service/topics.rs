@@ -100,6 +100,7 @@ impl Kafka {
         }
         self.authorize_creation(caller, name)?;
         self.check_new_name(caller, name)?;
+        let defaults = self.service.view().defaults();
         let config = self.kafka_topic_defaults();
         let request =
             ControlRequest::CreateTopic { name: name.clone(), config, routing: Routing::Modulo };
@@ -109,6 +110,7 @@ impl Kafka {
             let resource = format!("topic {name}");
             self.service
                 .audit(caller, AuditEvent::new("Metadata", resource, AuditOutcome::Success));
+            return self.service.follow_newer_defaults(name, &defaults).await;
         }
         // Another client may have created the topic first, with other settings.
         result.or_else(|error| find_topic(&self.service.view(), name).map(drop).map_err(|_| error))

@@ -5,7 +5,7 @@
 
 use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{SettingUpdate, View, compression_update};
+use sprawl_core::cluster::metadata::{ClusterDefaults, SettingUpdate, View, compression_update};
 use sprawl_core::cluster::topic::{ConfigPatch, Resize, Routing, TopicConfig};
 use sprawl_core::error::{Refused, ResizeError};
 use sprawl_core::ids::TopicName;
@@ -27,6 +27,8 @@ pub struct TopicChange {
     growth: Option<Resize>,
     /// The configuration after the change.
     config: TopicConfig,
+    /// The defaults from which `config` was planned.
+    defaults: ClusterDefaults,
     /// The dead-letter topics that take the retention time of `config`.
     overtaken: Vec<TopicName>,
     patch: ConfigPatch,
@@ -105,6 +107,7 @@ impl TopicChange {
             creation,
             growth,
             config,
+            defaults: view.defaults(),
             overtaken: Vec::new(),
             patch,
             reset,
@@ -202,6 +205,7 @@ impl Service {
             let stored = self.change_metadata(ControlRequest::Set(updates)).await;
             stored.map_err(|error| incomplete(&error))?;
         }
+        self.follow_newer_defaults(&name, &change.defaults).await?;
         self.await_moves(&name, &moves).await;
         Ok(())
     }

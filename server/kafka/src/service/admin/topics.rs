@@ -84,7 +84,9 @@ impl Kafka {
         let creation = self.commit_creation(name, config, updates);
         let result = self.service.within_topic_quota(caller, vec![name.clone()], creation).await;
         self.audit_topic_change(caller, "CreateTopics", name, None, &result);
-        Ok(result.map(|()| created)?)
+        result?;
+        self.service.follow_newer_defaults(name, &defaults).await?;
+        Ok(created)
     }
 
     /// Deletes a topic and its messages.
