@@ -92,7 +92,12 @@ impl ChangeSummarizer {
             match change {
                 DiffItem::Add(_, new) => self.check_conditions(new, view),
                 DiffItem::Update { old: (_, old), new: (_, new) } => {
-                    self.check_leader(old, new, view);
+                    // The restore of a whole cluster reuses the ids of the partitions it replaces.
+                    if (&old.topic, old.number) == (&new.topic, new.number) {
+                        self.check_leader(old, new, view);
+                    } else {
+                        self.on_removed(old, view);
+                    }
                     self.check_conditions(new, view);
                 }
                 DiffItem::Remove(_, old) => self.on_removed(old, view),
