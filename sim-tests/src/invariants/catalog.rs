@@ -362,6 +362,15 @@ const METADATA: &[Invariant] = &[
     // above 115 % of the mean then has a move left that would clearly relieve it, and nothing moves
     // when the reports stop. Checked: final check under `--load`.
     liveness("LoadSettles"),
+    // Under steady partition sizes, within 800 s a request to rebalance moves no replica. No node
+    // above 115 % of the mean bytes then has an exchange left that would clearly relieve it.
+    // Checked: final check under `--sizes`.
+    liveness("StoredBytesSettle"),
+    // The log's lines about leaders, under-replication, deletions and removed nodes name exactly
+    // the differences between two views. Checked: each new view.
+    // Exempt: Deleted topics, after an unsafe recovery. To the checker, a replaced partition looks
+    // like a topic that was created again.
+    safety("ChangesAreLogged"),
     // After healing, a metadata change commits through every node. Checked: final check.
     liveness("ProposalsAgreed"),
     // Nodes with the same metadata compute the same placement. Checked: placement checker.
@@ -787,7 +796,10 @@ const KAFKA: &[Invariant] = &[
     liveness("AbandonedTransactionTimesOut"),
     // An acknowledged change of a topic, its configs, its start, an offset, a group or an ACL is
     // visible on the same connection. Changes of topics are visible at the end, and a re-created
-    // topic is empty. Checked: kafka-admin, each change, and at the end.
+    // topic is empty. Topics follow a change of the cluster's defaults, unless they have their own
+    // value. Checked: kafka-admin and kafka-defaults, each change, and at the end.
+    // Exempt: The inherited values of a topic whose creation had an unknown outcome. A node that
+    // lagged behind a change of the defaults corrects them in a second step.
     safety("AdminChangeIsKept"),
     // Within 60 s of the end of the workload, a subscription, a persistent MQTT session and a SQL
     // job have every committed record of a topic that is split and merged. Checked: final check

@@ -10,6 +10,7 @@ pub(crate) mod backups;
 mod batch_keeps_order;
 mod bounds_hold;
 pub(crate) mod catalog;
+mod changes_are_logged;
 mod clock_skew;
 mod cluster_deliveries;
 mod cluster_messages;
@@ -66,6 +67,7 @@ pub(crate) use attributes_preserved::{check_attributes, check_letter_attributes}
 pub(crate) use batch_keeps_order::check_batch;
 pub(crate) use bounds_hold::BoundsHold;
 pub(crate) use catalog::is_liveness;
+pub(crate) use changes_are_logged::ChangesAreLogged;
 pub(crate) use clock_skew::ClockError;
 pub(crate) use cluster_deliveries::{Confirmation, PullContext, SubscriptionHistory};
 pub(crate) use cluster_messages::{MessagePosition, OffsetsById, PublishHistory, add_record};

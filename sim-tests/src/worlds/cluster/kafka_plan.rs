@@ -1,5 +1,5 @@
 //! The part of a plan that `--kafka` adds: producers, readers and group members. `--kafka-groups`,
-//! `--kafka-admin`, `--kafka-4` and `--shared-topics` extend it.
+//! `--kafka-admin`, `--kafka-defaults`, `--kafka-4` and `--shared-topics` extend it.
 
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +39,9 @@ pub(crate) struct KafkaPlan {
     pub(crate) processor_timeout_ms: Option<u64>,
     #[serde(default)]
     pub(crate) has_administrator: bool,
+    /// Whether a client changes the cluster's defaults.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) changes_defaults: bool,
     /// Whether transactions also write tombstones, and topics that other features resize, trim and
     /// read.
     #[serde(default)]
@@ -66,6 +69,7 @@ impl KafkaPlan {
             processors: 0,
             processor_timeout_ms: None,
             has_administrator: false,
+            changes_defaults: false,
             shares_topics: false,
             is_kafka_4: false,
             renews_locks: false,
@@ -88,6 +92,11 @@ impl ClusterPlan {
     /// Adds a client of Kafka's admin APIs.
     pub(crate) fn with_kafka_admin(self) -> Self {
         self.extend_kafka(|kafka| kafka.has_administrator = true)
+    }
+
+    /// Adds a client that changes the cluster's defaults.
+    pub(crate) fn with_kafka_defaults(self) -> Self {
+        self.extend_kafka(|kafka| kafka.changes_defaults = true)
     }
 
     /// Adds the group and transaction protocols of Kafka 4.

@@ -5,15 +5,15 @@
 
 use super::event::{CLASSES, Event};
 use super::plan::{ClusterFault, ClusterPlan};
-use super::swarm::{FEATURES, FeatureSet, SEGMENTS};
+use super::swarm::{FEATURES, Feature, FeatureSet, SEGMENTS};
 use crate::plan::SimRng;
 
 /// RNG stream of a lean plan.
 const STREAM: u64 = 17_300;
 /// The time of the first fault. The cluster has stored its first messages by then.
 const FIRST_FAULT_MS: u64 = 2_000;
-/// The features that take no turn: this one, and one whose final check waits for minutes.
-const LEFT_OUT: [&str; 2] = ["lean", "load"];
+/// A feature that takes no turn, because its final check waits for minutes.
+const LEFT_OUT: &str = "load";
 /// The cheap features, of which a plan gets a second one.
 const SECOND: [&str; 5] = ["aimed", "overlap", "shards", "small-limits", SEGMENTS];
 
@@ -36,12 +36,15 @@ impl ClusterPlan {
         self.change_pause_ms = self.change_pause_ms.max(1_000);
         self.is_lean = true;
 
-        let mut turns: Vec<_> = FEATURES.iter().map(|feature| feature.name).collect();
-        turns.retain(|name| !LEFT_OUT.contains(name));
+        let turns: Vec<_> = features_with_turns().map(|feature| feature.name).collect();
         let names = [turns[(self.seed % turns.len() as u64) as usize], rng.pick(&SECOND)];
         let features = FeatureSet::matching(|feature| names.contains(&feature.name));
         self.with_features(features).with_one_ending()
     }
+}
+
+fn features_with_turns() -> impl Iterator<Item = &'static Feature> {
+    FEATURES.iter().filter(|feature| feature.percent > 0 && feature.name != LEFT_OUT)
 }
 
 #[cfg(test)]
@@ -55,7 +58,7 @@ mod tests {
     fn hundred_seeds_have_every_feature_and_fault_class() {
         let lean = |seed| ClusterPlan::short_of_seed(seed, None, false).lean();
         let plans: Vec<_> = (0..100).map(lean).collect();
-        for feature in FEATURES.iter().filter(|feature| feature.name != "load") {
+        for feature in features_with_turns() {
             assert!(plans.iter().any(feature.is_on), "{}", feature.name);
         }
         let faults = plans.iter().flat_map(|plan| &plan.faults);

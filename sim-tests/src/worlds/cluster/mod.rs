@@ -47,6 +47,7 @@ mod security;
 mod security_plan;
 mod segments;
 mod short;
+mod size_reports;
 mod small_limits;
 mod streams;
 mod streams_plan;

@@ -150,6 +150,9 @@ pub(crate) struct ClusterPlan {
     /// Whether the controller gets traffic reports, and so balances by load.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) load: bool,
+    /// Whether the controller gets the sizes of partitions, and so balances by stored bytes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) sizes: bool,
     /// The clients of groups, moves, appends and compaction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) groups: Option<GroupsPlan>,
@@ -279,6 +282,7 @@ impl ClusterPlan {
             ),
             workload: Workload::default(),
             load: false,
+            sizes: false,
             groups: None,
             security: None,
             kafka: None,

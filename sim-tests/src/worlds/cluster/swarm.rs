@@ -19,8 +19,8 @@ pub(crate) struct Feature {
     /// The name of its flag and of its condition.
     pub(crate) name: &'static str,
     pub(crate) help: &'static str,
-    /// Percentage of seeds that choose it.
-    percent: u64,
+    /// Percentage of seeds that choose it. With 0, only its flag enables it.
+    pub(super) percent: u64,
     enable: fn(ClusterPlan) -> ClusterPlan,
     pub(crate) is_on: fn(&ClusterPlan) -> bool,
 }
@@ -40,6 +40,13 @@ pub(crate) const FEATURES: &[Feature] = &[
         percent: 10,
         enable: |plan| ClusterPlan { load: true, ..plan },
         is_on: |plan| plan.load,
+    },
+    Feature {
+        name: "sizes",
+        help: "Report the sizes of partitions, so that the controller balances by stored bytes",
+        percent: 0,
+        enable: |plan| ClusterPlan { sizes: true, ..plan },
+        is_on: |plan| plan.sizes,
     },
     Feature {
         name: "backups",
@@ -75,6 +82,13 @@ pub(crate) const FEATURES: &[Feature] = &[
         percent: 10,
         enable: ClusterPlan::with_kafka_admin,
         is_on: |plan| plan.kafka.as_ref().is_some_and(|one| one.has_administrator),
+    },
+    Feature {
+        name: "kafka-defaults",
+        help: "Add Kafka clients, and one that changes the cluster's defaults",
+        percent: 0,
+        enable: ClusterPlan::with_kafka_defaults,
+        is_on: |plan| plan.kafka.as_ref().is_some_and(|one| one.changes_defaults),
     },
     Feature {
         name: "kafka-4",

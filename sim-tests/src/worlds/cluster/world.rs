@@ -23,7 +23,7 @@ use super::replicas::ReplicaChecker;
 use super::schemas::SchemasWorkload;
 use super::security::SecurityWorkload;
 use super::streams::StreamsWorkload;
-use super::{Outcome, final_checks, load_reports, metadata_clients};
+use super::{Outcome, final_checks, load_reports, metadata_clients, size_reports};
 use crate::env::net::{LinkConfig, SimNetwork};
 use crate::env::object_store::SimObjectStore;
 use crate::invariants::{DiskDefect, Findings};
@@ -42,6 +42,7 @@ enum RngStream {
     Attributes = 36_000,
     Pipeline = 37_000,
     Load = 38_000,
+    Sizes = 38_250,
     Congestion = 38_500,
 }
 
@@ -85,6 +86,8 @@ pub(super) struct World {
     pub(super) writable_at: Duration,
     /// The task that sends load reports, while it runs.
     pub(super) load_reports: Option<tokio::task::JoinHandle<()>>,
+    /// The task that reports the sizes of partitions, while it runs.
+    pub(super) size_reports: Option<tokio::task::JoinHandle<()>>,
     pub(super) began: tokio::time::Instant,
 }
 
@@ -206,6 +209,7 @@ impl World {
             deferred_faults: Vec::new(),
             writable_at: Duration::ZERO,
             load_reports: None,
+            size_reports: None,
             began,
         }
     }
@@ -228,6 +232,10 @@ impl World {
             let rng = SimRng::new(self.plan.seed, RngStream::Load as u64);
             let reports = load_reports::run(self.endpoints.clone(), self.plan.routing, rng);
             self.load_reports = Some(tokio::spawn(reports));
+        }
+        if self.plan.sizes {
+            let rng = SimRng::new(self.plan.seed, RngStream::Sizes as u64);
+            self.size_reports = Some(tokio::spawn(size_reports::run(self.endpoints.clone(), rng)));
         }
         let age = Duration::from_millis(self.plan.age_ms);
         if age > Duration::ZERO {

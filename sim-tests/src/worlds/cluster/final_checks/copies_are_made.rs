@@ -89,7 +89,7 @@ pub(super) fn first_under_replicated(world: &World) -> Option<Partition> {
 }
 
 /// Returns a partition that is being moved, and so still has an extra replica.
-fn first_moving(world: &World) -> Option<Partition> {
+pub(super) fn first_moving(world: &World) -> Option<Partition> {
     let view = running_nodes(world).first()?.1.view();
     let moves = |one: &&Arc<Partition>| one.replicas.len() > view.replicas_wanted(&one.config);
     view.partitions.values().find(moves).map(|one| Partition::clone(one))

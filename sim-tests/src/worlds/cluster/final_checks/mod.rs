@@ -26,6 +26,7 @@ mod rotation_finishes;
 mod serves_again_within;
 mod serves_on_within;
 mod sessions_drain;
+mod stored_bytes_settle;
 mod transactions_end;
 mod trouble;
 mod unclean_election;
@@ -80,6 +81,7 @@ pub(super) async fn run(world: &mut World) {
         no_oscillation::stay_idle(world).await;
     }
     operations_finish::play_calm_round(world).await;
+    stored_bytes_settle::await_balance(world).await;
     load_settles::await_balance(world).await;
     congestion_is_bypassed::congest_a_link(world).await;
     if world.plan.ending.is_some() && running_nodes(world).len() > 1 {

@@ -71,6 +71,24 @@ pub(super) fn delete_records_request(of: TopicPartition, below: i64) -> DeleteRe
     DeleteRecordsRequest::default().with_topics(vec![topic])
 }
 
+/// Returns a request that sets some configs of a resource, and keeps its other ones.
+pub(super) fn configs_request(
+    resource_type: i8,
+    resource: &str,
+    configs: &[(&str, &str)],
+) -> IncrementalAlterConfigsRequest {
+    let configs = configs.iter().map(|(name, value)| {
+        incremental_alter_configs_request::AlterableConfig::default()
+            .with_name(text(name))
+            .with_value(Some(text(value)))
+    });
+    let resource = incremental_alter_configs_request::AlterConfigsResource::default()
+        .with_resource_type(resource_type)
+        .with_resource_name(text(resource))
+        .with_configs(configs.collect());
+    IncrementalAlterConfigsRequest::default().with_resources(vec![resource])
+}
+
 fn deletion_request(topic: &str) -> DeleteTopicsRequest {
     DeleteTopicsRequest::default().with_topic_names(vec![topic_name(topic)])
 }
@@ -155,7 +173,7 @@ impl Client {
     }
 
     /// Records a change of a topic. If the current connection has acknowledged it, reads it back.
-    async fn expect(
+    pub(super) async fn expect(
         &mut self,
         topic: &'static str,
         is_acknowledged: bool,
@@ -167,7 +185,7 @@ impl Client {
         }
     }
 
-    async fn create(&mut self, topic: &'static str) -> Option<()> {
+    pub(super) async fn create(&mut self, topic: &'static str) -> Option<()> {
         let new = CreatableTopic::default()
             .with_name(topic_name(topic))
             .with_num_partitions(1)
@@ -251,14 +269,7 @@ impl Client {
         self.forget(&Target::Any);
         let name = "max.message.bytes";
         let value = self.rng.range(10_000, 20_000).to_string();
-        let config = incremental_alter_configs_request::AlterableConfig::default()
-            .with_name(text(name))
-            .with_value(Some(text(&value)));
-        let resource = incremental_alter_configs_request::AlterConfigsResource::default()
-            .with_resource_type(TOPIC_RESOURCE)
-            .with_resource_name(text(topic))
-            .with_configs(vec![config]);
-        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+        let request = configs_request(TOPIC_RESOURCE, topic, &[(name, &value)]);
         self.change(&Target::Any, &request, None).await?;
         self.shared.count("configured topics", 1);
         if is_replacement_over {

@@ -10,6 +10,7 @@ mod client;
 mod cluster_access;
 mod connection;
 mod consumers;
+mod defaults;
 mod group_admin;
 mod members;
 mod mqtt_subscriber;
@@ -130,11 +131,12 @@ impl KafkaWorkload {
         findings: Findings,
         observer: ClusterObserver,
     ) -> Self {
-        let events: [(bool, &[&str]); 8] = [
+        let events: [(bool, &[&str]); 9] = [
             (true, &COUNTED),
             (plan.broken_percent > 0, &["broken requests"]),
             (plan.processors > 0, &processors::COUNTED),
             (plan.has_administrator, &administrator::COUNTED),
+            (plan.changes_defaults, &defaults::COUNTED),
             (
                 plan.is_kafka_4,
                 &["late ends", "overtaken offsets", "revocations", "overtaking batches"],
@@ -202,6 +204,9 @@ impl KafkaWorkload {
         }
         if self.plan.renews_locks {
             self.spawn(client().run_slow_share_consumer());
+        }
+        if self.plan.changes_defaults {
+            self.spawn(client().change_defaults());
         }
     }
 

@@ -29,7 +29,7 @@ use crate::explain::{CutLinks, EventCategory, Lane, Timeline, machine_at};
 use crate::invariants::groups::GroupChecks;
 use crate::invariants::security::AccessChecks;
 use crate::invariants::{
-    BoundsHold, Findings, OneClusterPerSeeds, OneLeaderPerEpoch, ViewsArePrefixes,
+    BoundsHold, ChangesAreLogged, Findings, OneClusterPerSeeds, OneLeaderPerEpoch, ViewsArePrefixes,
 };
 use crate::time::elapsed;
 
@@ -75,6 +75,7 @@ struct ObserverState {
     findings: Findings,
     raft: RaftModel,
     views: ViewsArePrefixes,
+    changes: ChangesAreLogged,
     clusters: OneClusterPerSeeds,
     leaders: OneLeaderPerEpoch,
     placement: PlacementChecker,
@@ -121,6 +122,7 @@ impl ClusterObserver {
             findings,
             raft: RaftModel::default(),
             views: ViewsArePrefixes::default(),
+            changes: ChangesAreLogged::default(),
             clusters: OneClusterPerSeeds::default(),
             leaders: OneLeaderPerEpoch::default(),
             placement: PlacementChecker::default(),
@@ -403,6 +405,7 @@ impl ClusterObserver {
         machines.for_each(|machine| self.ignore(machine));
         let mut state = self.lock();
         state.views.on_unsafe_recovery();
+        state.changes.on_unsafe_recovery();
         state.newest = Default::default();
     }
 }
@@ -523,6 +526,7 @@ impl ObserverState {
             self.groups.iter().for_each(|groups| groups.lock().on_view(view, &self.findings));
             self.once_full.extend(view.nodes.keys().copied().filter(|disk| view.is_full(*disk)));
             self.moves.record(newest, view);
+            self.changes.on_view(newest, view, &self.findings);
             Phase::of_views(newest, view, |phase| self.phases.on_phase(machine, phase));
             self.event_log.on_view(view);
             let is_logged = self.timeline.is_enabled() || self.event_log.prints_changes();
