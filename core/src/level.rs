@@ -97,6 +97,10 @@ pub const MIRROR_CURSORS_LEVEL: u32 = AGEING_LEVEL;
 /// The level from which the controller checks the boot history of a node that registers.
 pub(crate) const REJOIN_LEVEL: u32 = AGEING_LEVEL;
 
+/// The first feature level after release 0.3.0. It changes the defaults that could lose or repeat
+/// data, and adds the records that the new defaults need.
+pub const SAFE_DEFAULTS_LEVEL: u32 = 11;
+
 /// A value that is stored on disk or sent to another node.
 pub trait Versioned {
     /// The lowest feature level at which this value may be stored or sent.

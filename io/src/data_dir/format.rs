@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use sprawl_core::level::{
     AGEING_LEVEL, BASE_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, OWNERS_LEVEL, PACKS_LEVEL,
-    SECURITY_LEVEL, SETTINGS_LEVEL,
+    SAFE_DEFAULTS_LEVEL, SECURITY_LEVEL, SETTINGS_LEVEL,
 };
 use sprawl_core::zoo::is_planted;
 
@@ -34,6 +34,7 @@ const FORMAT_LEVELS: [u32; FORMAT as usize] = [
     PACKS_LEVEL,
     KAFKA_4_LEVEL,
     AGEING_LEVEL,
+    SAFE_DEFAULTS_LEVEL,
 ];
 
 /// The lowest directory format that may hold data of this feature level.

@@ -59,7 +59,7 @@ pub const IDENTITY_FILE: &str = "identity";
 /// registered one, and the stale directory would look current.
 pub const REFUSED_FILE: &str = "refused";
 /// The newest format of data directories. This build opens every format from 1 up to it.
-pub const FORMAT: u32 = 10;
+pub const FORMAT: u32 = 11;
 /// The format of a directory that holds only data of the base feature level.
 const FIRST_FORMAT: u32 = 1;
 /// The line in the identity file of a directory that may hold encrypted data.

@@ -27,7 +27,7 @@ pub type Requester = (DiskId, Boot, RequestId);
 
 /// The highest feature level that this version supports. It rises with each change, message or rule
 /// that older versions do not know.
-pub const FEATURE_LEVEL: u32 = 10;
+pub const FEATURE_LEVEL: u32 = 11;
 /// The default capacity (placement weight) of a node.
 pub const CAPACITY_NORMAL: u32 = 100;
 
