@@ -132,6 +132,8 @@ impl Account<'_> {
             "description": description(self.user),
             "cluster": spec.cluster_access,
             "grants": spec.grants,
+            // A PUT keeps what it omits, and the spec has no members.
+            "members": [],
         });
         let hash = |role: &Value| Some(fingerprint(&json!([wanted, role])));
         if role.is_none_or(|role| hash(&role) != status.role_hash) {

@@ -194,3 +194,32 @@ fn without_a_node_commands_fail_with_one_line_and_no_secret() {
         assert!(!all.is_empty() && !all.contains("s3cret"), "{all}");
     }
 }
+
+#[test]
+fn role_update_removes_only_what_it_names() {
+    let (_folder, node) = start();
+    let at = &node.address;
+    let role = || json_output(at, "roles show r");
+    let topics = || -> Vec<Value> {
+        let grants = role()["grants"].as_array().expect("a list").clone();
+        grants.iter().map(|grant| grant["topics"][0].clone()).collect()
+    };
+    succeeds(at, "roles create r --grant publish:a --member cert:a");
+    fails(at, "roles update r --grant publish:b", "would remove the grant 'publish:a'");
+    fails(at, "roles update r --mqtt-grant publish:b/#", "would remove the grant 'publish:a'");
+    fails(at, "roles update r --member cert:b", "would remove the member");
+    succeeds(at, "roles update r --add-grant publish:b --add-member cert:b");
+    assert_eq!(topics(), ["a", "b"]);
+    fails(at, "roles update r --remove-grant consume:a", "has no grant 'consume:a'");
+    succeeds(at, "roles update r --remove-grant publish:a --remove-member cert:a");
+    assert_eq!(topics(), ["b"]);
+    succeeds(at, "roles update r --grant publish:c --replace");
+    assert_eq!(topics(), ["c"]);
+    assert_eq!(role()["members"], json!(["cert:b"]));
+    fails(at, "roles update absent --add-member cert:a", "does not exist");
+
+    succeeds(at, "tokens create app --role admin --role monitor");
+    succeeds(at, "tokens update app --add-role r --remove-role admin");
+    fails(at, "tokens update app --remove-role admin", "is not one of the roles");
+    assert_eq!(json_output(at, "tokens show app")["roles"], json!(["monitor", "r"]));
+}

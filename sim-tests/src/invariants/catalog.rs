@@ -670,6 +670,11 @@ const SECURITY: &[Invariant] = &[
     // Once the revocation of a token is acknowledged, no later view holds the token. Checked:
     // security, each view.
     safety("RevocationIsFinal"),
+    // An edit that was based on an earlier read neither restores what another edit has removed from
+    // a role or token, nor re-creates a deleted role. Checked: security, each pair of rival edits.
+    safety("RemovedAccessStaysRemoved"),
+    // An edit of a role's members keeps its grants. Checked: security, each pair of rival edits.
+    safety("EditKeepsOmittedFields"),
     // A node with a root key encrypts every entry, checkpoint, metadata value and object, except
     // markers and wrapped keys. No file or object contains the canary. Checked: security, each
     // write and upload.

@@ -9,6 +9,7 @@ mod change;
 mod credential;
 mod name;
 mod owner;
+mod patch;
 mod pattern;
 mod permissions;
 mod policy;
@@ -28,6 +29,7 @@ pub use credential::{
 };
 pub use name::{ACCESS_NAME_BYTES_MAX, AccessName, Principal, PrincipalKind, Selector};
 pub use owner::{Owner, Suspension};
+pub use patch::{RolePatch, StaleEdit, TokenPatch, UserPatch};
 pub use pattern::{BadMqttPattern, GrantPattern};
 pub use permissions::Permissions;
 pub use policy::AccessPolicy;

@@ -33,12 +33,14 @@ export interface Token {
   expired: boolean;
   rotations: number;
   previous_secrets: { expires_at: string }[];
+  version: string;
 }
 
 export interface User {
   name: string;
   roles: string[];
   created_at: string;
+  version: string;
 }
 
 export interface Role {
@@ -48,6 +50,7 @@ export interface Role {
   grants: Grant[];
   members: string[];
   built_in: boolean;
+  version: string;
 }
 
 export interface Acl {

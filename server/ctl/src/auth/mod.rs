@@ -2,6 +2,8 @@
 //! submodules manage tokens, users and roles, and list ACLs.
 
 pub(crate) mod acls;
+mod edit;
+mod grants;
 mod password;
 pub(crate) mod roles;
 pub(crate) mod tokens;

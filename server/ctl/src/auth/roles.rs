@@ -1,11 +1,13 @@
 //! `sprawlctl roles`: lists, shows, creates, updates and deletes roles.
 
+use anyhow::ensure;
 use clap::{Args, Subcommand};
 use reqwest::Method;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use sprawl_core::cluster::access::AccessName;
 
-use super::{describe, given_list, report, send};
+use super::edit::{self, Fields};
+use super::{describe, given_list, grants, report, send};
 use crate::client::Client;
 use crate::output::{Format, row};
 use crate::{models, show, values};
@@ -30,12 +32,14 @@ pub(crate) enum Command {
         #[command(flatten)]
         settings: RoleSettings,
     },
-    /// Replaces the given settings of a role and keeps the others
+    /// Changes the given settings of a role and keeps the others
     Update {
         /// The role
         name: AccessName,
         #[command(flatten)]
         settings: RoleSettings,
+        #[command(flatten)]
+        changes: Box<ListChanges>,
     },
     /// Deletes a role, and removes it from all users and tokens
     Delete {
@@ -49,11 +53,11 @@ pub(crate) enum Command {
 pub(crate) struct RoleSettings {
     /// Actions on topics and groups, such as 'publish,consume:orders.>:billing'; repeat the flag
     /// for more. The actions are publish, consume, manage and admin; '' removes all grants
-    #[arg(long = "grant", value_name = "ACTIONS:TOPICS[:GROUPS]", value_parser = grant)]
+    #[arg(long = "grant", value_name = "ACTIONS:TOPICS[:GROUPS]", value_parser = grants::parse)]
     grants: Vec<Value>,
     /// Actions on MQTT topics, such as 'publish,consume:devices/{username}/#'; repeat the flag for
-    /// more. Together with --grant, it replaces all grants
-    #[arg(long = "mqtt-grant", value_name = "ACTIONS:FILTER", value_parser = mqtt_grant)]
+    /// more
+    #[arg(long = "mqtt-grant", value_name = "ACTIONS:FILTER", value_parser = grants::parse_mqtt)]
     mqtt_grants: Vec<Value>,
     /// A principal that has the role, such as cert:billing or oidc-group:ops; repeat the flag for
     /// more. '' removes all members
@@ -67,8 +71,34 @@ pub(crate) struct RoleSettings {
     description: Option<String>,
 }
 
+/// The changes to the grants and members of an existing role.
+#[derive(Debug, Args)]
+pub(crate) struct ListChanges {
+    /// Add a grant, and keep the others
+    #[arg(long, value_name = "ACTIONS:TOPICS[:GROUPS]", value_parser = grants::parse_required)]
+    add_grant: Vec<Value>,
+    /// Remove a grant, as `roles show` prints it
+    #[arg(long, value_name = "ACTIONS:TOPICS[:GROUPS]", value_parser = grants::parse_required)]
+    remove_grant: Vec<Value>,
+    /// Add a grant on MQTT topics, and keep the others
+    #[arg(long, value_name = "ACTIONS:FILTER", value_parser = grants::parse_mqtt)]
+    add_mqtt_grant: Vec<Value>,
+    /// Remove a grant on MQTT topics
+    #[arg(long, value_name = "ACTIONS:FILTER", value_parser = grants::parse_mqtt)]
+    remove_mqtt_grant: Vec<Value>,
+    /// Add a member, and keep the others
+    #[arg(long, value_name = "KIND:NAME")]
+    add_member: Vec<String>,
+    /// Remove a member
+    #[arg(long, value_name = "KIND:NAME")]
+    remove_member: Vec<String>,
+    /// Let --grant and --mqtt-grant remove the grants that they omit, and --member the members
+    #[arg(long)]
+    replace: bool,
+}
+
 impl RoleSettings {
-    fn fields(mut self) -> Map<String, Value> {
+    fn fields(mut self) -> Fields {
         self.grants.append(&mut self.mqtt_grants);
         let grants = (!self.grants.is_empty())
             .then(|| self.grants.into_iter().filter(|grant| !grant.is_null()).collect::<Value>());
@@ -81,26 +111,68 @@ impl RoleSettings {
     }
 }
 
-/// Parses a grant, whose lists the node checks. The empty text gives null.
-fn grant(text: &str) -> Result<Value, &'static str> {
-    let list = |part: &str| -> Value {
-        part.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
-    };
-    let (actions, topics, groups) = match text.split(':').collect::<Vec<_>>()[..] {
-        [""] => return Ok(Value::Null),
-        [actions, topics] => (actions, topics, ""),
-        [actions, topics, groups] => (actions, topics, groups),
-        _ => return Err("expected ACTIONS:TOPICS[:GROUPS], such as 'consume:orders.>:billing'"),
-    };
-    Ok(json!({"actions": list(actions), "topics": list(topics), "groups": list(groups)}))
+impl ListChanges {
+    fn is_empty(&self) -> bool {
+        self.added_grants().chain(self.removed_grants()).next().is_none()
+            && self.add_member.is_empty()
+            && self.remove_member.is_empty()
+    }
+
+    fn added_grants(&self) -> impl Iterator<Item = &Value> {
+        self.add_grant.iter().chain(&self.add_mqtt_grant)
+    }
+
+    fn removed_grants(&self) -> impl Iterator<Item = &Value> {
+        self.remove_grant.iter().chain(&self.remove_mqtt_grant)
+    }
+
+    /// Returns the whole role, with the `given` settings and these changes.
+    fn apply(&self, current: &Fields, given: &Fields) -> anyhow::Result<Fields> {
+        if !self.replace {
+            check_nothing_is_dropped(current, given)?;
+        }
+        let mut role = current.clone();
+        role.extend(given.clone());
+        let mut list = edit::items(&role, "grants");
+        for grant in self.removed_grants() {
+            list = grants::remove(&list, grant)?;
+        }
+        for grant in self.added_grants() {
+            if !grants::contains(&list, grant) {
+                list.push(grant.clone());
+            }
+        }
+        role.insert("grants".to_owned(), list.into());
+        let members = edit::edit_list(&role, "members", &self.add_member, &self.remove_member)?;
+        role.insert("members".to_owned(), members);
+        Ok(role)
+    }
 }
 
-/// Parses a grant on one filter, which may have commas and colons.
-fn mqtt_grant(text: &str) -> Result<Value, &'static str> {
-    let (actions, filter) =
-        text.split_once(':').ok_or("expected ACTIONS:FILTER, such as 'consume:sensors/#'")?;
-    let actions = Value::from_iter(actions.split(',').map(str::trim));
-    Ok(json!({"actions": actions, "mqtt_topics": [filter]}))
+/// Fails if a given list omits a grant or member of the role. An empty list asks for that.
+fn check_nothing_is_dropped(current: &Fields, given: &Fields) -> anyhow::Result<()> {
+    let given_grants = edit::items(given, "grants");
+    if !given_grants.is_empty() {
+        for part in edit::items(current, "grants").iter().flat_map(grants::parts) {
+            ensure!(
+                grants::contains(&given_grants, &part),
+                "this would remove the grant '{}'; use --add-grant or --add-mqtt-grant to keep \
+                 the other grants, or --replace to remove them",
+                grants::text(&part)
+            );
+        }
+    }
+    let given_members = edit::items(given, "members");
+    if !given_members.is_empty() {
+        for member in edit::items(current, "members") {
+            ensure!(
+                given_members.contains(&member),
+                "this would remove the member {member}; use --add-member to keep the other \
+                 members, or --replace to remove them"
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Runs a subcommand of `roles`.
@@ -118,14 +190,12 @@ pub(crate) async fn roles(
             let role = send(client, Method::POST, PATH, Some(fields.into())).await?;
             report(&role, &format!("created role {name}"), format)
         }
-        Command::Update { name, settings } => {
-            let changed = settings.fields();
+        Command::Update { name, settings, changes } => {
+            let given = settings.fields();
+            ensure!(!given.is_empty() || !changes.is_empty(), "no setting was given; try --help");
             let path = format!("{PATH}/{name}");
-            anyhow::ensure!(!changed.is_empty(), "no setting was given; try --help");
-            // PUT resets omitted settings, so the request repeats the current ones.
-            let mut fields = client.get(&path).await?.as_object().cloned().unwrap_or_default();
-            fields.extend(changed);
-            let role = send(client, Method::PUT, &path, Some(fields.into())).await?;
+            let build = |current: &Fields| changes.apply(current, &given);
+            let role = edit::read_and_write(client, Method::PUT, &path, build).await?;
             report(&role, &format!("updated role {name}"), format)
         }
         Command::Delete { name } => {

@@ -5,6 +5,7 @@ use reqwest::Method;
 use serde_json::{Map, Value, json};
 use sprawl_core::cluster::access::AccessName;
 
+use super::edit::RoleChanges;
 use super::{describe, given_list, report, send};
 use crate::client::Client;
 use crate::output::{Format, plain, row};
@@ -30,15 +31,20 @@ pub(crate) enum Command {
         /// Free text for operators
         #[arg(long, value_name = "TEXT")]
         description: Option<String>,
+        /// A role; repeat the flag for more
+        #[arg(long = "role", value_name = "ROLE", value_delimiter = ',')]
+        roles: Vec<String>,
         #[command(flatten)]
-        settings: TokenSettings,
+        expiry: TokenExpiry,
     },
     /// Changes the roles or the expiry of an API token
     Update {
         /// The name or id of the token
         name: AccessName,
         #[command(flatten)]
-        settings: TokenSettings,
+        roles: RoleChanges,
+        #[command(flatten)]
+        expiry: TokenExpiry,
     },
     /// Gives an API token a new secret and prints it; the principal and the roles stay
     Rotate {
@@ -63,16 +69,6 @@ pub(crate) enum Command {
     },
 }
 
-/// The settings of a token that can be changed.
-#[derive(Debug, Args)]
-pub(crate) struct TokenSettings {
-    /// A role; repeat the flag for more. Replaces the token's roles; '' removes all
-    #[arg(long = "role", value_name = "ROLE", value_delimiter = ',')]
-    roles: Vec<String>,
-    #[command(flatten)]
-    expiry: TokenExpiry,
-}
-
 /// The end of a token's validity.
 #[derive(Debug, Args)]
 pub(crate) struct TokenExpiry {
@@ -85,13 +81,9 @@ pub(crate) struct TokenExpiry {
     expires_at: Option<Value>,
 }
 
-impl TokenSettings {
+impl TokenExpiry {
     fn fields(self) -> Map<String, Value> {
-        values::object([
-            ("roles", given_list(self.roles)),
-            ("expires_in", self.expiry.expires_in),
-            ("expires_at", self.expiry.expires_at),
-        ])
+        values::object([("expires_in", self.expires_in), ("expires_at", self.expires_at)])
     }
 }
 
@@ -104,21 +96,19 @@ pub(crate) async fn tokens(
     match command.unwrap_or(Command::List) {
         Command::List => show::one(client, PATH, list, format).await,
         Command::Show { name } => describe(&client.get(&format!("{PATH}/{name}")).await?, format),
-        Command::Create { name, description, settings } => {
-            let mut fields = settings.fields();
+        Command::Create { name, description, roles, expiry } => {
+            let mut fields = expiry.fields();
             let description = description.map(Value::from);
             fields.extend(values::object([
                 ("name", Some(json!(name))),
                 ("description", description),
+                ("roles", given_list(roles)),
             ]));
             let token = send(client, Method::POST, PATH, Some(fields.into())).await?;
             report(&token, &plain(&models::Token::read(&token).token), format)
         }
-        Command::Update { name, settings } => {
-            let fields = settings.fields();
-            let path = format!("{PATH}/{name}");
-            anyhow::ensure!(!fields.is_empty(), "no setting was given; try --help");
-            let token = send(client, Method::PATCH, &path, Some(fields.into())).await?;
+        Command::Update { name, roles, expiry } => {
+            let token = roles.send(client, &format!("{PATH}/{name}"), expiry.fields()).await?;
             report(&token, &format!("updated token {name}"), format)
         }
         Command::Rotate { name, overlap, expiry } => {

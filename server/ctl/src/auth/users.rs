@@ -5,6 +5,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use sprawl_core::cluster::access::AccessName;
 
+use super::edit::RoleChanges;
 use super::{describe, given_list, password, report, send};
 use crate::client::Client;
 use crate::output::{Format, row};
@@ -35,9 +36,8 @@ pub(crate) enum Command {
     Update {
         /// The user
         name: AccessName,
-        /// A role; repeat the flag for more. Replaces the user's roles; '' removes all
-        #[arg(long = "role", value_name = "ROLE", value_delimiter = ',')]
-        roles: Vec<String>,
+        #[command(flatten)]
+        roles: RoleChanges,
         /// Read a new password from the terminal or from standard input, and end the sessions
         #[arg(long)]
         password: bool,
@@ -67,10 +67,9 @@ pub(crate) async fn users(
         }
         Command::Update { name, roles, password } => {
             let password = if password { Some(Value::from(password::read_new()?)) } else { None };
-            let fields = values::object([("roles", given_list(roles)), ("password", password)]);
-            anyhow::ensure!(!fields.is_empty(), "no setting was given; try --help");
-            let body = Some(Value::Object(fields));
-            (Method::PATCH, format!("{PATH}/{name}"), body, format!("updated user {name}"))
+            let fields = values::object([("password", password)]);
+            let user = roles.send(client, &format!("{PATH}/{name}"), fields).await?;
+            return report(&user, &format!("updated user {name}"), format);
         }
         Command::Delete { name } => {
             (Method::DELETE, format!("{PATH}/{name}"), None, format!("deleted user {name}"))

@@ -17,7 +17,7 @@ use std::time::Duration;
 use sprawl_core::cipher::CipherKey;
 use sprawl_core::cluster::access::{
     AccessEdit, AccessName, AccessPolicy, ClientIdentity, ClusterAccess, Credential, Principal,
-    PrincipalKind,
+    PrincipalKind, StaleEdit,
 };
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::Source;
@@ -257,6 +257,14 @@ fn throttled(retry_after: Duration) -> ServiceError {
 
 fn not_found(kind: &str, name: &AccessName) -> ServiceError {
     ServiceError::NotFound(format!("{kind} '{name}' does not exist"))
+}
+
+fn stale_edit(kind: &str, name: &AccessName, error: StaleEdit) -> ServiceError {
+    let detail = format!("{kind} '{name}' {error}");
+    match error {
+        StaleEdit::Changed => ServiceError::Conflict(detail),
+        StaleEdit::Deleted => ServiceError::NotFound(detail),
+    }
 }
 
 fn check_description(text: &str) -> Result<(), ServiceError> {

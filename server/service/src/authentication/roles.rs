@@ -1,12 +1,12 @@
-//! Creates, lists, replaces and deletes roles, and lists the ACLs that apply besides them.
+//! Creates, lists, changes and deletes roles, and lists the ACLs that apply besides them.
 
 use std::sync::Arc;
 
 use sprawl_core::cluster::access::{
-    AccessEdit, AccessKey, AccessName, AccessPolicy, AccessRecord, AclSet, Grant, Role,
+    AccessEdit, AccessKey, AccessName, AccessPolicy, AccessRecord, AclSet, Grant, Role, RolePatch,
 };
 
-use super::{check_description, not_found};
+use super::{check_description, not_found, stale_edit};
 use crate::{Caller, Service, ServiceError};
 
 impl Service {
@@ -47,12 +47,19 @@ impl Service {
         .await
     }
 
-    /// Creates or replaces a role, and returns whether it is new.
-    pub async fn put_role(&self, caller: &Caller, role: &Role) -> Result<bool, ServiceError> {
+    /// Creates or changes a role. Returns the role, and whether it is new.
+    pub async fn put_role(
+        &self,
+        caller: &Caller,
+        name: &AccessName,
+        patch: &RolePatch,
+    ) -> Result<(Role, bool), ServiceError> {
         self.edit_as_admin(caller, |policy| {
-            validate(role)?;
-            let is_new = policy.role(role.name.as_str()).is_none();
-            Ok((AccessRecord::Role(role.clone()).into(), is_new))
+            let current = policy.role(name.as_str()).map(|role| &**role);
+            let role =
+                patch.apply(name, current).map_err(|error| stale_edit("role", name, error))?;
+            validate(&role)?;
+            Ok((AccessRecord::Role(role.clone()).into(), (role, current.is_none())))
         })
         .await
     }

@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use sprawl_core::cluster::access::{
     AccessEdit, AccessKey, AccessName, AccessPolicy, AccessRecord, Principal, PrincipalKind,
-    SecretHash, Token, TokenId, TokenKind,
+    SecretHash, Token, TokenId, TokenKind, TokenPatch,
 };
 use sprawl_core::time::WallTime;
 
-use super::{check_description, not_found};
+use super::{check_description, not_found, stale_edit};
 use crate::auth::token;
 use crate::{Caller, Service, ServiceError};
 
@@ -116,21 +116,24 @@ impl Service {
     }
 
     /// Changes the roles or the expiry of an API token. A time in the past expires it at once.
+    /// With a `version`, it fails if the token has changed since the caller read it.
     pub async fn update_token(
         &self,
         caller: &Caller,
         key: &AccessName,
         roles: Option<BTreeSet<AccessName>>,
         expiry: Option<Expiry>,
+        version: Option<String>,
     ) -> Result<Token, ServiceError> {
         self.edit_as_admin(caller, |policy| {
-            let mut token = Token::clone(find(policy, key)?);
-            if token.kind == TokenKind::Session {
+            let current = find(policy, key)?;
+            if current.kind == TokenKind::Session {
                 let detail = format!("token '{key}' is a session, which can only be revoked");
                 return Err(ServiceError::Conflict(detail));
             }
-            token.roles = roles.clone().unwrap_or(token.roles);
-            token.expires = expiry.map_or(token.expires, |expiry| expiry.time(self.now()));
+            let expires = expiry.map(|expiry| expiry.time(self.now()));
+            let patch = TokenPatch { version: version.clone(), roles: roles.clone(), expires };
+            let token = patch.apply(current).map_err(|error| stale_edit("token", key, error))?;
             Ok((policy.token_record(token.clone()).into(), token))
         })
         .await

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use sprawl_core::cluster::access::{
     AccessEdit, AccessKey, AccessName, AccessPolicy, AccessRecord, ClusterAccess, Credential,
-    PrincipalKind, User,
+    PrincipalKind, User, UserPatch,
 };
 
 use super::counters::Method;
-use super::not_found;
 use super::passwords::Freshness;
+use super::{not_found, stale_edit};
 use crate::auth::password::Password;
 use crate::authorization::Need;
 use crate::{Caller, Service, ServiceError};
@@ -24,6 +24,8 @@ pub struct UserChange {
     pub password: Option<Password>,
     /// The proof with which a user who is not an admin changes their own password.
     pub current_password: Option<Password>,
+    /// The version that the caller has read. The change fails if the user has another.
+    pub version: Option<String>,
 }
 
 impl Service {
@@ -82,7 +84,7 @@ impl Service {
         name: &AccessName,
         change: UserChange,
     ) -> Result<User, ServiceError> {
-        let UserChange { roles, password, current_password } = change;
+        let UserChange { roles, password, current_password, version } = change;
         let needs_admin = roles.is_some() || current_password.is_none();
         let authorize = || match needs_admin {
             true => self.authorize_admin(caller),
@@ -102,14 +104,14 @@ impl Service {
             Some(password) => Some(self.hash_password(password).await?),
             None => None,
         };
+        let patch = UserPatch { version, roles, password };
         self.edit_access(|policy| {
             authorize()?;
-            let mut user = User::clone(find(policy, name)?);
-            if proof.is_some_and(|proof| proof != Credential::Password(user.password.version())) {
+            let old = find(policy, name)?;
+            if proof.is_some_and(|proof| proof != Credential::Password(old.password.version())) {
                 return Err(wrong_current_password());
             }
-            user.roles = roles.clone().unwrap_or(user.roles);
-            user.password = password.clone().unwrap_or(user.password);
+            let user = patch.apply(old).map_err(|error| stale_edit("user", name, error))?;
             Ok((AccessRecord::User(user.clone()).into(), user))
         })
         .await

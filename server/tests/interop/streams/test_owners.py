@@ -220,7 +220,7 @@ def test_source_waits_for_the_grant_and_the_quota_of_its_owner(tmp_path):
     admin = {"cluster": "admin"}
     quota = {"name": "q", "principal": "token:ops", "topics": ["rows"], "max_stored_bytes": 1}
     cases = [
-        (("PUT", role, {}), "lacks the permission", ("PUT", role, admin)),
+        (("PUT", role, {"cluster": "none"}), "lacks the permission", ("PUT", role, admin)),
         (("POST", "/quotas", quota), "max_stored_bytes", ("DELETE", "/quotas/q")),
     ]
     with (

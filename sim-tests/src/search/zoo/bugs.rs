@@ -374,6 +374,27 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "WildcardNeedsWholeGrant",
         &["few-nodes", "security"],
     ),
+    // An edit of a role or token ignores the version that it names.
+    cluster(
+        "stale-edit-restores-access",
+        "Z5a",
+        "RemovedAccessStaysRemoved",
+        &["few-nodes", "security"],
+    ),
+    // An edit that names a version creates a role that was deleted.
+    cluster(
+        "stale-edit-recreates-role",
+        "Z5a",
+        "RemovedAccessStaysRemoved",
+        &["few-nodes", "security"],
+    ),
+    // An edit of a role resets the fields that it omits.
+    cluster(
+        "role-edit-resets-omitted-fields",
+        "Z5a",
+        "EditKeepsOmittedFields",
+        &["few-nodes", "security"],
+    ),
     // A second rotation of a token ends the overlap of the first.
     cluster(
         "rotation-drops-secret-in-use",

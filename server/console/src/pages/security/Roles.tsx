@@ -81,6 +81,8 @@ function RoleForm({ role }: { role?: Role }) {
         .map((_, index) => readGrant(read, index + 1))
         .filter((grant) => Object.values(grant).flat().length > 0),
       members: lines(read("members")),
+      // The node refuses the edit if the role has been changed or deleted since the form opened.
+      version: role?.version,
     };
     await (role ? send("PUT", path`auth/roles/${name}`, body) : send("POST", "auth/roles", body));
     return `Saved role ${name}.`;

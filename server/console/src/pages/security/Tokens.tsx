@@ -6,7 +6,7 @@ import { Field } from "../../components/Field";
 import { Form, type Read } from "../../components/Form";
 import { list, scalar } from "../../lib/fields";
 import { dateTime } from "../../lib/format";
-import { RecordList, RolesField, RowActions, textColumn } from "./parts";
+import { editedRoles, RecordList, RolesField, RowActions, textColumn } from "./parts";
 
 export function openCreateToken(): void {
   const create = async (read: Read) => {
@@ -47,11 +47,12 @@ function showSecret(name: string, token: string): void {
   );
 }
 
-function openEditToken({ id, name, roles }: Token): void {
+function openEditToken({ id, name, roles, version }: Token): void {
   const save = async (read: Read) => {
     const expiry = scalar(read("expires_in")) ?? undefined;
     await send("PATCH", path`auth/tokens/${id}`, {
-      roles: list(read("roles")),
+      ...editedRoles({ roles, version }, read),
+      version,
       expires_in: expiry === "never" ? null : expiry,
     });
     return `Saved token ${name}.`;

@@ -5,15 +5,15 @@ import { Field } from "../../components/Field";
 import { Form, type Read } from "../../components/Form";
 import { list } from "../../lib/fields";
 import { dateTime } from "../../lib/format";
-import { RecordList, RolesField, RowActions, textColumn } from "./parts";
+import { editedRoles, RecordList, RolesField, RowActions, textColumn } from "./parts";
 
 /** Opens the form for a new user, or for an existing one. */
 export function openUser(user?: User): void {
   const save = async (read: Read) => {
     const name = user?.name ?? read("name").trim();
-    const body = { roles: list(read("roles")), password: read("password") || undefined };
-    if (user) await send("PATCH", path`auth/users/${name}`, body);
-    else await send("POST", "auth/users", { name, ...body });
+    const password = read("password") || undefined;
+    if (user) await send("PATCH", path`auth/users/${name}`, { password, ...editedRoles(user, read) });
+    else await send("POST", "auth/users", { name, password, roles: list(read("roles")) });
     return `Saved user ${name}.`;
   };
   openDialog(

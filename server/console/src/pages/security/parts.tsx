@@ -6,9 +6,10 @@ import type { Role } from "../../api/security";
 import { Card } from "../../components/Card";
 import { openDialog } from "../../components/Dialog";
 import { Field } from "../../components/Field";
-import { Form } from "../../components/Form";
+import { Form, type Read } from "../../components/Form";
 import { Empty, Loaded } from "../../components/States";
 import { type Column, Table } from "../../components/Table";
+import { list } from "../../lib/fields";
 import { usePoll } from "../../lib/poll";
 
 interface ListProps<T> {
@@ -24,11 +25,11 @@ export function RecordList<T>({ url, what, ...table }: ListProps<T>) {
   return (
     <Card>
       <Loaded from={usePoll<Record<string, T[]>>(url, 5000)} what={what}>
-        {(list) => (
+        {(response) => (
           <Table<T>
             {...table}
             label={what}
-            rows={list[what] ?? []}
+            rows={response[what] ?? []}
             sortBy="Name"
             empty={<Empty title={`No ${what} yet`} />}
           />
@@ -84,4 +85,13 @@ export function RolesField({ initial = [] }: { initial?: string[] }) {
   const names = known.slice(0, 20).map(({ name }) => name);
   const hint = `Separated by commas. For example: ${names.join(", ")}`;
   return <Field name="roles" label="Roles" initial={initial.join(", ")} hint={hint} />;
+}
+
+/**
+ * Returns the roles of a `RolesField` if the user edited them. The version makes the node refuse a
+ * list that would undo another edit.
+ */
+export function editedRoles({ roles, version }: { roles: string[]; version: string }, read: Read) {
+  const given = list(read("roles"));
+  return given.join() === roles.join() ? {} : { roles: given, version };
 }

@@ -1,11 +1,11 @@
-//! /auth/roles: creates, lists, replaces and deletes roles.
+//! /auth/roles: creates, lists, changes and deletes roles.
 
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::access::{
-    AccessName, Action, ClusterAccess, Grant, GrantPattern, Role, Selector,
+    AccessName, Action, ClusterAccess, Grant, GrantPattern, Role, RolePatch, Selector,
 };
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
@@ -85,12 +85,17 @@ struct RoleDefinition {
     /// Access to the cluster as a whole: `none` (the default), `monitor` or `admin`.
     cluster: Option<String>,
     /// Access to topics and groups.
-    grants: Vec<RoleGrant>,
+    #[schema(value_type = Vec<RoleGrant>)]
+    grants: Option<Vec<RoleGrant>>,
     /// Principals that have the role without listing it, such as `cert:billing` or
     /// `oidc-group:ops`. A final `*` stands for any text.
-    members: Vec<String>,
+    #[schema(value_type = Vec<String>)]
+    members: Option<Vec<String>>,
     /// Whether the role cannot be changed. Ignored in a request.
     built_in: bool,
+    /// Changes with the role. A PUT that sends it back fails if the role has been changed or
+    /// deleted since. A POST ignores it.
+    version: Option<String>,
 }
 
 impl RoleDefinition {
@@ -99,31 +104,36 @@ impl RoleDefinition {
             name: Some(role.name.to_string()),
             description: Some(role.description.clone()),
             cluster: Some(role.cluster.name().to_owned()),
-            grants: role.grants.iter().map(RoleGrant::of).collect(),
-            members: texts(&role.members),
+            grants: Some(role.grants.iter().map(RoleGrant::of).collect()),
+            members: Some(texts(&role.members)),
             built_in: Role::is_built_in(role.name.as_str()),
+            version: Some(role.version()),
         }
     }
 
-    fn into_role(self, name: AccessName) -> Result<Role, Problem> {
+    fn into_patch(self, name: &AccessName) -> Result<RolePatch, Problem> {
         if self.name.as_ref().is_some_and(|given| given != name.as_str()) {
             return Err(invalid("name", "differs from the path; a role keeps its name"));
         }
-        let level = self.cluster.as_deref().unwrap_or(ClusterAccess::None.name());
-        let cluster = ACCESS_LEVELS.into_iter().find(|access| access.name() == level);
-        let cluster = cluster.ok_or_else(|| {
-            invalid("cluster", format!("must be none, monitor or admin, got '{level}'"))
-        })?;
-        let grants = self.grants.iter().enumerate();
-        let grants = grants.map(|(at, grant)| grant.parse(&format!("grants[{at}]")));
-        Ok(Role {
-            name,
-            cluster,
-            grants: grants.collect::<Result<_, _>>()?,
-            members: parse_all::<Selector, _>("members", &self.members)?,
-            description: self.description.unwrap_or_default(),
+        let members = self.members.map(|members| parse_all::<Selector, _>("members", &members));
+        Ok(RolePatch {
+            version: self.version,
+            description: self.description,
+            cluster: self.cluster.as_deref().map(parse_cluster_access).transpose()?,
+            grants: self.grants.as_deref().map(parse_grants).transpose()?,
+            members: members.transpose()?,
         })
     }
+}
+
+fn parse_cluster_access(level: &str) -> Result<ClusterAccess, Problem> {
+    let access = ACCESS_LEVELS.into_iter().find(|access| access.name() == level);
+    access
+        .ok_or_else(|| invalid("cluster", format!("must be none, monitor or admin, got '{level}'")))
+}
+
+fn parse_grants(grants: &[RoleGrant]) -> Result<Vec<Grant>, Problem> {
+    grants.iter().enumerate().map(|(at, grant)| grant.parse(&format!("grants[{at}]"))).collect()
 }
 
 /// A list of roles.
@@ -170,8 +180,8 @@ pub(in crate::api) async fn create_role(
 ) -> Result<Response, Problem> {
     let definition: RoleDefinition = decode::parse(&body::read(&service, request).await?.bytes)?;
     let name = definition.name.as_deref().ok_or_else(|| invalid("name", "required"))?;
-    let name = parse("name", name)?;
-    let role = definition.into_role(name)?;
+    let name: AccessName = parse("name", name)?;
+    let role = definition.into_patch(&name)?.create(name);
     service.create_role(&caller, &role).await?;
     Ok(json(StatusCode::CREATED, &RoleDefinition::of(&role)))
 }
@@ -195,17 +205,18 @@ pub(in crate::api) async fn get_role(
     Ok(json(StatusCode::OK, &RoleDefinition::of(&role)))
 }
 
-/// Creates or replaces a role.
+/// Creates or changes a role.
 ///
-/// Omitted fields get their defaults.
+/// Omitted fields stay as they are, and an empty list removes all grants or members.
 #[utoipa::path(
     put, path = "/auth/roles/{name}", tag = "auth",
     params(("name" = String, Path, description = "Role name")),
     request_body = RoleDefinition,
     responses(
-        (status = 200, description = "The replaced role", body = RoleDefinition),
+        (status = 200, description = "The updated role", body = RoleDefinition),
         (status = 201, description = "The new role", body = RoleDefinition),
-        (status = 409, description = "The role is built in", body = ProblemDocument),
+        (status = 404, description = "The role of `version` is gone", body = ProblemDocument),
+        (status = 409, description = "It is built in, or has changed", body = ProblemDocument),
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
@@ -216,10 +227,10 @@ pub(in crate::api) async fn put_role(
     _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
-    let name = name.parse()?;
+    let name: AccessName = name.parse()?;
     let definition: RoleDefinition = decode::parse(&body::read(&service, request).await?.bytes)?;
-    let role = definition.into_role(name)?;
-    let is_new = service.put_role(&caller, &role).await?;
+    let patch = definition.into_patch(&name)?;
+    let (role, is_new) = service.put_role(&caller, &name, &patch).await?;
     let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
     Ok(json(status, &RoleDefinition::of(&role)))
 }

@@ -48,6 +48,8 @@ struct TokenInfo {
     rotated_at: Option<String>,
     /// The replaced secrets that are still valid, oldest first.
     previous_secrets: Vec<PreviousSecret>,
+    /// Changes with the roles and the expiry. An edit that sends it back cannot undo another edit.
+    version: String,
     /// The token itself. Only in the response that creates or rotates it.
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
@@ -83,6 +85,7 @@ impl TokenInfo {
             rotations: rotations.map_or(0, |all| all.count),
             rotated_at: rotations.map(|all| rfc3339(all.latest)),
             previous_secrets: ends.map(|end| PreviousSecret { expires_at: rfc3339(end) }).collect(),
+            version: token.version(),
             token: None,
         }
     }
@@ -129,6 +132,8 @@ struct TokenPatch {
     #[serde(default, deserialize_with = "schema::given")]
     #[schema(value_type = Option<String>)]
     expires_at: Option<Option<String>>,
+    /// The `version` that the client has read. The edit fails if the token has changed since.
+    version: Option<String>,
 }
 
 /// The options of a rotation.
@@ -247,7 +252,7 @@ pub(in crate::api) async fn get_token(
     responses(
         (status = 200, description = "The updated token", body = TokenInfo),
         (status = 404, description = "The token does not exist", body = ProblemDocument),
-        (status = 409, description = "The token is a session", body = ProblemDocument),
+        (status = 409, description = "It is a session, or has changed", body = ProblemDocument),
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
@@ -262,7 +267,7 @@ pub(in crate::api) async fn update_token(
     let patch: TokenPatch = decode::parse(&body::read(&service, request).await?.bytes)?;
     let roles = patch.roles.map(|roles| parse_all::<AccessName, _>("roles", &roles)).transpose()?;
     let expiry = changed_expiry(patch.expires_in, patch.expires_at)?;
-    let token = service.update_token(&caller, &id, roles, expiry).await?;
+    let token = service.update_token(&caller, &id, roles, expiry, patch.version).await?;
     Ok(json(StatusCode::OK, &TokenInfo::of(&token, &service)))
 }
 

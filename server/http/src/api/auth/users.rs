@@ -26,12 +26,19 @@ struct UserInfo {
     roles: Vec<String>,
     /// Time of creation.
     created_at: String,
+    /// Changes with the roles. An edit that sends it back cannot undo another edit.
+    version: String,
 }
 
 impl UserInfo {
     fn of(user: &User) -> Self {
         let User { name, roles, created, .. } = user;
-        Self { name: name.to_string(), roles: texts(roles), created_at: rfc3339(*created) }
+        Self {
+            name: name.to_string(),
+            roles: texts(roles),
+            created_at: rfc3339(*created),
+            version: user.version(),
+        }
     }
 }
 
@@ -70,6 +77,8 @@ struct UserPatch {
     /// The password until now. Required unless the caller is a cluster admin.
     #[schema(value_type = Option<String>, format = Password)]
     current_password: Option<PasswordField>,
+    /// The `version` that the client has read. The edit fails if the user has changed since.
+    version: Option<String>,
 }
 
 /// Lists the local users.
@@ -141,6 +150,7 @@ pub(in crate::api) async fn get_user(
     responses(
         (status = 200, description = "The updated user", body = UserInfo),
         (status = 404, description = "The user does not exist", body = ProblemDocument),
+        (status = 409, description = "The user has another version", body = ProblemDocument),
         (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
     )
 )]
@@ -154,10 +164,10 @@ pub(in crate::api) async fn update_user(
     let name = name.parse()?;
     service.authorize_admin_or_user(&caller, &name)?;
     let patch: UserPatch = decode::parse(&body::read(&service, request).await?.bytes)?;
-    let UserPatch { roles, password, current_password } = patch;
+    let UserPatch { roles, password, current_password, version } = patch;
     let roles = roles.map(|roles| parse_all::<AccessName, _>("roles", &roles)).transpose()?;
     let [password, current_password] = [password, current_password].map(|given| Some(given?.0));
-    let change = UserChange { roles, password, current_password };
+    let change = UserChange { roles, password, current_password, version };
     let user = service.update_user(&caller, &name, change).await?;
     Ok(json(StatusCode::OK, &UserInfo::of(&user)))
 }

@@ -155,7 +155,10 @@ impl<'a> Tenant<'a> {
     /// Removes all grants, or sets a quota and uses it up for hours.
     pub(super) fn restrict(&self, restriction: Restriction) {
         let limit = match restriction {
-            Restriction::Revocation => return drop(self.admin("PUT /auth/roles/NAME", json!({}))),
+            Restriction::Revocation => {
+                self.admin("PUT /auth/roles/NAME", json!({"grants": [], "cluster": "none"}));
+                return;
+            }
             Restriction::ConsumeRate => "consume_bytes_per_second",
             Restriction::PublishRate => "publish_bytes_per_second",
             Restriction::Storage => "max_stored_bytes",

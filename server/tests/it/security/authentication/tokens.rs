@@ -51,14 +51,38 @@ fn role_can_be_replaced_and_does_not_return_after_its_deletion() {
     assert_eq!(expect(200, whoami(&node, &token))["grants"], grants);
     let mut role = expect(200, node.admin("GET", "/auth/roles/r", ""));
     role["cluster"] = "monitor".into();
-    assert_eq!(expect(200, node.admin("PUT", "/auth/roles/r", &role.to_string())), role);
+    let updated = expect(200, node.admin("PUT", "/auth/roles/r", &role.to_string()));
+    assert_ne!(updated["version"], role["version"]);
+    role["version"] = updated["version"].clone();
+    assert_eq!(updated, role);
+    assert_eq!(expect(200, node.admin("PUT", "/auth/roles/r", "{}")), role);
     assert_eq!(expect(200, whoami(&node, &token))["cluster"], "monitor");
     expect(200, node.admin("DELETE", "/auth/roles/r", ""));
-    expect(201, node.admin("PUT", "/auth/roles/r", &role.to_string()));
+    expect(404, node.admin("PUT", "/auth/roles/r", &role.to_string()));
+    expect(201, node.admin("POST", "/auth/roles", &role.to_string()));
     assert_eq!(expect(200, whoami(&node, &token))["roles"], json!([]));
     expect(409, node.admin("PUT", "/auth/roles/admin", "{}"));
     expect(409, node.admin("DELETE", "/auth/roles/monitor", ""));
     assert_eq!(expect(200, node.admin("GET", "/auth/roles", ""))["count"], 3);
+}
+
+#[test]
+fn edit_with_an_old_version_does_not_restore_a_removed_role() {
+    let node = SecureNode::start();
+    let user = json!({"name": "ann", "password": "a long password", "roles": ["admin"]});
+    let token = json!({"name": "ann", "roles": ["admin"]});
+    for (collection, definition) in [("/auth/users", user), ("/auth/tokens", token)] {
+        let path = format!("{collection}/ann");
+        let edit = |read: &serde_json::Value| {
+            let body = json!({"roles": ["admin", "monitor"], "version": read["version"]});
+            node.admin("PATCH", &path, &body.to_string())
+        };
+        let before = expect(201, node.admin("POST", collection, &definition.to_string()));
+        let demoted = expect(200, node.admin("PATCH", &path, r#"{"roles":[]}"#));
+        assert_problem(&edit(&before), 409, "has changed since it was read", &path);
+        assert_eq!(expect(200, node.admin("GET", &path, "")), demoted);
+        expect(200, edit(&demoted));
+    }
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod client;
 mod dead_letters;
 mod job_owner;
 mod operator;
+mod rival_editors;
 mod token_holder;
 mod token_rotator;
 
@@ -97,6 +98,7 @@ impl SecurityWorkload {
         if self.deployment.plan.runs_job {
             self.clients.spawn(client().feed_job());
         }
+        self.clients.spawn(client().edit_as_rivals());
     }
 
     fn client(&self, number: u64) -> Client {
