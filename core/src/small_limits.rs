@@ -38,6 +38,8 @@ pub enum Limit {
     UncompactedBytes,
     /// Shortest time for which a new message waits for a compaction.
     CompactionDelayMs,
+    /// Longest time for which compaction waits for a consumer.
+    CompactionWaitMs,
     /// Messages in one read of a compaction.
     CompactionPage,
     /// Size of a block of messages that survived a compaction.

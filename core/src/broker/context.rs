@@ -83,6 +83,8 @@ pub(crate) enum ReadPurpose {
     Ahead(u64),
     /// The oldest unacknowledged message of a cursor, for its time.
     Position(Box<PendingPosition>),
+    /// The first retained message, which is at this offset, for the index of its entry.
+    FirstMessage(Offset),
     /// Entries for a backup.
     Backup(ReplyTo, std::ops::RangeInclusive<EntryIndex>),
     /// Entries for a follower.

@@ -224,6 +224,8 @@ fn subscriptions_and_seeks_skip_removed_messages() {
     let mut node = start();
     node.subscribe();
     node.sync();
+    // Only then does compaction pass the subscription's cursor.
+    node.shards.iter_mut().for_each(|shard| shard.set_nearly_full(true));
     for key in "abacdceffg".chars() {
         put(&mut node, &key.to_string(), Some(10 + LARGE * usize::from(key > 'b')));
         node.advance(Duration::from_millis(100));
@@ -566,4 +568,56 @@ fn nearly_full_disk_ends_the_wait_for_the_active_segment() {
     node.shards.iter_mut().for_each(|shard| shard.set_nearly_full(true));
     advance(&mut node, 30);
     assert_eq!(offsets(&mut node), [2, 3]);
+}
+
+/// Starts a node whose subscription has acknowledged the offsets 0 to 2, but not 3 to 5.
+fn start_with_backlog(options: ShardOptions) -> Node {
+    let mut node = start().crash_with(options);
+    node.subscribe();
+    node.sync();
+    put_all(&mut node, "aaa", 1);
+    assert_eq!(consume(&mut node), [0, 1, 2]);
+    advance(&mut node, 400);
+    put_all(&mut node, "bbb", 1);
+    advance(&mut node, 400);
+    node
+}
+
+#[test]
+fn compaction_waits_for_a_subscription_with_and_without_an_object_store() {
+    for options in [ShardOptions::default(), tiering::options()] {
+        let mut node = start_with_backlog(options).crash_with(options);
+        advance(&mut node, 30);
+        compact(&mut node);
+        assert_eq!(offsets(&mut node), [2, 3, 4, 5]);
+        assert_eq!(consume(&mut node), [3, 4, 5]);
+        advance(&mut node, 400);
+        assert_eq!(offsets(&mut node), [2, 5]);
+    }
+}
+
+#[test]
+fn compaction_waits_for_a_subscription_for_seven_days() {
+    let mut node = start_with_backlog(ShardOptions::default());
+    for (days, expected) in [(6, vec![2, 3, 4, 5]), (1, vec![2, 5])] {
+        node.disk.wall += days * DAY.as_millis() as u64;
+        node = node.crash();
+        advance(&mut node, 30);
+        assert_eq!(offsets(&mut node), expected);
+    }
+}
+
+#[test]
+fn maximum_lag_and_size_limit_end_the_wait_for_a_subscription() {
+    let mut node = start_with_backlog(ShardOptions::default());
+    set_config(&mut node, "max.compaction.lag.ms", Duration::from_secs(100));
+    advance(&mut node, 30);
+    assert_eq!(offsets(&mut node), [2, 5]);
+
+    let mut node = start_with_backlog(ShardOptions::default());
+    let retention_bytes = Some(Some(10 * LARGE as u64));
+    configure(&mut node, ConfigPatch { retention_bytes, ..ConfigPatch::default() });
+    put_all(&mut node, "ccc", LARGE);
+    advance(&mut node, 30);
+    assert_eq!(offsets(&mut node), [2, 5, 8]);
 }

@@ -485,3 +485,9 @@ fn control_records_of_level_10_are_stable() {
     let start = ControlRecord::StartAfter { leader: DiskId(9), boot: Boot(1), previous: Epoch(2) };
     assert_eq!(hex(&wire::encode(&start)), "0117090102");
 }
+
+#[test]
+fn trim_of_entries_is_stable() {
+    let trim = ControlRecord::TrimEntries { start: Offset(4), first: EntryIndex(7) };
+    assert_eq!(hex(&wire::encode(&trim)), "01180407");
+}

@@ -7,7 +7,7 @@ use sprawl_core::broker::ShardOptions;
 use sprawl_core::broker::command::CursorAction;
 use sprawl_core::broker::event::ShardEffect;
 use sprawl_core::broker::log::{
-    CARRIED_BYTES_MAX, CommitStamp, CommittedOffset, DUE_KEPT, Draft, PublishOptions,
+    CARRIED_BYTES_MAX, CommitStamp, CommittedOffset, DUE_KEPT, Draft, PublishOptions, Record,
 };
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::broker::status::PartitionStatus;
@@ -325,4 +325,45 @@ fn slow_topic_is_trimmed_by_size_without_a_checkpoint_per_message() {
     let bytes = trickle(&mut node, 200, 10 * SECOND);
     assert!(bytes < 1_000, "{bytes} bytes of checkpoints per message");
     assert!(status(&node).start.0 >= start.0 + 100, "retention keeps up");
+}
+
+/// The offsets of the messages whose entries have not been deleted from the disk.
+fn offsets_on_disk(node: &Node) -> Vec<u64> {
+    let id = status(node).partition;
+    let start = node.disk.log_starts.get(&id).map_or(0, |start| start.0 as usize - 1);
+    let entries = node.disk.logs[&id][start..].iter();
+    let records = entries.map(|entry| Record::open(id, entry.clone()).expect("an intact entry"));
+    records.filter(|record| record.count() > 0).map(|record| record.header().offset.0).collect()
+}
+
+#[test]
+fn purged_messages_leave_the_disk_even_if_the_leader_restarts() {
+    for (below, restarts) in [(5, false), (5, true), (3, false), (3, true)] {
+        let mut node = node_with_size_limit(uncached());
+        for id in ["a", "b", "c", "d", "e"] {
+            publish(&mut node, id, 10, Duration::ZERO);
+        }
+        node.request(Request::Trim { topic: topic(), partition: 0, below: Offset(below) });
+        node.sync();
+        publish(&mut node, "later", 10, Duration::ZERO);
+        if restarts {
+            node = node.crash_with(uncached());
+        }
+        for _ in 0..30 {
+            advance(&mut node, 10 * SECOND);
+        }
+        assert_eq!(offsets_on_disk(&node), (below..6).collect::<Vec<u64>>());
+        assert_eq!(node.crash().read_all().len() as u64, 6 - below);
+    }
+}
+
+#[test]
+fn topic_that_is_purged_right_after_its_publishes_keeps_nothing_on_disk() {
+    let mut node = node_with_size_limit(ShardOptions::default());
+    publish(&mut node, "a", 10, Duration::ZERO);
+    node.request(Request::Trim { topic: topic(), partition: 0, below: Offset(1) });
+    for _ in 0..30 {
+        advance(&mut node, 10 * SECOND);
+    }
+    assert_eq!(offsets_on_disk(&node), Vec::<u64>::new());
 }

@@ -130,6 +130,9 @@ const MESSAGES: &[Invariant] = &[
     // A message that was purged, or deleted with its topic, never reappears. Checked:
     // `client/administrator.rs`.
     safety("PurgedMeansGone"),
+    // The entries of purged messages are deleted from the disk within 20 minutes. Checked: ageing
+    // world, after each purge.
+    liveness("PurgedLeavesTheDisk"),
     // The objects of a deleted topic are eventually removed, even if the object store failed at the
     // time. Checked: at the end.
     safety("NothingIsLeftBehind"),
@@ -148,6 +151,9 @@ const MESSAGES: &[Invariant] = &[
     // Exempt: A value without its tombstone, if the read of a restored topic took longer than the
     // tombstone retention and a second read lacks the value. Rule O7 protects only faster readers.
     safety("CompactionKeepsNewest"),
+    // A subscription that is two hours behind gets every message of a compacted topic. Checked:
+    // ageing world, each time that it catches up.
+    safety("CompactionWaitsForCursors"),
 ];
 
 const CONSUMERS: &[Invariant] = &[

@@ -26,6 +26,11 @@ impl State {
                 CompactionRecord::Archived { .. } => {}
             }
         }
+        if matches!(&delta.kind, DeltaKind::Control(ControlRecord::TrimEntries { .. })) {
+            // In a log without messages, all earlier blocks can then be removed.
+            self.time_index.start_block(delta.index, delta.offset, delta.time, bytes);
+            return self.archive.on_commit(bytes);
+        }
         self.time_index.add(delta.index, delta.offset, delta.time, bytes);
         if matches!(&delta.kind, DeltaKind::Control(record) if record.is_exempt_from_retention()) {
             self.time_index.exempt_last(bytes);
@@ -37,7 +42,7 @@ impl State {
     /// they hold no message.
     pub(crate) fn uncompacted_until(&self, until: WallTime) -> Option<(LocalLogStart, u64)> {
         let newer = self.time_index.first_after(until);
-        let newer_bytes = newer.map_or(0, |(first, ..)| self.time_index.bytes_from(first));
+        let newer_bytes = self.time_index.bytes_after(until);
         let (first, offset, time) = newer.unwrap_or((self.applied.next(), self.end, self.time));
         let found = (LocalLogStart { first, offset, time }, self.time_index.bytes() - newer_bytes);
         (offset > self.start.max(self.survivors.end_offset())).then_some(found)

@@ -11,7 +11,7 @@ use super::{CarriedMessage, CursorChange, LeaseChange, Segment};
 use crate::ids::{Boot, ChangeIndex, DiskId, EntryIndex, Epoch, Offset, SubscriptionId};
 use crate::level::{
     AGEING_LEVEL, BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, PACKS_LEVEL,
-    SETTINGS_LEVEL, SWITCHOVER_LEVEL, Versioned,
+    SAFE_DEFAULTS_LEVEL, SETTINGS_LEVEL, SWITCHOVER_LEVEL, Versioned,
 };
 use crate::time::WallTime;
 
@@ -138,6 +138,13 @@ pub enum ControlRecord {
         /// The epoch of the preceding entry.
         previous: Epoch,
     },
+    /// Removes the entries before the first retained message (rule S8a).
+    TrimEntries {
+        /// The offset of that message.
+        start: Offset,
+        /// The first entry to keep. No earlier one holds a message from `start` on.
+        first: EntryIndex,
+    },
 }
 
 impl ControlRecord {
@@ -193,6 +200,7 @@ impl Versioned for ControlRecord {
             | Self::ExpireProducers { .. }
             | Self::TrimEmpty
             | Self::StartAfter { .. } => AGEING_LEVEL,
+            Self::TrimEntries { .. } => SAFE_DEFAULTS_LEVEL,
         }
     }
 }

@@ -244,6 +244,7 @@ impl State {
             }
             ControlRecord::ExpireProducers { below } => self.expire_producers(*below),
             ControlRecord::TrimEmpty => self.trim_empty(),
+            ControlRecord::TrimEntries { start, first } => self.trim_entries(*start, *first),
             ControlRecord::CursorDropped { subscription } => {
                 self.cursors.remove(subscription);
             }
@@ -372,6 +373,12 @@ impl State {
             self.time_index.trim(self.start);
             self.archive.trim(self.start, self.time, self.time_index.bytes());
         }
+    }
+
+    fn trim_entries(&mut self, start: Offset, first: EntryIndex) {
+        self.time_index.trim(self.start);
+        self.time_index.trim_first_block(start.min(self.start), first.min(self.applied));
+        self.archive.trim(self.start, self.time, self.time_index.bytes());
     }
 
     fn advance_start(&mut self, below: Offset) {

@@ -260,6 +260,16 @@ impl TimeIndex {
         Some((block.first, block.offset, self.blocks[older.saturating_sub(1)].to.min(block.from)))
     }
 
+    /// The size of the blocks that end after `at`.
+    pub(crate) fn bytes_after(&self, at: WallTime) -> u64 {
+        self.first_after(at).map_or(0, |(first, ..)| self.bytes_from(first))
+    }
+
+    /// The offset of the first message in the retained entries, even if it was trimmed.
+    pub(crate) fn first_offset(&self) -> Option<Offset> {
+        self.blocks.front().map(|block| block.offset)
+    }
+
     /// The first retained entry, if any.
     pub(crate) fn first(&self) -> Option<EntryIndex> {
         self.blocks.front().map(|block| block.first)
@@ -321,6 +331,18 @@ impl TimeIndex {
             let removed = self.blocks.pop_front().expect("there are at least two blocks");
             self.bytes -= removed.bytes;
             self.exempt -= removed.exempt;
+        }
+    }
+
+    /// Makes the first block begin with the entry `first`, which holds the message at `offset`. The
+    /// block keeps its size and its times, because those of its single entries are not known.
+    pub(super) fn trim_first_block(&mut self, offset: Offset, first: EntryIndex) {
+        let is_within = |next: &Block| first < next.first && offset <= next.offset;
+        if self.blocks.get(1).is_none_or(is_within)
+            && let Some(block) = self.blocks.front_mut()
+        {
+            block.first = block.first.max(first);
+            block.offset = block.offset.max(offset);
         }
     }
 

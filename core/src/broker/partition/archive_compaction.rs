@@ -1,4 +1,4 @@
-//! Selects the archived segments that the leader compacts next (rules O7 and K7).
+//! Selects the archived segments that the leader compacts next (rules O7, K7 and K8).
 //!
 //! # O7. Compaction keeps the newest message of each key
 //!
@@ -21,6 +21,7 @@
 use std::time::Duration;
 
 use super::Partition;
+use super::access::plus;
 use super::archive::{CompactionInputs, minus};
 use crate::broker::context::Context;
 use crate::broker::event::ArchiveWork;
@@ -73,7 +74,7 @@ impl Partition {
             it.offset <= state.stable_end() || is_planted("archive-compacts-open-transactions")
         })?;
         let below = self
-            .first_in_lag(ctx)
+            .first_held(ctx)
             .map_or(local_start.first, |(first, _)| first.min(local_start.first));
         let inputs = Some((state.archive.version(), below, by_key));
         if inputs != self.archiving.compacted || self.is_compaction_overdue(ctx) {
@@ -145,7 +146,7 @@ impl Partition {
 
     /// The time at which another segment becomes old enough for compaction.
     pub(super) fn lag_end(&self, ctx: &Context<'_>) -> Option<Time> {
-        self.first_in_lag(ctx).map(|(_, until)| ctx.resources.clock.when(until))
+        self.first_held(ctx).map(|(_, until)| ctx.resources.clock.when(until))
     }
 
     /// The next compaction, if any.
@@ -212,14 +213,16 @@ impl Partition {
         Some(max_lag / 2)
     }
 
-    /// The first entry of the first segment that the topic's lag protects, and until when.
-    fn first_in_lag(&self, ctx: &Context<'_>) -> Option<(EntryIndex, WallTime)> {
+    /// The first entry of the first segment that compaction must leave out, and until when.
+    fn first_held(&self, ctx: &Context<'_>) -> Option<(EntryIndex, WallTime)> {
         if !self.view.config.compaction {
             return None;
         }
-        let lag = ctx.resources.view.compaction_lag(&self.view.topic)?;
-        let segment = self.replica.state.archive.first_after(minus(ctx.cluster_time, lag))?;
-        Some((segment.first, WallTime(segment.to.0 + lag.as_millis() as u64)))
+        let held = self.compaction_holds(ctx).filter_map(|hold| {
+            let segment = self.replica.state.archive.first_after(hold.after)?;
+            Some((segment.first, plus(segment.to, hold.age_max)))
+        });
+        held.min()
     }
 
     /// Builds the compaction of archived segments, which must know their aborted messages.

@@ -268,7 +268,8 @@ impl Partition {
         let state = &self.replica.state;
         let now = ctx.now.since_start;
         let lag = ctx.resources.view.compaction_lag(&self.view.topic);
-        let aged = lag.map(|lag| state.uncompacted_until(minus(ctx.cluster_time, lag)));
+        let held_after = self.compaction_holds(ctx).map(|hold| hold.after).min();
+        let aged = held_after.map(|after| state.uncompacted_until(after));
         if aged == Some(None) {
             let has_newer = state.start.max(state.survivors.end_offset()) < state.end;
             self.compaction.check_at = has_newer.then(|| now + DELAY_MIN);

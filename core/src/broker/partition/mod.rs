@@ -19,6 +19,7 @@ mod barrier;
 mod carry;
 mod committed_offset;
 mod compaction;
+mod compaction_hold;
 mod cursor;
 mod cut;
 mod dead_letter;
@@ -40,6 +41,7 @@ mod produce;
 mod publish;
 mod publish_counts;
 mod pull;
+mod purged_entries;
 mod read;
 mod redrive;
 mod replicate;
@@ -343,6 +345,7 @@ impl Partition {
                 | ControlRecord::ThinTimeIndex { .. }
                 | ControlRecord::ExpireProducers { .. }
                 | ControlRecord::TrimEmpty
+                | ControlRecord::TrimEntries { .. }
                 | ControlRecord::Dedup(_)
                 | ControlRecord::Forgotten { .. },
             ) => {}

@@ -267,6 +267,7 @@ impl Partition {
             | ReadPurpose::Compaction(_)
             | ReadPurpose::Ahead(_)
             | ReadPurpose::Position(_)
+            | ReadPurpose::FirstMessage(_)
             | ReadPurpose::Backup(..)
             | ReadPurpose::Entries { .. } => Limit::DeliveryBytes.get(DELIVERY_BYTES_MAX),
         };
@@ -370,6 +371,8 @@ impl Partition {
                 self.seek_retry_at = Some(ctx.now.since_start + SEEK_BACKOFF)
             }
             ReadPurpose::Position(pending) => self.on_position_read(*pending, &[], ctx),
+            // The retention check tries again.
+            ReadPurpose::FirstMessage(_) => {}
             // The reader's own read reports the failure.
             ReadPurpose::Ahead(stream) => ctx.resources.read_ahead.on_read_done(stream, Vec::new()),
             ReadPurpose::Backup(reply, _) => ctx.refuse(reply, Refused::NotReady),
@@ -399,6 +402,9 @@ impl Partition {
         }
         if let ReadPurpose::Position(pending) = purpose {
             return self.on_position_read(*pending, &result.unwrap_or_default(), ctx);
+        }
+        if let ReadPurpose::FirstMessage(start) = purpose {
+            return self.on_first_message_read(start, &result.unwrap_or_default(), ctx);
         }
         let wanted = self.first_wanted(&purpose);
         let segment =
@@ -478,6 +484,7 @@ impl Partition {
             | ReadPurpose::CursorSeek(..)
             | ReadPurpose::Ahead(_)
             | ReadPurpose::Position(_)
+            | ReadPurpose::FirstMessage(_)
             | ReadPurpose::Backup(..)
             | ReadPurpose::Entries { .. } => {
                 panic!("a seek or a background read reached the handler for message reads")
@@ -498,7 +505,7 @@ impl Partition {
                 self.read(dead_letter.offset, 1, ReadPurpose::DeadLetter(dead_letter), ctx)
             }
             ReadPurpose::Carry(from) if self.awaits_carry_read(from) => self.continue_carrying(ctx),
-            ReadPurpose::Carry(_) | ReadPurpose::Ahead(_) => {}
+            ReadPurpose::Carry(_) | ReadPurpose::Ahead(_) | ReadPurpose::FirstMessage(_) => {}
             ReadPurpose::Position(pending) => self.on_position_read(*pending, &[], ctx),
             ReadPurpose::Compaction(from) => {
                 self.take_compaction_read(from);
@@ -527,6 +534,7 @@ impl Partition {
             | ReadPurpose::CursorSeek(..)
             | ReadPurpose::Ahead(_)
             | ReadPurpose::Position(_)
+            | ReadPurpose::FirstMessage(_)
             | ReadPurpose::Backup(..)
             | ReadPurpose::Entries { .. } => None,
         };

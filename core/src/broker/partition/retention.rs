@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::carry::TRIM_MESSAGES_MAX;
+use super::purged_entries::PurgedEntries;
 use super::{PUBLISH_WAIT, Partition};
 use crate::broker::context::Context;
 use crate::broker::log::{CarriedMessage, ControlRecord, State, WINDOW_MILLIS_MAX};
@@ -66,6 +67,9 @@ pub(super) struct Retention {
     trimmed_lease: Option<Offset>,
     /// Trim requests that wait for a commit, each with its entry and deadline.
     waiting: VecDeque<(EntryIndex, ReplyTo, Time)>,
+    /// The entry of this leader's last purge, which commits even if its request has timed out.
+    last_purge: EntryIndex,
+    pub(super) purged: PurgedEntries,
 }
 
 impl Retention {
@@ -112,8 +116,9 @@ impl Partition {
         self.retention.fewest_blocks = self.retention.fewest_blocks.min(blocks);
         let thin_at = self.is_thinning_due(ctx).then_some(self.retention.not_before);
         let idle_at = self.plan_idle_state(ctx);
-        let check_at =
-            [by_age, by_size, reclaim_at, expiry, thin_at, idle_at].into_iter().flatten().min();
+        let purged_at = self.plan_purged_entries(ctx);
+        let times = [by_age, by_size, reclaim_at, expiry, thin_at, idle_at, purged_at];
+        let check_at = times.into_iter().flatten().min();
         self.retention.check_at = check_at.map(|at| at.max(self.retention.not_before));
     }
 
@@ -243,6 +248,7 @@ impl Partition {
             self.thin_time_index(ctx);
         }
         self.remove_idle_state(ctx);
+        self.remove_purged_entries(ctx);
         self.plan_retention(ctx);
     }
 
@@ -388,6 +394,7 @@ impl Partition {
         let start = self.replica.state.start;
         self.retention.trimming = start;
         self.retention.counted = start;
+        self.retention.purged.suspect();
     }
 
     /// Applies a committed trim. `dropped` lists the previously carried messages that the trim also
@@ -397,6 +404,9 @@ impl Partition {
         let start = state.start;
         let has_removed = start > self.retention.counted || !dropped.is_empty();
         let is_purge = self.retention.waiting.iter().any(|(index, ..)| *index == state.applied);
+        if state.applied <= self.retention.last_purge {
+            self.retention.purged.suspect();
+        }
         let before =
             (has_removed && !is_purge).then(|| self.deliveries.unacked_and_unfinished(state.end));
         self.deliveries.trim(state.first_deliverable());
@@ -443,6 +453,7 @@ impl Partition {
             };
         }
         self.append_trim(below, ctx);
+        self.retention.last_purge = self.replica.last();
         let deadline = ctx.now.since_start + PUBLISH_WAIT;
         self.retention.waiting.push_back((self.replica.last(), reply, deadline));
     }

@@ -101,6 +101,7 @@ impl Shard {
             | ReadPurpose::DeadLetter(_)
             | ReadPurpose::Carry(_)
             | ReadPurpose::Compaction(_)
+            | ReadPurpose::FirstMessage(_)
             | ReadPurpose::Ahead(_)
             | ReadPurpose::Entries { .. } => {}
         }

@@ -24,7 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sprawl_core::broker::log::{Record, Replica, WriteBatch};
 use sprawl_core::error::ReadFailure;
-use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, PartitionId};
+use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::level::{BASE_LEVEL, Versioned as _};
 use sprawl_io::data_dir::IDENTITY_FILE;
 use sprawl_io::encryption::KEYS_FILE;
@@ -239,6 +239,14 @@ impl SimDisk {
             *all.entry(*partition).or_default() += entry.len();
         }
         all
+    }
+
+    /// Returns the offset after the first message of a partition that is stored in plain text.
+    pub(crate) fn end_of_first_message(&self, partition: PartitionId) -> Option<Offset> {
+        let state = self.lock();
+        let entries = state.durable.log.iter().filter(|((of, _), _)| *of == partition);
+        let mut records = entries.flat_map(|(_, entry)| Record::open(partition, entry.clone()));
+        records.find(|record| record.count() > 0).map(|record| record.end())
     }
 
     /// Returns the number of snapshots that have replaced a log on this disk.

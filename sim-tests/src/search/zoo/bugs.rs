@@ -840,6 +840,10 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     mirror("switchover-drops-ack-ranges", "F19", "SwitchoverKeepsAcks"),
     // Compaction does not wait for open transactions in evicted segments.
     ageing("archive-compacts-open-transactions", "Y6", "CompactionKeepsNewest"),
+    // Compaction does not wait for subscriptions.
+    ageing("compaction-overtakes-cursors", "K8", "CompactionWaitsForCursors"),
+    // A purge that ends within a block of the time index leaves that block's entries on disk.
+    ageing("purged-entries-stay", "S8a", "PurgedLeavesTheDisk"),
     // A restored cursor is not cut to the restored end.
     cluster("restored-cursor-beyond-end", "O6", "RecoveryMatchesArchive", &["lean", "recovery"]),
     // An election on trust ranks a replica that is verifying its log below all others.

@@ -30,6 +30,7 @@ const CHOICES: &[(Limit, &[u64])] = &[
     (InheritedProducers, &[1]),
     (UncompactedBytes, &[500, 5_000]),
     (CompactionDelayMs, &[200, 2_000]),
+    (CompactionWaitMs, &[500, 5_000]),
     (CompactionPage, &[2, 7]),
     (SurvivorBlockBytes, &[1, 400]),
     (UncommittedBlocks, &[1]),

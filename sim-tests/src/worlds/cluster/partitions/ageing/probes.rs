@@ -16,7 +16,7 @@ use sprawl_core::ids::{KafkaProducer, Offset};
 use sprawl_core::time::WallTime;
 
 use super::topics::{PAYLOAD, batch_of};
-use super::{AgeingWorld, ROUND, name};
+use super::{AgeingWorld, MACHINE, ROUND, name};
 
 /// Delayed messages, purges and a subscription.
 const QUEUE: &str = "queue";
@@ -25,6 +25,10 @@ const WORKER: &str = "worker";
 const TIMELINE: &str = "timeline";
 /// A compacted topic with transactions.
 const ACCOUNTS: &str = "accounts";
+
+/// A compacted topic whose subscription reads only in some rounds.
+const CHANGES: &str = "changes";
+const FOLLOWER: &str = "follower";
 
 const ACCOUNT_KEYS: u64 = 4;
 /// The longest delay ends in the next round.
@@ -36,6 +40,8 @@ const PULL_WAIT: Duration = Duration::from_secs(5);
 const PULLS_MAX: usize = 100;
 /// The number of newest messages of a topic whose times are sought in each round.
 const SOUGHT_MESSAGES: usize = 4;
+/// The rounds between two reads of the changes.
+const FOLLOWER_ROUNDS: u64 = 6;
 
 #[derive(Default)]
 struct QueueModel {
@@ -65,7 +71,12 @@ impl AgeingWorld {
         self.create_probed_topics()?;
         let mut queue = QueueModel::default();
         let mut accounts = AccountsModel::default();
-        for _ in 0..self.plan.probe_rounds {
+        let mut unread_changes = BTreeSet::new();
+        for round in 1..=self.plan.probe_rounds {
+            for _ in 0..2 {
+                unread_changes.insert(self.end_of(CHANGES));
+                self.publish(CHANGES, Some(1), PAYLOAD)?;
+            }
             self.fill_and_purge_queue(&mut queue)?;
             for _ in 0..self.world.rng.range(1, 3) {
                 self.send_batch(TIMELINE, batch_of(None, self.wall()))?;
@@ -81,6 +92,10 @@ impl AgeingWorld {
             self.drain_queue(&mut queue)?;
 
             self.world.advance(ROUND)?;
+            self.check_purged_entries(&queue);
+            if round.is_multiple_of(FOLLOWER_ROUNDS) {
+                self.read_changes(&mut unread_changes)?;
+            }
             self.end_transaction(transaction, &mut accounts)?;
             self.drain_queue(&mut queue)?;
             self.check_accounts(&accounts)?;
@@ -96,14 +111,48 @@ impl AgeingWorld {
         let config = TopicConfig { retention: None, pinned, ..TopicConfig::default() };
         self.create_topic(QUEUE, config.clone())?;
         self.create_topic(TIMELINE, config.clone())?;
-        self.create_topic(ACCOUNTS, TopicConfig { compaction: true, ..config })?;
-        self.commit(Change::Subscribe {
-            id: name(WORKER),
-            topics: vec![name(QUEUE)],
-            from: StartFrom::Earliest,
-            delivery: Delivery::default(),
-            at: self.wall(),
-        })
+        let compacted = TopicConfig { compaction: true, ..config };
+        self.create_topic(ACCOUNTS, compacted.clone())?;
+        self.create_topic(CHANGES, compacted)?;
+        for (id, topic) in [(WORKER, QUEUE), (FOLLOWER, CHANGES)] {
+            self.commit(Change::Subscribe {
+                id: name(id),
+                topics: vec![name(topic)],
+                from: StartFrom::Earliest,
+                delivery: Delivery::default(),
+                at: self.wall(),
+            })?;
+        }
+        Some(())
+    }
+
+    /// Checks that the subscription of the compacted topic receives every change.
+    fn read_changes(&mut self, unread: &mut BTreeSet<Offset>) -> Option<()> {
+        for _ in 0..PULLS_MAX {
+            let offsets = self.pull_and_acknowledge(FOLLOWER, PULL_WAIT)?;
+            if offsets.is_empty() {
+                break;
+            }
+            unread.retain(|offset| !offsets.contains(offset));
+        }
+        if let Some(offset) = unread.first() {
+            let detail = format!("topic {CHANGES} lost offset {offset} before it was delivered");
+            self.world.findings.violated("CompactionWaitsForCursors", detail);
+        }
+        Some(())
+    }
+
+    /// Checks that the disk no longer has the messages that were purged a round ago.
+    fn check_purged_entries(&mut self, queue: &QueueModel) {
+        let disk = &self.world.nodes[MACHINE].disk;
+        let first_end = disk.end_of_first_message(self.partition_of(QUEUE));
+        if let Some(end) = first_end.filter(|end| *end <= queue.start) {
+            let detail = format!(
+                "topic {QUEUE} starts at {}, but the disk has a message before offset {end}",
+                queue.start
+            );
+            self.world.findings.violated("PurgedLeavesTheDisk", detail);
+        }
     }
 
     fn fill_and_purge_queue(&mut self, queue: &mut QueueModel) -> Option<()> {

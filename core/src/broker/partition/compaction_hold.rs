@@ -1,0 +1,80 @@
+//! Decides which messages are too new for compaction, on the disks and in the object store.
+//!
+//! # K8. Compaction waits for subscriptions and groups
+//!
+//! Compaction leaves out the messages from the slowest cursor on, until they are `WAIT_MAX` old.
+//! That holds for a requested round too. A topic's `max.compaction.lag.ms` shortens the wait. The
+//! wait ends early when a disk is nearly full, or when the unread messages take a quarter of
+//! `retention_bytes`, because superseded values must not push out live keys.
+//!
+//! *Without it:* a worker that is down for a minute gets only the last change of each row, and no
+//! event at all from an outbox whose rows are deleted at once.
+
+use std::time::Duration;
+
+use super::Partition;
+use super::archive::minus;
+use crate::broker::context::Context;
+use crate::ids::Offset;
+use crate::small_limits::Limit;
+use crate::time::WallTime;
+use crate::zoo::is_planted;
+
+/// The age up to which compaction keeps a message that a consumer has not acknowledged.
+const WAIT_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
+
+/// A reason for which compaction leaves out the newest entries.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CompactionHold {
+    /// The entries after this time are left out.
+    pub(super) after: WallTime,
+    /// The age at which an entry is no longer left out, at the latest.
+    pub(super) age_max: Duration,
+}
+
+impl Partition {
+    /// The holds of the topic's lag (rule K7) and of its consumers (rule K8).
+    pub(super) fn compaction_holds(
+        &self,
+        ctx: &Context<'_>,
+    ) -> impl Iterator<Item = CompactionHold> + use<> {
+        let lag = ctx.resources.view.compaction_lag(&self.view.topic);
+        let by_lag =
+            lag.map(|lag| CompactionHold { after: minus(ctx.cluster_time, lag), age_max: lag });
+        by_lag.into_iter().chain(self.hold_for_consumers(ctx))
+    }
+
+    fn hold_for_consumers(&self, ctx: &Context<'_>) -> Option<CompactionHold> {
+        let unread = self.first_unacknowledged(ctx)?;
+        // A round needs free space, so it cannot wait until the disk is full.
+        let lacks_room = ctx.resources.is_nearly_full || self.needs_space(ctx);
+        if lacks_room || is_planted("compaction-overtakes-cursors") {
+            return None;
+        }
+
+        let mut age_max = Limit::CompactionWaitMs.interval(WAIT_MAX);
+        if let Some(lag_max) = ctx.resources.view.compaction_lag_max(&self.view.topic) {
+            age_max = age_max.min(lag_max);
+        }
+        let index = &self.replica.state.time_index;
+        let before_unread = minus(index.time_of(unread)?, Duration::from_millis(1));
+        let after = before_unread.max(minus(ctx.cluster_time, age_max));
+        if let Some(retained) = self.view.config.retention_bytes
+            && index.bytes_after(after) > retained / 4
+        {
+            return None;
+        }
+        Some(CompactionHold { after, age_max })
+    }
+
+    /// The first message that some consumer has yet to acknowledge. It may be uncommitted.
+    fn first_unacknowledged(&self, ctx: &Context<'_>) -> Option<Offset> {
+        let mut first = self.replica.log_end();
+        for (id, cursor) in &self.replica.state.cursors {
+            if cursor.floor() < first && !self.has_no_position(id, &ctx.resources.view) {
+                first = cursor.floor();
+            }
+        }
+        (first < self.replica.log_end()).then_some(first)
+    }
+}
