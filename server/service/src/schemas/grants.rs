@@ -1,7 +1,6 @@
 //! The grants that apply to a subject, which follow from its name.
 
 use sprawl_core::cluster::access::{Action, Permissions};
-use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::topic::DEAD_LETTERS;
 use sprawl_core::ids::TopicName;
 
@@ -42,8 +41,8 @@ pub(super) fn may_register(granted: &Permissions, subject: &SubjectName) -> bool
 }
 
 /// Returns whether a subject's name lets a client read it.
-pub(super) fn may_read(view: &View, granted: &Permissions, subject: &SubjectName) -> bool {
-    targets(subject).any(|target| sees_messages_of(granted, &target)) || is_public(view, subject)
+pub(super) fn may_read(granted: &Permissions, subject: &SubjectName) -> bool {
+    targets(subject).any(|target| sees_messages_of(granted, &target))
 }
 
 /// Returns whether a client has a grant on a topic, or on its dead letters, which share its schema.
@@ -60,22 +59,6 @@ fn targets(subject: &SubjectName) -> impl Iterator<Item = String> {
     let whole = (!is_key_or_value).then(|| whole.to_owned());
     let own = std::iter::once_with(move || grant_name(subject));
     topic.map(|topic| topic.to_string()).into_iter().chain(whole).chain(own)
-}
-
-/// Nothing tells which topics carry a shared subject, so every consumer may need it, until a role
-/// names its readers.
-fn is_public(view: &View, subject: &SubjectName) -> bool {
-    let is_topic =
-        TopicName::parse_any(subject.as_str()).is_ok_and(|name| view.topics.contains_key(&name));
-    if is_topic || topic_of(subject).is_some() {
-        return false;
-    }
-    let name = grant_name(subject);
-    let grants = view.access().roles.values().flat_map(|role| &role.grants);
-    let patterns = grants.filter(|one| one.includes(Action::Consume)).flat_map(|one| &one.topics);
-    let mut patterns = patterns.filter(|pattern| pattern.as_str().starts_with(SUBJECTS));
-    // Any level may be the name of a principal.
-    !patterns.any(|pattern| name.split('.').any(|level| pattern.covers(&name, level)))
 }
 
 #[cfg(test)]

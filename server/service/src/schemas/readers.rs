@@ -82,7 +82,7 @@ impl Reader<'_> {
     /// Returns whether the client may read a subject by its name, or as the `schema` of a topic.
     pub(super) fn has_subject(&self, subject: &SubjectName) -> bool {
         let Some(granted) = self.granted else { return true };
-        grants::may_read(self.view, granted, subject) || {
+        grants::may_read(granted, subject) || {
             let required = self.index.required.get_or_init(|| requirements(self.view));
             let mut topics = required.get(subject.as_str()).into_iter().flatten();
             topics.any(|topic| grants::sees_messages_of(granted, topic.as_str()))

@@ -103,6 +103,12 @@ def test_other_team_cannot_read_a_subject(red, blue, subject):
     assert [team.send("POST", "/mirror-source", copy)[0] for team in (blue, red)] == [200, 403]
 
 
+def test_record_name_that_no_role_mentions_is_private(node, red):
+    path = "/registry/subjects/com.green.Pay/versions"
+    node.call("POST", path, {"schema": record("Private").schema_str})
+    assert red.send("GET", f"{path}/1")[0] == 403
+
+
 def test_decoding_needs_the_right_to_read_the_schema(node, red, blue):
     number = blue.registry().register_schema("blue.raw-value", record("Raw"))
     payload = base64.b64encode(b"\0" + number.to_bytes(4) + b"\2").decode()
@@ -121,7 +127,7 @@ def test_decoding_needs_the_right_to_read_the_schema(node, red, blue):
 
 def test_consumer_deserializes_under_every_naming_strategy(node, blue):
     writer = Team(node, "shop", "_schemas.com.shop.>", "_schemas.common.>", action="publish")
-    reader = Team(node, "reader", "shop.orders", action="consume")
+    reader = Team(node, "reader", "shop.orders", "_schemas.com.shop.>", action="consume")
     blue.registry().register_schema("common/money.avsc", record("lib.Money"))
     money = SchemaReference("lib.Money", "common/money.avsc", 1)
     context = SerializationContext("shop.orders", MessageField.VALUE)
