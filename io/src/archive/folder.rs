@@ -1,10 +1,14 @@
 //! An object store backed by a directory, either shared by all nodes of a cluster or local to a
 //! single node. Each object is a file, and slashes in its name become subdirectories.
+//!
+//! Only the node's user can read the objects. The directory itself keeps its permissions, because
+//! it may hold other things.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read as _, Seek as _, SeekFrom, Write as _};
 use std::ops::Range;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::objects::{LISTED_MAX, ObjectError, ObjectFuture, ObjectStore};
+use crate::directory::{PRIVATE_MODE, make_private};
 
 /// Name prefix of files that are being written. No object name starts with it.
 const TEMP_PREFIX: &str = ".part-";
@@ -82,9 +87,13 @@ impl ObjectStore for Folder {
         let depth = name.matches('/').count();
         self.run_blocking(name, move |path| {
             let folder = path.parent().ok_or(ErrorKind::InvalidFilename)?;
-            fs::create_dir_all(folder)?;
+            DirBuilder::new().recursive(true).mode(PRIVATE_MODE).create(folder)?;
+            if let Some(outermost) = folder.ancestors().take(depth).last() {
+                // This hides the objects of earlier versions. Some file systems have no modes.
+                let _ = make_private(outermost);
+            }
             let temp = folder.join(temp);
-            let mut file = File::create(&temp)?;
+            let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temp)?;
             let written = file.write_all(&content).and_then(|()| file.sync_all());
             if let Err(error) = written.and_then(|()| fs::rename(&temp, &path)) {
                 // Best effort: a leftover temporary file is never listed as an object.

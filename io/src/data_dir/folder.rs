@@ -11,6 +11,7 @@ use sprawl_core::tasks::PageStore;
 
 use super::format::raise_format;
 use super::pages::PageFile;
+use crate::directory::make_private;
 use crate::keyring::KEYS_FILE;
 use crate::storage::rocks::{CheckedDatabase, RocksOptions, RocksStorage, Salvage};
 use crate::storage::{Disk, Files, OpenError};
@@ -23,6 +24,8 @@ const DATABASE: &str = "db";
 const PAGE_FILE: &str = "tasks.pages";
 /// The sync marker that the database keeps next to its directory.
 const SYNC_MARKER: &str = "db.synced";
+/// The entries that can hold messages, keys or the names of topics.
+const CONFIDENTIAL: [&str; 5] = [DATABASE, "db.copy", "damaged", KEYS_FILE, "metrics-history"];
 
 /// An error opening a data directory. The directory is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -50,7 +53,7 @@ pub struct Folder {
 }
 
 impl DataDir {
-    /// Creates the directory if necessary, and locks it.
+    /// Creates the directory if necessary, locks it, and closes it to other users.
     ///
     /// # Errors
     ///
@@ -64,6 +67,7 @@ impl DataDir {
             Err(TryLockError::WouldBlock) => return Err(DirError::InUse(path.to_owned())),
             Err(TryLockError::Error(error)) => return Err(failed(error)),
         }
+        close_to_other_users(path);
         Ok(Self { files: Folder { path: path.to_owned() }, options, _lock: lock })
     }
 
@@ -80,6 +84,22 @@ impl DataDir {
                 Salvage::plan(&self.files.path.join(DATABASE), &self.options)
             }
             Some(_) | None => Ok(None),
+        }
+    }
+}
+
+/// Makes the directory private. If it is not the node's own, as is common for the root of a volume,
+/// makes the content that can hold messages or names private instead.
+fn close_to_other_users(path: &Path) {
+    if make_private(path).is_ok() {
+        return;
+    }
+    for name in CONFIDENTIAL {
+        let path = path.join(name);
+        if let Err(error) = make_private(&path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(path = %path.display(), %error, "cannot close the data to other users");
         }
     }
 }

@@ -30,7 +30,7 @@ impl NewFile {
 
     fn write_new(&self, path: &Path) -> io::Result<()> {
         if let Some(parent) = path.parent() {
-            sprawl_io::directory::create_with_mode(parent, 0o700)?;
+            sprawl_io::directory::create(parent)?;
         }
         let mut file = File::options().write(true).create_new(true).mode(self.mode).open(path)?;
         let written = file.write_all(self.text.as_bytes()).and_then(|()| file.sync_all());
