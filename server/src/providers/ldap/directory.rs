@@ -16,6 +16,9 @@ use crate::providers::client::{GROUPS_MAX, StartError, tls_config};
 /// The reason for both an unknown user and a wrong password.
 pub(super) const WRONG_CREDENTIALS: &str = "the user name or password is wrong";
 
+const INCOMPLETE_GROUPS: &str = "the directory did not list all groups of the user, who may be in \
+     too many; set --ldap-group-base to the groups that Sprawl needs";
+
 /// The result code of a search with more matches than requested (RFC 4511, appendix A).
 const SIZE_LIMIT_EXCEEDED: u32 = 4;
 /// The result codes with which servers reject a user: constraintViolation and unwillingToPerform
@@ -192,6 +195,10 @@ impl Directory {
             let dns = names::values(user, MEMBER_OF);
             if dns.len() > GROUPS_MAX {
                 return Err(too_many);
+            }
+            // Without all its groups, a user would escape their denials (rule Z14).
+            if names::has_unread_values(user, MEMBER_OF) {
+                return Err(DirectoryError::Rejected(INCOMPLETE_GROUPS));
             }
             return Ok(dns.iter().map(|dn| names::group(dn)).collect());
         };

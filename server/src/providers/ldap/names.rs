@@ -28,6 +28,16 @@ pub(super) fn values<'a>(entry: &'a SearchEntry, attribute: &str) -> &'a [String
     found.map_or(&[], |(_, values)| values.as_slice())
 }
 
+/// Returns whether an attribute has values that [`values`] lacks. Active Directory sends a long
+/// list in parts, under names such as `memberOf;range=0-1499`, and a value may not be UTF-8.
+pub(super) fn has_unread_values(entry: &SearchEntry, attribute: &str) -> bool {
+    let has_options = |name: &String| {
+        name.split_once(';').is_some_and(|(base, _)| base.eq_ignore_ascii_case(attribute))
+    };
+    entry.attrs.keys().chain(entry.bin_attrs.keys()).any(has_options)
+        || entry.bin_attrs.keys().any(|name| name.eq_ignore_ascii_case(attribute))
+}
+
 /// Returns the name of a user: the attribute's only value, or else the one that is in the DN.
 pub(super) fn user_name<'a>(entry: &'a SearchEntry, attribute: &str) -> Option<&'a str> {
     match values(entry, attribute) {
@@ -47,4 +57,21 @@ pub(super) fn leading_value<'a>(dn: &'a str, attribute: &str) -> Option<&'a str>
     let (name, value) = dn.split(',').next()?.split_once('=')?;
     let is_plain = !value.is_empty() && !value.contains(['\\', '=', '+', '"']);
     (is_plain && name.eq_ignore_ascii_case(attribute)).then_some(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranged_and_binary_values_count_as_unread() {
+        let entry = |text: &[&str], binary: &[&str]| SearchEntry {
+            dn: "cn=ann".to_owned(),
+            attrs: text.iter().map(|name| ((*name).to_owned(), Vec::new())).collect(),
+            bin_attrs: binary.iter().map(|name| ((*name).to_owned(), Vec::new())).collect(),
+        };
+        assert!(!has_unread_values(&entry(&["memberOf", "cn;lang-de"], &["photo"]), "memberOf"));
+        assert!(has_unread_values(&entry(&["memberOf", "memberof;range=0-1499"], &[]), "memberOf"));
+        assert!(has_unread_values(&entry(&[], &["memberOf"]), "memberOf"));
+    }
 }

@@ -78,6 +78,11 @@ pub(super) fn are_complete(claims: &Claims<'_>, provider: &OidcProvider) -> bool
         && settings.roles_claim.as_deref().is_none_or(has)
 }
 
+/// Returns whether a token lacks the groups, without which its user must not sign in.
+pub(super) fn needs_groups(claims: &Claims<'_>, provider: &OidcProvider) -> bool {
+    find(claims, &provider.settings.groups_claim).is_none() && !provider.allows_group_overage
+}
+
 /// Adds the claims of a UserInfo response that an ID token lacks.
 pub(super) fn merge<'a>(
     claims: &mut Claims<'a>,

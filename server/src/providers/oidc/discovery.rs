@@ -162,6 +162,7 @@ pub(super) async fn read_file(path: &Path) -> Result<String, FetchError> {
     let read = tokio::task::spawn_blocking(move || {
         let text = io::read_to_string(File::open(owned)?.take(DOCUMENT_BYTES_MAX as u64 + 1))?;
         match text.len() {
+            _ if text.trim().is_empty() => Err(io::Error::other("it is empty")),
             1..=DOCUMENT_BYTES_MAX => Ok(text),
             _ => Err(io::Error::other(format!("it must have 1 to {DOCUMENT_BYTES_MAX} bytes"))),
         }

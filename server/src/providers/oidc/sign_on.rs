@@ -44,7 +44,7 @@ pub(super) struct SignOn {
 struct Endpoints {
     authorization: Url,
     token: Url,
-    user_info: Option<Url>,
+    user_info: Option<String>,
     /// Whether the client secret goes into the `Authorization` header, and not into the body.
     takes_basic: bool,
 }
@@ -125,7 +125,7 @@ impl SignOn {
         Ok(Endpoints {
             authorization: endpoint(&metadata.authorization_endpoint)?,
             token: endpoint(&metadata.token_endpoint)?,
-            user_info: metadata.userinfo_endpoint.and_then(|text| Url::parse(&text).ok()),
+            user_info: metadata.userinfo_endpoint,
             takes_basic: methods.is_none_or(|all| all.iter().any(|it| it == "client_secret_basic")),
         })
     }
@@ -174,19 +174,18 @@ impl SignOn {
         }
     }
 
-    /// Returns the JSON of the UserInfo endpoint. A failure is only logged, because the ID token
-    /// may suffice, and the endpoint may be on a host that the node cannot reach.
-    async fn fetch_user_info(&self, tokens: &Tokens) -> Option<Vec<u8>> {
-        let token = tokens.access.as_deref()?;
-        let url = self.endpoints().await.ok()?.user_info?;
-        let cause = match self.discovery.fetch_user_info(url, token).await {
-            Ok(json) if claims::parse(&json).is_ok() => return Some(json),
-            Ok(_) => "the response is not a JSON object; turn off its signing".to_owned(),
-            Err(cause) => cause.to_string(),
-        };
-        let issuer = self.provider.settings.issuer.as_str();
-        tracing::warn!(issuer, cause = cause.as_str(), "single sign-on goes on without UserInfo");
-        None
+    /// Returns the JSON of the UserInfo endpoint, or `None` if the provider has none.
+    async fn fetch_user_info(&self, tokens: &Tokens) -> Result<Option<Vec<u8>>, VerifyError> {
+        let Some(url) = self.endpoints().await?.user_info else { return Ok(None) };
+        let failed = |cause: &str| self.failed(&format!("cannot read its UserInfo: {cause}"));
+        let url = Url::parse(&url).map_err(|_| failed("the endpoint is not a URL"))?;
+        let token = tokens.access.as_deref().ok_or_else(|| failed("it sent no access token"))?;
+        let fetched = self.discovery.fetch_user_info(url, token).await;
+        let json = fetched.map_err(|cause| failed(&cause.to_string()))?;
+        if claims::parse(&json).is_err() {
+            return Err(failed("the response is not a JSON object; turn off its signing"));
+        }
+        Ok(Some(json))
     }
 
     async fn identify(&self, grant: &CodeGrant) -> Result<ClientIdentity, VerifyError> {
@@ -208,7 +207,14 @@ impl SignOn {
             return Err(rejected("the token belongs to another sign-in"));
         }
         let is_complete = claims::are_complete(&claims, &self.provider);
-        let user_info = if is_complete { None } else { self.fetch_user_info(&tokens).await };
+        let fetched = if is_complete { Ok(None) } else { self.fetch_user_info(&tokens).await };
+        let user_info = match fetched {
+            Ok(user_info) => user_info,
+            // Without its groups, a user would escape their denials (rule Z14).
+            Err(error) if claims::needs_groups(&claims, &self.provider) => return Err(error),
+            // The ID token may suffice, and the endpoint may be out of the node's reach.
+            Err(_) => None,
+        };
         if let Some(json) = &user_info {
             let more = claims::parse(json).map_err(rejected)?;
             claims::merge(&mut claims, more).map_err(rejected)?;

@@ -63,7 +63,8 @@ const GROUP_OVERAGE: OptionSpec = OptionSpec {
         ValueKind::Text,
         ["oidc-allow-group-overage", "SPRAWL_OIDC_ALLOW_GROUP_OVERAGE", "oidc_allow_group_overage"],
         "BOOL",
-        "Accept a token whose groups the provider left out, without groups [default: false]",
+        "Accept a user without groups if the provider left them out of the token, or its UserInfo \
+         fails. Such a user escapes the denials of groups [default: false]",
     )
 };
 const JWKS_URL: OptionSpec = security_option(
