@@ -7,7 +7,7 @@ use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::ids::{SubscriptionId, TopicName};
 use sprawl_core::tasks::groups::MemberDescription;
 
-use super::rules;
+use super::{Need, rules};
 use crate::{Caller, Service, ServiceError};
 
 /// A filter of names. Holds the caller's permissions, unless it may see everything.
@@ -18,6 +18,16 @@ impl Service {
     pub fn visibility(&self, caller: &Caller) -> Result<Visibility, ServiceError> {
         let permissions = self.permissions(caller)?;
         Ok(Visibility(permissions.filter(|granted| granted.cluster() < ClusterAccess::Monitor)))
+    }
+
+    /// Returns the words for a topic in an error whose request has not named it: `topic 'NAME'`, or
+    /// `another topic` if the caller may not see it.
+    pub fn mention_topic(&self, caller: &Caller, topic: &str) -> String {
+        if self.permits(caller, Need::DescribeTopic(topic)) {
+            format!("topic '{topic}'")
+        } else {
+            "another topic".to_owned()
+        }
     }
 }
 

@@ -163,7 +163,7 @@ impl Service {
         }
         check_envelope(&envelope)?;
         let draft = Draft { envelope, payload: message.payload };
-        self.check_retained(&topic, &draft)?;
+        self.check_retained(caller, &topic, &draft)?;
         let request = PublishRequest { source, topic, draft, terms };
         Ok(PreparedMessage { request, verdict: None })
     }

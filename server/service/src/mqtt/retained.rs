@@ -26,13 +26,19 @@ impl Service {
         parse_name("name", name)?;
         let filter = name.parse::<TopicFilter>();
         let filter = filter.map_err(|error| ServiceError::invalid("name", error))?;
+        let is_named = topic.is_some();
         let topic = match topic.map(str::parse::<TopicName>) {
             Some(parsed) => parsed.map_err(|error| ServiceError::invalid("topic", error))?,
             None => self.mqtt_topic_of(name).ok_or_else(|| {
                 ServiceError::invalid("topic", "required on a node without an MQTT listener")
             })?,
         };
-        self.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
+        let need = Need::Topics(Action::Consume, topic.as_str());
+        if is_named {
+            self.authorize(caller, need)?;
+        } else {
+            self.authorize_unnamed(caller, need, topic.as_str(), "the topic of this MQTT name")?;
+        }
         self.fetch_allowance(caller, &topic, 1)?;
         self.await_retained(&filter).await?;
 
@@ -75,6 +81,7 @@ impl Service {
     /// empty one is accepted, because it deletes such a message.
     pub(crate) fn check_retained(
         &self,
+        caller: &Caller,
         topic: &TopicName,
         draft: &Draft,
     ) -> Result<(), ServiceError> {
@@ -86,9 +93,9 @@ impl Service {
         let Some(mapped) = self.mqtt_topic_of(key).filter(|mapped| mapped != topic) else {
             return Ok(());
         };
+        let mapped = self.mention_topic(caller, mapped.as_str());
         let reason = format!(
-            "the MQTT topic name '{key}' maps to topic '{mapped}', so it cannot be retained in \
-             '{topic}'"
+            "the MQTT topic name '{key}' maps to {mapped}, so it cannot be retained in '{topic}'"
         );
         Err(ServiceError::invalid("key", reason))
     }
