@@ -10,6 +10,7 @@ use sprawl_server_service::access::quota::ConnectionPermit;
 use sprawl_server_service::clients::{
     ClientProtocol, Endpoint, PreambleError, Refusal, TrustedProxies, read_proxy_header,
 };
+use sprawl_server_service::hosts::AllowedHosts;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -30,6 +31,8 @@ pub(crate) struct AcceptLoop {
     pub(crate) protocol: ClientProtocol,
     pub(crate) slots: ConnectionSlots,
     pub(crate) proxies: Arc<TrustedProxies>,
+    /// The host names that HTTP requests may use; `None` allows all.
+    pub(crate) hosts: Option<AllowedHosts>,
 }
 
 impl ConnectionSlots {
@@ -116,7 +119,7 @@ impl AcceptLoop {
         client: SocketAddr,
         slot: OwnedSemaphorePermit,
     ) -> Option<ConnectionPermit> {
-        let Self { service, protocol, slots, proxies } = self;
+        let Self { service, protocol, slots, proxies, hosts } = self;
         let others = slots.count - slots.free.available_permits() - 1;
         if !service.admit_connection(client.ip(), others, slots.count) {
             let detail = "the address has used its share of the unauthenticated connections";
@@ -124,6 +127,8 @@ impl AcceptLoop {
             return None;
         }
         let endpoint = Endpoint { protocol: *protocol, peer, client, proxies: proxies.clone() };
-        Some(service.connect(endpoint, slot))
+        let mut permit = service.connect(endpoint, slot);
+        permit.hosts.clone_from(hosts);
+        Some(permit)
     }
 }

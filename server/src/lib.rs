@@ -24,7 +24,7 @@ pub use compat::*;
 pub use sprawl_server_formats::{binary_batch, size, text};
 pub use sprawl_server_http::{message, problem};
 pub use sprawl_server_service::net::lazy_flush;
-pub use sprawl_server_service::{VERSION, auth, host, origins, settings, tls_options};
+pub use sprawl_server_service::{VERSION, auth, host, hosts, origins, settings, tls_options};
 #[cfg(not(madsim))]
 pub use sprawl_server_service::{telemetry, tls};
 

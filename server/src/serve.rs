@@ -147,7 +147,7 @@ pub async fn serve_with_options(
             stopping: CancellationToken::new(),
         };
         let slots = ConnectionSlots::new(HEALTH_CONNECTIONS_MAX);
-        let accept_loop = acceptor.of(ClientProtocol::Http, &slots);
+        let accept_loop = acceptor.of(&listener, ClientProtocol::Http, &slots, false);
         tokio::spawn(accept_loop.run(listener, ctx.into(), spawn_plain));
     }
     let slots = ConnectionSlots::new(limits.connections_max);
@@ -271,10 +271,20 @@ struct Acceptor<'a> {
 }
 
 impl Acceptor<'_> {
-    fn of(self, protocol: ClientProtocol, slots: &ConnectionSlots) -> AcceptLoop {
+    fn of(
+        self,
+        listener: &TcpListener,
+        protocol: ClientProtocol,
+        slots: &ConnectionSlots,
+        requires_tls: bool,
+    ) -> AcceptLoop {
         let service = self.service.clone();
         let proxies = self.proxies.clone();
-        AcceptLoop { service, protocol, slots: slots.clone(), proxies }
+        let is_local = listener.local_addr().is_ok_and(|at| at.ip().to_canonical().is_loopback());
+        let is_unguarded = is_local && !self.security.requires_authentication();
+        // With TLS, the client has checked the name against the certificate.
+        let hosts = self.security.allowed_hosts.for_port(is_unguarded).filter(|_| !requires_tls);
+        AcceptLoop { service, protocol, slots: slots.clone(), proxies, hosts }
     }
 
     /// Advertises the Kafka listeners at once, and returns their accept loops if there are any.
@@ -367,7 +377,8 @@ impl Acceptor<'_> {
             ping_interval,
             stopping: self.shutdown.clone(),
         };
-        self.of(protocol, slots).run(listener, Site { ctx, short_path }, spawn).await
+        let accept_loop = self.of(&listener, protocol, slots, self.security.requires_tls());
+        accept_loop.run(listener, Site { ctx, short_path }, spawn).await
     }
 
     /// Hands each connection to `front_end`, with TLS if it is configured.
@@ -379,11 +390,12 @@ impl Acceptor<'_> {
         front_end: F,
     ) -> Infallible {
         let service = self.service.clone();
+        let accept_loop = self.of(&listener, F::PROTOCOL, slots, security.requires_tls());
         let security = Arc::new(security);
         let spawn = move |socket, permit, front_end: F| {
             front_ends::open(front_end, socket, permit, service.clone(), &security);
         };
-        self.of(F::PROTOCOL, slots).run(listener, front_end, spawn).await
+        accept_loop.run(listener, front_end, spawn).await
     }
 }
 

@@ -22,6 +22,7 @@
 //!   them
 //! - `db/segments/synced`: the log files' sync marker
 //! - `keys`: the wrapped data keys, oldest first; only if encrypted
+//! - `authentication`: empty; present while the node must not start without an admin token (Z13)
 //! - `contacts`: the cluster's last known addresses; corruption is only a warning
 //! - `metrics-history`: the metrics history; optional
 //! - `refused`: present only after a permanent rejection by the cluster, with the reason

@@ -23,7 +23,7 @@ pub enum Refusal {
     Proxy,
     /// It broke the rules of the listener's protocol.
     Protocol,
-    /// It is a web page of an origin that is not allowed.
+    /// It is a web page of an origin that is not allowed, or it used an unknown host name.
     Origin,
     /// Its MQTT session could not be opened.
     Session,

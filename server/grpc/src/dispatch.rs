@@ -99,6 +99,9 @@ async fn begin(
 ) -> CallResult<Progress> {
     let connection: &ConnectionPermit =
         head.extensions.get().expect("every request has the permit of its connection");
+    if let Err(error) = connection.check_host(&head.uri, &head.headers) {
+        return Err(CallError::new(Code::PermissionDenied, error.to_string()));
+    }
     metadata::check_encoding(&head.headers)?;
     let deadline =
         metadata::timeout(&head.headers)?.and_then(|wait| Instant::now().checked_add(wait));

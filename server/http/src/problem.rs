@@ -29,7 +29,8 @@ pub enum Kind {
     Malformed,
     /// The request is well-formed, but a value is invalid.
     Impossible,
-    /// A browser sent the request for a page whose origin is not allowed.
+    /// A browser sent the request for a page whose origin is not allowed, or the request is for an
+    /// unknown host name.
     Foreign,
     /// The endpoint does not exist.
     NoEndpoint,

@@ -180,6 +180,9 @@ impl Callback for Upgrade<'_> {
     ) -> Result<Response, ErrorResponse> {
         let Self(origins, permit) = self;
         permit.on_request(request.headers());
+        if let Err(error) = permit.check_host(request.uri(), request.headers()) {
+            return Err(rejection(StatusCode::FORBIDDEN, &error.to_string()));
+        }
         let origin = request.headers().get(ORIGIN).map(|value| value.to_str().unwrap_or(""));
         // Client libraries send the address of the listener as their origin.
         if origin.is_some_and(|one| !origins.allows(one) && !is_same_origin(one, request, false)) {

@@ -29,6 +29,7 @@ pub mod cluster;
 mod connected;
 pub(crate) mod error;
 pub mod groups;
+pub mod hosts;
 pub(crate) mod id_generator;
 pub mod insight;
 mod key_order;

@@ -11,6 +11,7 @@ use sprawl_io::peer::PeerSecurity;
 
 use crate::auth::external::{PasswordVerifier, TokenVerifier};
 use crate::host::Host;
+use crate::hosts::AllowedHosts;
 use crate::origins::AllowedOrigins;
 
 /// Maximum size of a request head (request line and headers) in bytes.
@@ -92,6 +93,8 @@ pub struct SecuritySettings {
     pub oidc: Option<Arc<dyn TokenVerifier>>,
     /// The verifier of LDAP passwords.
     pub ldap: Option<Arc<dyn PasswordVerifier>>,
+    /// The host names under which clients may reach the node.
+    pub allowed_hosts: AllowedHosts,
     /// The destinations of the audit log.
     pub audit: AuditSettings,
     /// The destinations and secrets that connectors may use.
@@ -103,6 +106,16 @@ impl SecuritySettings {
     #[must_use]
     pub fn requires_authentication(&self) -> bool {
         self.admin_token.is_some() || self.oidc.is_some() || self.ldap.is_some()
+    }
+
+    /// Returns whether clients must use TLS.
+    #[must_use]
+    pub fn requires_tls(&self) -> bool {
+        #[cfg(not(madsim))]
+        if let Some(tls) = &self.tls {
+            return !tls.allows_plain();
+        }
+        false
     }
 }
 

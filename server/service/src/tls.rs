@@ -86,6 +86,11 @@ impl ClientTls {
         self.config.clone()
     }
 
+    /// Returns whether the port also serves clients without TLS.
+    pub(crate) fn allows_plain(&self) -> bool {
+        self.allows_plain
+    }
+
     /// Waits up to `idle_max` for the first byte, and runs the handshake if that starts one. Call
     /// it in the connection's own task, so that a slow client delays no other.
     ///

@@ -42,10 +42,28 @@ impl RawOptions {
         Ok(())
     }
 
+    /// Fails if a secret, a key or the path of one is empty or only white space.
+    pub(super) fn reject_empty_secrets(&self) -> Result<(), ConfigError> {
+        for (key, (source, value)) in &self.0 {
+            // Without S3, its variables may be meant for another program.
+            let is_of_s3 = matches!(key, OptionId::S3AccessKey | OptionId::S3SecretKey);
+            let is_used = !is_of_s3 || self.uses_s3();
+            if key.must_not_be_empty() && is_used && value.trim().is_empty() {
+                let why = "must not be empty; give it a value, or remove it";
+                return Err(ConfigError::Value(source.clone(), why.to_owned()));
+            }
+        }
+        Ok(())
+    }
+
+    fn uses_s3(&self) -> bool {
+        let storage_type = self.0.get(&OptionId::StorageType);
+        storage_type.is_some_and(|(_, name)| name.trim().eq_ignore_ascii_case("s3"))
+    }
+
     /// Falls back to the region and endpoint variables of AWS if the storage type is `s3`.
     pub(super) fn apply_aws_variables(&mut self, variables: Variables<'_>) {
-        let storage_type = self.0.get(&OptionId::StorageType);
-        if !storage_type.is_some_and(|(_, name)| name.trim().eq_ignore_ascii_case("s3")) {
+        if !self.uses_s3() {
             return;
         }
         for name in ["AWS_REGION", "AWS_DEFAULT_REGION"] {

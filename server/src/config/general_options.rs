@@ -264,6 +264,16 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
          allows all [default: none]",
     ),
     option(
+        OptionId::AllowedHosts,
+        "allowed-hosts",
+        "SPRAWL_ALLOWED_HOSTS",
+        "allowed_hosts",
+        "NAME,...",
+        "Host names that requests without TLS may use besides localhost, IP addresses and \
+         --advertise-addr, such as that of a proxy; * allows all [default: none on loopback \
+         without authentication, and otherwise all]",
+    ),
+    option(
         OptionId::MaxTopics,
         "max-topics",
         "SPRAWL_MAX_TOPICS",

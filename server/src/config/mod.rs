@@ -18,6 +18,7 @@ use sprawl_core::ids::{NAME_BYTES_MAX, SHARDS_MAX};
 use sprawl_io::archive::s3_layout::S3Layout;
 use tracing_subscriber::EnvFilter;
 
+use crate::hosts::AllowedHosts;
 use crate::origins::AllowedOrigins;
 use crate::{size, text};
 
@@ -130,6 +131,8 @@ pub struct Config {
     pub log_format: LogFormat,
     /// The web origins whose pages may use the API.
     pub cors_origins: AllowedOrigins,
+    /// The host names under which clients may reach the node.
+    pub allowed_hosts: AllowedHosts,
     /// The options of the metrics history, of prediction and of advice.
     pub insight: InsightConfig,
     /// The security options.
@@ -325,7 +328,9 @@ fn read_with_extras(
     for option in all_options() {
         if let Some(value) = flags.get(option.flag) {
             raw.set_if_absent(option.key, Source::Flag(option.flag), value.clone());
-        } else if let Some(value) = variables(option.variable) {
+        } else if let Some(value) = variable(option.variable)
+            && (!value.is_empty() || option.key.must_not_be_empty())
+        {
             raw.set_if_absent(option.key, Source::Variable(option.variable), value);
         }
     }
@@ -339,6 +344,7 @@ fn read_with_extras(
             raw.set_if_absent(option.key, Source::Key(option.key_name), value);
         }
     }
+    raw.reject_empty_secrets()?;
     raw.expand_home(OptionId::DataDir, &variables, &mut warnings)?;
     raw.expand_home(OptionId::ArchiveFolder, &variables, &mut warnings)?;
     raw.apply_aws_variables(&variables);
@@ -518,6 +524,9 @@ impl RawOptions {
             log_format: self.parsed(OptionId::LogFormat, log_format)?.unwrap_or(LogFormat::Text),
             cors_origins: self
                 .parsed(OptionId::CorsOrigins, AllowedOrigins::parse)?
+                .unwrap_or_default(),
+            allowed_hosts: self
+                .parsed(OptionId::AllowedHosts, AllowedHosts::parse)?
                 .unwrap_or_default(),
             insight: self.insight(file)?,
             security: SecurityConfig::default(),

@@ -63,6 +63,7 @@ pub(super) enum OptionId {
     AdaptivePlacement,
     BodyMaxSize,
     CorsOrigins,
+    AllowedHosts,
     TrustedProxies,
     ProxyProtocol,
     MaxTopics,
@@ -105,6 +106,18 @@ impl OptionId {
                 | Self::S3SecretKey
                 | Self::AdviceWebhook
                 | Self::Security(_, ValueKind::Secret)
+        )
+    }
+
+    /// Returns whether the value is a secret or a key, or the file of a security feature. An empty
+    /// one is the usual result of a failed lookup, and must not turn the feature off.
+    pub(super) fn must_not_be_empty(self) -> bool {
+        matches!(
+            self,
+            Self::ClusterKey
+                | Self::S3AccessKey
+                | Self::S3SecretKey
+                | Self::Security(_, ValueKind::Secret | ValueKind::Path)
         )
     }
 

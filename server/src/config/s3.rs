@@ -92,21 +92,19 @@ impl RawOptions {
         Ok(layout)
     }
 
-    /// Warns about an endpoint without TLS, unless it is an explicit `http://` URL on loopback.
+    /// Warns about an endpoint without TLS, unless it is on loopback.
     pub(super) fn plain_s3_endpoint(&self) -> Option<String> {
         let (source, text) = self.0.get(&OptionId::S3Endpoint)?;
         let url = endpoint(text.trim()).ok().filter(|url| url.starts_with("http://"))?;
         let (host, _) = host_and_port(&url);
-        let is_loopback =
-            host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-        (!is_loopback || !text.contains("://")).then(|| {
+        (!is_loopback(host)).then(|| {
             format!("{source}: the archive is sent to {host} over plain HTTP; use https:// for TLS")
         })
     }
 }
 
-/// Parses an endpoint URL. The scheme defaults to HTTPS, except for the addresses of self-hosted
-/// stores, such as `minio:9000`, which released versions reach over HTTP.
+/// Parses an endpoint URL. The scheme defaults to HTTPS. A self-hosted store, such as `minio:9000`,
+/// often has no TLS, so its scheme must be given, unless it is on loopback and defaults to HTTP.
 pub(super) fn endpoint(text: &str) -> Result<String, &'static str> {
     let (host, port) = host_and_port(text);
     let is_plain = port.map_or_else(|| is_private(host), |port| !TLS_PORTS.contains(&port));
@@ -115,6 +113,9 @@ pub(super) fn endpoint(text: &str) -> Result<String, &'static str> {
     if !matches!(scheme, "http" | "https") || host.is_empty() || rest.contains(char::is_whitespace)
     {
         return Err("must be a URL such as http://127.0.0.1:9000");
+    }
+    if is_plain && !text.contains("://") && !is_loopback(host) {
+        return Err("must begin with https://, or with http:// to send the archive unencrypted");
     }
     Ok(format!("{scheme}://{rest}"))
 }
@@ -129,6 +130,10 @@ fn host_and_port(url: &str) -> (&str, Option<&str>) {
         Some(_) | None => (address, None),
     };
     (host.trim_matches(['[', ']']), port)
+}
+
+fn is_loopback(host: &str) -> bool {
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 fn is_private(host: &str) -> bool {

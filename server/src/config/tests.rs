@@ -152,16 +152,43 @@ fn endpoint_of(config: Config) -> Option<String> {
 }
 
 #[test]
-fn endpoint_without_a_scheme_is_https_unless_it_is_self_hosted() {
+fn endpoint_without_a_scheme_is_plain_only_on_loopback() {
     let secure = ["s3.example.com", "s3.example.com/a:1", "minio:443", "[2001:db8::1]"];
-    let plain = ["minio:9000", "minio", "minio.example.com:9000", "a.b.svc", "[::1]", "10.0.0.9"];
+    let plain = ["localhost:9000", "127.0.0.1:9000", "[::1]"];
     for (scheme, addresses) in [("https", &secure[..]), ("http", &plain)] {
         for address in addresses {
             let config = with_s3(&["--s3-endpoint", address], &[]).expect("valid");
-            assert_eq!(config.warnings.concat().contains("plain HTTP"), scheme == "http");
             assert_eq!(endpoint_of(config), Some(format!("{scheme}://{address}")));
         }
     }
+    for address in ["minio:9000", "minio", "minio.example.com:9000", "a.b.svc", "10.0.0.9"] {
+        let error = with_s3(&["--s3-endpoint", address], &[]).expect_err(address);
+        assert!(error.contains("must begin with https://"), "{error}");
+        let config = with_s3(&["--s3-endpoint", &format!("http://{address}")], &[]).expect("valid");
+        assert!(config.warnings.concat().contains("plain HTTP"), "{address}");
+    }
+}
+
+#[test]
+fn empty_secret_is_an_error_from_every_source() {
+    let secrets: Vec<_> = all_options().filter(|one| one.key.must_not_be_empty()).collect();
+    for flag in ["admin-token", "cluster-key", "encryption-key-file", "tls-client-ca"] {
+        assert!(secrets.iter().any(|option| option.flag == flag), "{flag}");
+    }
+    for option in secrets {
+        for value in ["", " "] {
+            let file = file(&format!("{} = '{value}'", option.key_name));
+            for result in [
+                with_s3(&[&format!("--{}={value}", option.flag)], &[]),
+                with_s3(&[], &[(option.variable, value)]),
+                with_s3(&["--config", file.path().to_str().expect("UTF-8")], &[]),
+            ] {
+                let error = result.expect_err(option.flag);
+                assert!(error.contains("must not be empty"), "{}: {error}", option.flag);
+            }
+        }
+    }
+    assert!(start(&[], &[("MINIO_SECRET_KEY", "")]).is_ok(), "the node does not use S3");
 }
 
 #[test]
@@ -202,7 +229,8 @@ fn service_links_and_empty_variables_leave_the_configuration_unchanged() {
     let file = file("http_port = 1234");
     let flags = ["--config", file.path().to_str().expect("UTF-8")];
     let value = |name: &str| if name.ends_with("_PORT") { "tcp://10.0.0.1:80" } else { "" };
-    let injected: Vec<_> = all_options().map(|one| (one.variable, value(one.variable))).collect();
+    let options = all_options().filter(|one| !one.key.must_not_be_empty());
+    let injected: Vec<_> = options.map(|one| (one.variable, value(one.variable))).collect();
     let config = start(&flags, &injected).expect("valid");
     assert!(config.warnings.concat().contains("SPRAWL_KAFKA_PORT, which is a service link"));
     assert_eq!(Ok(Config { warnings: Vec::new(), ..config }), start(&flags, &[]));

@@ -193,7 +193,7 @@ fn unknown_paths_and_invalid_publishes_get_problem_documents() {
         (&format!("sprawl-key: {many}"), 422, "key: must not be longer than"),
         (&format!("content-type: {many}"), 422, "content_type: must not be longer than"),
     ] {
-        let head = "POST /topics/t/messages HTTP/1.1\r\nhost: h\r\ncontent-length: 1\r\n";
+        let head = "POST /topics/t/messages HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\n";
         let mut connection = Connection::open(at).expect("connect to the node");
         let reply = connection.send_raw(format!("{head}{header}\r\n\r\nx").as_bytes());
         let reply = reply.expect("get a response");
@@ -204,7 +204,8 @@ fn unknown_paths_and_invalid_publishes_get_problem_documents() {
             assert_eq!(document["stored"], "no", "{header}");
         }
     }
-    let head = b"POST /topics/t/messages HTTP/1.1\r\nhost: h\r\ncontent-length: 0\r\nsprawl-key: ";
+    let head = b"POST /topics/t/messages HTTP/1.1\r\nhost: localhost\r\n\
+        content-length: 0\r\nsprawl-key: ";
     let mut connection = Connection::open(at).expect("connect to the node");
     let reply =
         connection.send_raw(&[&head[..], b"\xff\r\n\r\n"].concat()).expect("get a response");
@@ -216,7 +217,8 @@ fn head_request_does_not_lease_messages() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let (node, _) = start_with_messages(&folder);
     let mut stream = TcpStream::connect(&node.address).expect("connect to the node");
-    let head = "HEAD /subscriptions/s/messages HTTP/1.1\r\nhost: h\r\nconnection: close\r\n\r\n";
+    let head = "HEAD /subscriptions/s/messages HTTP/1.1\r\nhost: localhost\r\n\
+        connection: close\r\n\r\n";
     stream.write_all(head.as_bytes()).expect("write the input");
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("get a response");
@@ -239,16 +241,21 @@ fn oversized_requests_are_rejected_and_the_connection_stays_usable() {
     let fits = format!(r#"{{"topic":"t","payload":"{}"}}"#, "x".repeat(BODY_BYTES_MAX - 64));
     let reply = connection.send("POST", "/publish", fits.as_bytes()).expect("get a response");
     assert_eq!(reply.status, 200);
-    let head = "POST /publish HTTP/1.1\r\nhost: h\r\ntransfer-encoding: chunked\r\n\r\n";
+    let head = "POST /publish HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n";
     let chunks = format!("{head}{:x}\r\n{large}\r\n0\r\n\r\n", large.len());
     let reply = connection.send_raw(chunks.as_bytes()).expect("get a response");
     assert_problem(&reply, 413, "limit of 1048576 bytes", "large chunks");
     let headers = "x: y\r\n".repeat(200);
     for (head, statuses) in [
-        (format!("GET /health HTTP/1.1\r\nhost: h\r\n{headers}\r\n"), &[431][..]),
-        (format!("GET /{} HTTP/1.1\r\nhost: h\r\n\r\n", "x".repeat(70_000)), &[414, 431]),
-        ("GET /health HTTP/1.1\r\nhost: h\r\nx: a\0b\r\n\r\n".to_owned(), &[400]),
-        ("POST /publish HTTP/1.1\r\nhost: h\r\ncontent-length: -1\r\n\r\n".to_owned(), &[400]),
+        (format!("GET /health HTTP/1.1\r\nhost: localhost\r\n{headers}\r\n"), &[431][..]),
+        (format!("GET /{} HTTP/1.1\r\nhost: localhost\r\n\r\n", "x".repeat(70_000)), &[414, 431]),
+        ("GET /health HTTP/1.1\r\nhost: localhost\r\nx: a\0b\r\n\r\n".to_owned(), &[400]),
+        (
+            "POST /publish HTTP/1.1\r\nhost: localhost\r\n\
+            content-length: -1\r\n\r\n"
+                .to_owned(),
+            &[400],
+        ),
     ] {
         let mut connection = Connection::open(at).expect("connect to the node");
         let reply = connection.send_raw(head.as_bytes()).expect("get a response");

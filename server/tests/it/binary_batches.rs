@@ -24,7 +24,8 @@ const EXAMPLE: &[u8] = b"\x01\x01\x02\0\0\0\
 #[track_caller]
 fn send(node: &SecureNode, token: &str, target: &str, accept: &str, body: &[u8]) -> Reply {
     let head = format!(
-        "{target} HTTP/1.1\r\nhost: node\r\nauthorization: Bearer {token}\r\naccept: {accept}\r\n\
+        "{target} HTTP/1.1\r\nhost: localhost\r\n\
+         authorization: Bearer {token}\r\naccept: {accept}\r\n\
          content-type: {BINARY}\r\ncontent-length: {}\r\n\r\n",
         body.len()
     );

@@ -18,7 +18,8 @@ const UPGRADE: &str = "connection: upgrade\r\nupgrade: websocket\r\nsec-websocke
 fn open(node: &Node, target: &str, headers: &str) -> impl Iterator<Item = String> + use<> {
     let mut stream = TcpStream::connect(&node.address).expect("the node listens");
     stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
-    write!(stream, "{target} HTTP/1.1\r\nhost: node\r\n{headers}\r\n").expect("the node reads");
+    write!(stream, "{target} HTTP/1.1\r\nhost: localhost\r\n{headers}\r\n")
+        .expect("the node reads");
     BufReader::new(stream).lines().map(|line| line.expect("a line of the response"))
 }
 

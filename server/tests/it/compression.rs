@@ -9,7 +9,10 @@ use crate::process::{Node, command, run};
 
 #[track_caller]
 fn get_with_encoding(address: &str, path: &str, accepts: &str) -> Reply {
-    let head = format!("GET {path} HTTP/1.1\r\nhost: h\r\naccept-encoding: {accepts}\r\n\r\n");
+    let head = format!(
+        "GET {path} HTTP/1.1\r\nhost: localhost\r\n\
+        accept-encoding: {accepts}\r\n\r\n"
+    );
     let mut connection = Connection::open(address).expect("connect to the node");
     connection.send_raw(head.as_bytes()).expect("get a response")
 }
@@ -71,7 +74,8 @@ fn compressed_request_is_rejected() {
     let mut connection = Connection::open(&node.address).expect("connect to the node");
     for (encoding, status) in [("gzip", 415), ("identity", 200)] {
         let request = format!(
-            "POST /topics/t/messages HTTP/1.1\r\nhost: x\r\ncontent-encoding: {encoding}\r\n\
+            "POST /topics/t/messages HTTP/1.1\r\nhost: localhost\r\n\
+             content-encoding: {encoding}\r\n\
              content-length: 2\r\n\r\nhi"
         );
         let reply = connection.send_raw(request.as_bytes()).expect("get a response");

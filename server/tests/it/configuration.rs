@@ -109,7 +109,8 @@ fn health_port_responds_during_shutdown() {
     // Shutdown waits for a started request. The `100 Continue` shows that this one has started.
     let mut client = TcpStream::connect(&node.address).expect("connect to the node");
     let body = br#"{"topic":"t","payload":"x"}"#;
-    let head = "POST /publish HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: ";
+    let head = "POST /publish HTTP/1.1\r\nhost: localhost\r\n\
+        expect: 100-continue\r\ncontent-length: ";
     write!(client, "{head}{}\r\n\r\n", body.len()).expect("write to the socket");
     let mut interim = [0; 25];
     client.read_exact(&mut interim).expect("get a response");

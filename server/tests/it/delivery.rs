@@ -19,7 +19,11 @@ fn call(node: &Node, method: &str, path: &str, body: &Value) -> Value {
 }
 
 fn with_header(node: &Node, line: &str, header: &str, body: &str) -> Reply {
-    let head = format!("{line} HTTP/1.1\r\nhost: h\r\n{header}\r\ncontent-length: {}", body.len());
+    let head = format!(
+        "{line} HTTP/1.1\r\nhost: localhost\r\n\
+        {header}\r\ncontent-length: {}",
+        body.len()
+    );
     let mut connection = Connection::open(&node.address).expect("connect to the node");
     connection.send_raw(format!("{head}\r\n\r\n{body}").as_bytes()).expect("get a response")
 }

@@ -95,7 +95,7 @@ fn disconnected_poller_does_not_lease_a_message() {
     let port = at.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
     for _ in 0..10 {
         let mut gone = TcpStream::connect(at).expect("a connection");
-        let poll = b"GET /subscriptions/s/messages?wait=30s HTTP/1.1\r\nHost: node\r\n\r\n";
+        let poll = b"GET /subscriptions/s/messages?wait=30s HTTP/1.1\r\nHost: localhost\r\n\r\n";
         gone.write_all(poll).expect("the node listens");
         // This round trip gives the node time to read the poll.
         assert_eq!(get(at, "/health/live").status, 200);

@@ -86,7 +86,7 @@ impl<S: Read + Write> Connection<S> {
     ) -> io::Result<Reply> {
         let length = body.len();
         let head =
-            format!("{method} {path} HTTP/1.1\r\nhost: node\r\ncontent-length: {length}\r\n");
+            format!("{method} {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {length}\r\n");
         let mut request = format!("{head}{headers}\r\n").into_bytes();
         request.extend_from_slice(body);
         self.stream.write_all(&request)?;

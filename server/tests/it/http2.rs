@@ -215,8 +215,8 @@ fn stream_that_is_answered_before_its_body_arrives_is_not_reset() {
     socket.set_read_timeout(Some(Duration::from_secs(60))).expect("set a timeout");
     socket.write_all(PREFACE).expect("write the preface");
     write_frame(&mut socket, SETTINGS, 0, 0, &[]);
-    // HPACK for POST http://node/nowhere, with a content length of 4.
-    let head = b"\x83\x86\x04\x08/nowhere\x01\x04node\x0f\x0d\x014";
+    // HPACK for POST http://localhost/nowhere, with a content length of 4.
+    let head = b"\x83\x86\x04\x08/nowhere\x01\x09localhost\x0f\x0d\x014";
     write_frame(&mut socket, HEADERS, END_HEADERS, 1, head);
     read_frames(&mut socket, |kind, flags| kind == DATA && flags & END_STREAM != 0);
 

@@ -39,7 +39,7 @@ fn patch_removes_a_filter_and_an_expiry() {
     let plain = json!({"id": "s", "topics": ["t"]});
     assert_rejected(&node, "POST", "/subscribe", plain.clone(), (409, "it has a filter"));
 
-    let raw = "POST /topics/t/messages HTTP/1.1\r\nhost: node\r\nSprawl-Header-Region: eu\r\n\
+    let raw = "POST /topics/t/messages HTTP/1.1\r\nhost: localhost\r\nSprawl-Header-Region: eu\r\n\
                content-length: 3\r\n\r\nraw";
     let mut connection = Connection::open(&node.address).expect("connect to the node");
     assert_eq!(connection.send_raw(raw.as_bytes()).expect("get a response").status, 200);

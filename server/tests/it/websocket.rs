@@ -46,7 +46,7 @@ fn invalid_handshake_gets_a_problem_document() {
     );
     let mut handshake = |path: &str, headers: &[&str]| {
         let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
-        let request = format!("GET {path} HTTP/1.1\r\nhost: h\r\n{headers}\r\n");
+        let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n{headers}\r\n");
         let reply = connection.send_raw(request.as_bytes()).expect("get a response");
         assert_eq!(reply.header("content-type"), Some("application/problem+json"), "{request}");
         let version = reply.header("sec-websocket-version").map(str::to_owned);

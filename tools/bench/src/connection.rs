@@ -137,7 +137,7 @@ impl Connection {
 
 /// Builds a `GET` request.
 pub(crate) fn get(path: &str) -> Vec<u8> {
-    format!("GET {path} HTTP/1.1\r\nhost: node\r\n\r\n").into_bytes()
+    format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n").into_bytes()
 }
 
 /// Builds a `POST` request with a JSON body.
@@ -168,8 +168,10 @@ fn with_body(method: &str, path: &str, body: &[u8]) -> Vec<u8> {
 
 fn encode_request(method: &str, path: &str, headers: &str, body: &[u8]) -> Vec<u8> {
     let len = body.len();
-    let head =
-        format!("{method} {path} HTTP/1.1\r\nhost: node\r\n{headers}content-length: {len}\r\n\r\n");
+    let head = format!(
+        "{method} {path} HTTP/1.1\r\nhost: localhost\r\n\
+            {headers}content-length: {len}\r\n\r\n"
+    );
     let mut request = Vec::with_capacity(head.len() + len);
     request.extend_from_slice(head.as_bytes());
     request.extend_from_slice(body);

@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
 use sprawl_server::{
-    LONG_VERSION, auth, duration, mqtt, origins, proxy, settings, size, text, tls_options,
+    LONG_VERSION, auth, duration, hosts, mqtt, origins, proxy, settings, size, text, tls_options,
 };
 use tempfile::TempDir;
 

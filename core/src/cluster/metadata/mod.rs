@@ -10,6 +10,7 @@
 //! particular version has to name it.
 
 mod access;
+mod authentication;
 mod candidates;
 mod catalog;
 mod change;

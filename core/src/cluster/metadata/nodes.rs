@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Leaving, Registration, View};
 use crate::ids::{Boot, ChangeIndex, DiskId, NAME_BYTES_MAX, NodeId};
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::time::WallTime;
 use crate::zoo::{is_planted, node_salt_if_planted};
 
@@ -298,7 +299,11 @@ impl View {
     pub(super) fn raise_level(&mut self, level: u32) {
         let common = self.nodes.values().map(|node| node.level).min();
         if common.is_some_and(|common| level <= common) {
+            let has_safe_defaults = self.level >= SAFE_DEFAULTS_LEVEL;
             self.level = self.level.max(level);
+            if !has_safe_defaults && self.level >= SAFE_DEFAULTS_LEVEL {
+                self.migrate_authentication();
+            }
             self.refresh_all_min_isr();
         }
     }

@@ -17,15 +17,20 @@ use crate::problem::{Kind, Problem};
 ///
 /// # Errors
 ///
-/// 403, unless the page's origin is allowed or the request is a link to a read-only endpoint.
+/// 403 for an unknown host name, which may be that of such a page. Otherwise 403, unless the page's
+/// origin is allowed or the request is a link to a read-only endpoint.
 pub(super) fn check(request: &Request, origins: &AllowedOrigins) -> Result<(), Problem> {
+    let permit = super::connection(request.extensions());
+    if let Err(error) = permit.check_host(request.uri(), request.headers()) {
+        return Err(Problem::new(Kind::Foreign, error.to_string()));
+    }
     if !is_foreign(request, origins) {
         return Ok(());
     }
     let detail = "cross-origin browser request rejected; only pages from this address and from the \
          origins in --cors-origins are allowed. A proxy must pass on the browser's host and port, \
          in Host or X-Forwarded-Host";
-    super::connection(request.extensions()).connection.refuse(Refusal::Origin, &detail);
+    permit.connection.refuse(Refusal::Origin, &detail);
     Err(Problem::new(Kind::Foreign, detail))
 }
 

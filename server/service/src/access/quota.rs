@@ -8,10 +8,12 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use axum::http::{HeaderMap, Uri};
 use sprawl_core::ids::{IdHash, Source};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::clients::{Connection, Endpoint};
+use crate::clients::{Connection, Endpoint, Refusal};
+use crate::hosts::{AllowedHosts, UnknownHost};
 use crate::pools::Place;
 use crate::quotas::{ConnectionClaims, lock};
 use crate::{Caller, ClientCertificate, Protocol, Service, ServiceError};
@@ -67,6 +69,8 @@ pub struct ConnectionPermit {
     pub address: IpAddr,
     /// The client's verified certificate, if it presented one.
     pub certificate: Option<Arc<ClientCertificate>>,
+    /// The host names that its HTTP requests may use; `None` allows all.
+    pub hosts: Option<AllowedHosts>,
 }
 
 impl Service {
@@ -77,17 +81,33 @@ impl Service {
         let quota = self.0.quotas.register(address);
         let slot = Arc::new(slot);
         let source = quota.source;
-        ConnectionPermit { _slot: slot, source, connection, quota, address, certificate: None }
+        ConnectionPermit {
+            _slot: slot,
+            source,
+            connection,
+            quota,
+            address,
+            certificate: None,
+            hosts: None,
+        }
     }
 }
 
 impl ConnectionPermit {
     /// Makes this the permit of an HTTP request, whose client a trusted proxy may name.
-    pub fn on_request(&mut self, headers: &axum::http::HeaderMap) {
+    pub fn on_request(&mut self, headers: &HeaderMap) {
         if let Some(client) = self.connection.on_request(headers) {
             self.address = client;
             self.source = source_of(client);
         }
+    }
+
+    /// Checks the host name of an HTTP request. A refusal is counted and logged.
+    pub fn check_host(&self, uri: &Uri, headers: &HeaderMap) -> Result<(), UnknownHost> {
+        let Some(hosts) = &self.hosts else { return Ok(()) };
+        hosts
+            .check(uri, headers)
+            .inspect_err(|error| self.connection.refuse(Refusal::Origin, error))
     }
 
     /// Returns the caller for requests that arrive on this connection.

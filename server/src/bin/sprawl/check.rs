@@ -53,6 +53,10 @@ pub(super) fn run(mut config: Config, extras: &ExtraConfig) -> anyhow::Result<()
     }
     crate::kafka::check_request_size(extras, &config)?;
     check_storage(&config)?;
+    if !config.in_memory {
+        let data = crate::node::data_dir(&config);
+        crate::authentication::check_directory(&config.security.authentication, &data)?;
+    }
     check_ports(&config, extras)
 }
 

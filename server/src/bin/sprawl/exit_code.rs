@@ -7,6 +7,8 @@ use sprawl_io::halt::HaltCause;
 use sprawl_io::start::StartError;
 use sprawl_server::config::ConfigError;
 
+use crate::authentication::MissingAdminToken;
+
 /// The exit code of a permanent failure: `EX_CONFIG` of `sysexits.h`.
 const PERMANENT: u8 = 78;
 
@@ -29,6 +31,9 @@ fn is_permanent(error: &anyhow::Error) -> bool {
             | ConfigError::UnknownKey { .. }
             | ConfigError::Missing(_) => true,
         };
+    }
+    if error.is::<MissingAdminToken>() {
+        return true;
     }
     if let Some(StartError::Identity(error)) = error.downcast_ref() {
         return !matches!(error, IdentityError::Io(_));

@@ -3,6 +3,8 @@
 #[cfg(not(madsim))]
 mod audit;
 #[cfg(not(madsim))]
+mod authentication;
+#[cfg(not(madsim))]
 mod check;
 #[cfg(not(madsim))]
 mod controller_log;

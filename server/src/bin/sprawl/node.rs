@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
+use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit};
 use sprawl_core::broker::ShardOptions;
 use sprawl_core::level::BASE_LEVEL;
@@ -36,6 +37,7 @@ use sprawl_server::settings::{Features, Limits, MonitorSettings, Settings};
 use sprawl_server::telemetry::{self, Telemetry};
 use sprawl_server::{VERSION, config};
 
+use crate::authentication;
 use crate::controller_log::log_controller;
 use crate::listeners::{self, BoundProtocols, ConnectionLimits, bind_hint, listen};
 use crate::memory_limit;
@@ -92,6 +94,8 @@ fn print_error(text: &str) {
 fn start_runtime(mut config: Config, mut extras: ExtraConfig) -> anyhow::Result<()> {
     crate::logging::init(&config)?;
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    // This also covers the files that RocksDB creates.
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
     raise_descriptor_limit();
     memory_limit::start(&mut config, &mut extras)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -104,6 +108,7 @@ fn start_runtime(mut config: Config, mut extras: ExtraConfig) -> anyhow::Result<
     let telemetry = Telemetry::from_env()?;
     if !config.in_memory {
         let data = data_dir(&config);
+        authentication::check_directory(&config.security.authentication, &data)?;
         let options = RocksOptions { disk_max_bytes: config.disk_max_bytes };
         let prepared = runtime.block_on(crate::self_repair::prepare(&data, options));
         prepared.with_context(|| format!("cannot start from data directory {}", data.display()))?;
@@ -150,6 +155,7 @@ async fn run_node(
     crate::peer_security::check_members(&node, &config, &security).await?;
     // Clients that connect in the meantime wait in the listen backlog instead of being rejected.
     await_startup(&node).await;
+    authentication::start(&config.security.authentication, &node, &data).await?;
     start_observers(&node, &config);
     crate::self_repair::start(&node, data.clone(), extras.scrub_rate);
     announce(&config, &node, &listeners, &protocols, &options, &data)?;
@@ -172,7 +178,16 @@ async fn run_node(
     };
     let stop = wait_for_stop(signals, node.clone(), memory.as_ref().map(|memory| memory.0.clone()));
     let options = (options.0, options.1, extras.proxies.clone(), extras.shown.clone());
-    serve_with_options(listeners, protocols, options, node.clone(), settings, features, stop).await;
+    let serving =
+        serve_with_options(listeners, protocols, options, node.clone(), settings, features, stop);
+    tokio::select! {
+        biased;
+        // The process exits at once, because a controlled shutdown would go on serving requests.
+        refusal = authentication::refusal(&config.security.authentication, &node) => {
+            return Err(refusal.into());
+        }
+        () = serving => {}
+    }
     let ended = node.shutdown().await;
     drop(memory);
     exit_result(ended, &node)
@@ -372,7 +387,7 @@ impl Drop for TmpfsDir {
     }
 }
 
-fn data_dir(config: &Config) -> PathBuf {
+pub(super) fn data_dir(config: &Config) -> PathBuf {
     if config.in_memory {
         return Path::new(TMPFS_ROOT).join(format!("sprawl-{}", config.bind));
     }

@@ -11,6 +11,7 @@ pub(super) fn settings(config: &Config) -> anyhow::Result<SecuritySettings> {
     Ok(SecuritySettings {
         admin_token: config.security.authentication.admin_token,
         session_ttl: config.security.authentication.session_ttl,
+        allowed_hosts: config.allowed_hosts.clone().with_own_name(&config.advertise.0),
         audit: crate::audit::settings(&config.security)?,
         connectors: connector_environment(&config.security.connectors)?,
         ..SecuritySettings::default()

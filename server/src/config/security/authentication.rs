@@ -9,7 +9,7 @@ use sprawl_core::cluster::access::SecretHash;
 
 use super::security_option;
 use crate::config::options::{OptionSpec, ValueKind};
-use crate::config::{Config, ConfigError, RawOptions};
+use crate::config::{Config, ConfigError, RawOptions, boolean};
 use crate::{duration, text};
 
 /// The allowed lengths of the admin token.
@@ -33,6 +33,16 @@ const ADMIN_TOKEN_FILE: OptionSpec = security_option(
     "FILE",
     "Read the admin token from a file at startup",
 );
+const NO_AUTHENTICATION: OptionSpec = OptionSpec {
+    is_switch: true,
+    ..security_option(
+        ValueKind::Text,
+        ["no-authentication", "SPRAWL_NO_AUTHENTICATION", "no_authentication"],
+        "BOOL",
+        "Turn authentication off in a cluster that has used it. Otherwise its nodes do not start \
+         without an admin token [default: false]",
+    )
+};
 const SESSION_TTL: OptionSpec = security_option(
     ValueKind::Text,
     ["session-ttl", "SPRAWL_SESSION_TTL", "session_ttl"],
@@ -40,13 +50,16 @@ const SESSION_TTL: OptionSpec = security_option(
     "Lifetime of the session token that a login creates [default: 12h]",
 );
 
-pub(super) const OPTIONS: &[OptionSpec] = &[ADMIN_TOKEN, ADMIN_TOKEN_FILE, SESSION_TTL];
+pub(super) const OPTIONS: &[OptionSpec] =
+    &[ADMIN_TOKEN, ADMIN_TOKEN_FILE, NO_AUTHENTICATION, SESSION_TTL];
 
 /// The validated options of authentication.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuthenticationConfig {
     /// The hash of the admin token, which turns authentication on.
     pub admin_token: Option<SecretHash>,
+    /// Whether the node may run without authentication although its cluster has used it.
+    pub is_turned_off: bool,
     /// The lifetime of a session; `None` means the default.
     pub session_ttl: Option<Duration>,
 }
@@ -88,7 +101,14 @@ impl RawOptions {
             Some(_) => session_ttl(text),
             None => Err(AuthOptionError::NoToken),
         })?;
-        config.security.authentication = AuthenticationConfig { admin_token, session_ttl };
+        // If the flag could stay beside a token, losing the token would open the node.
+        let is_turned_off = self.parsed(NO_AUTHENTICATION.key, |text| match boolean(text)? {
+            true if admin_token.is_some() => Err("cannot be used together with an admin token"),
+            is_turned_off => Ok(is_turned_off),
+        })?;
+        let is_turned_off = is_turned_off.unwrap_or(false);
+        config.security.authentication =
+            AuthenticationConfig { admin_token, is_turned_off, session_ttl };
         Ok(())
     }
 }

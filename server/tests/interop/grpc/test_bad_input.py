@@ -43,7 +43,7 @@ class RawConnection(contextlib.AbstractContextManager):
 
     def send(self, path, body, metadata=(), end=True):
         stream = self.http.get_next_available_stream_id()
-        head = [(":method", "POST"), (":scheme", "http"), (":authority", "node"), (":path", path)]
+        head = [(":method", "POST"), (":scheme", "http"), (":authority", "[::1]"), (":path", path)]
         self.http.send_headers(stream, [*head, ("content-type", "application/grpc"), *metadata])
         self.http.send_data(stream, body, end_stream=end)
         self.socket.sendall(self.http.data_to_send())

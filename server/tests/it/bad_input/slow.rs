@@ -16,11 +16,12 @@ const CLIENTS: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 const PUBLISH: &str = r#"{"topic":"t","payload":"this is said much too slowly to be heard"}"#;
-const SOCKET: &str = "GET /subscriptions/s/ws HTTP/1.1\r\nhost: h\r\nconnection: upgrade\r\n";
-const EVENTS: &str = "GET /subscriptions/s/stream HTTP/1.1\r\nhost: h\r\n\r\n";
+const SOCKET: &str = "GET /subscriptions/s/ws HTTP/1.1\r\nhost: localhost\r\n\
+    connection: upgrade\r\n";
+const EVENTS: &str = "GET /subscriptions/s/stream HTTP/1.1\r\nhost: localhost\r\n\r\n";
 
 fn head(path: &str, length: usize) -> String {
-    format!("POST {path} HTTP/1.1\r\nhost: h\r\ncontent-length: {length}\r\n\r\n")
+    format!("POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {length}\r\n\r\n")
 }
 
 #[track_caller]

@@ -11,7 +11,8 @@ fn unusable_options_stop_the_start_without_showing_the_token() {
         .expect("write the file");
     for (flags, cause) in [
         (&["--admin-token", &ADMIN_TOKEN[..15]][..], "16 to 1024 characters"),
-        (&["--admin-token", ""], "16 to 1024 characters"),
+        (&["--admin-token", ""], "must not be empty"),
+        (&["--admin-token", ADMIN_TOKEN, "--no-authentication"], "together"),
         (&["--admin-token", &format!("{ADMIN_TOKEN}\n")], "without a line break"),
         (&["--admin-token-file", "none"], "cannot read the file"),
         (&["--admin-token-file", "two"], "one word"),
