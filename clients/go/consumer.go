@@ -40,7 +40,7 @@ type ConsumerConfig struct {
 	// Backoff lists the delays before the second delivery, the third, and so on.
 	Backoff []time.Duration
 	// Expires is the idle time after which the node deletes the subscription or group, or
-	// [Unlimited]. Default: 7 days.
+	// [Unlimited]. Default: never, or 7 days if the node generates the id.
 	Expires time.Duration
 	// Filter is a filter of the HTTP API, such as {"headers": {"region": "eu"}}.
 	Filter map[string]any

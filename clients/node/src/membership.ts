@@ -23,7 +23,10 @@ export interface SubscribeOptions {
   maxDeliver?: number | undefined;
   /** Delays before the second delivery, the third, and so on. */
   backoffMs?: readonly number[] | undefined;
-  /** Idle time after which the subscription is deleted, or null for never. Default: 7 days. */
+  /**
+   * Idle time after which the subscription is deleted, or null for never. Default: never, or 7 days
+   * if the node generates the id.
+   */
   expiresMs?: number | null | undefined;
   /** Name of a static group member, which replaces the previous member of that name. */
   instanceId?: string | undefined;

@@ -26,6 +26,9 @@ pub const FILTER_BYTES_MAX: usize = 32 << 10;
 /// The value of [`Delivery::expires`] that means "never". It is 1 000 years, so that nodes of
 /// release 0.1.0, which treat it as an ordinary duration, keep the subscription too.
 pub const EXPIRES_NEVER: Duration = Duration::from_secs(1_000 * 365 * 24 * 3_600);
+/// The default of [`Delivery::expires`] for Kafka groups, and for subscriptions with generated ids.
+/// Releases up to 0.3.0 gave it to every consumer.
+pub const EXPIRES_TEMPORARY: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// The start position of a subscription in partitions that exist when it is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -62,7 +65,7 @@ impl Default for Delivery {
             max_deliver: 5,
             backoff: Vec::new(),
             filter: Filter::default(),
-            expires: Duration::from_secs(7 * 24 * 3_600),
+            expires: EXPIRES_NEVER,
         }
     }
 }

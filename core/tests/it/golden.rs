@@ -23,7 +23,9 @@ use sprawl_core::cluster::metadata::{
     RestoredSubscription, RestoredTopic, SettingKey, SettingScope, SettingValue, View,
 };
 use sprawl_core::cluster::remote::{Origin, RemotePartition, StoreMark};
-use sprawl_core::cluster::subscription::{Condition, Delivery, DeliveryPatch, Filter, StartFrom};
+use sprawl_core::cluster::subscription::{
+    Condition, Delivery, DeliveryPatch, EXPIRES_TEMPORARY, Filter, StartFrom,
+};
 use sprawl_core::cluster::topic::{ConfigPatch, Durability, Tier, TopicConfig};
 use sprawl_core::ids::{
     Boot, ChangeIndex, ClusterId, DiskId, EntryIndex, Epoch, NUMBER_MAX, Offset, PartitionId,
@@ -127,6 +129,11 @@ fn partition_change() -> PartitionChange {
     }
 }
 
+/// Returns the default delivery settings of the releases that the forms were recorded with.
+fn recorded_delivery() -> Delivery {
+    Delivery { expires: EXPIRES_TEMPORARY, ..Delivery::default() }
+}
+
 fn name<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
     text.parse().expect("valid name")
 }
@@ -146,7 +153,7 @@ fn each_change_has_its_bytes() {
     let from = StartFrom::Earliest;
     let at = WallTime(9);
     let subscribers =
-        vec![RestoredSubscription { id, topics, from, delivery: Delivery::default() }];
+        vec![RestoredSubscription { id, topics, from, delivery: recorded_delivery() }];
     let named = name("t");
     let topic =
         RestoredTopic { name: named, config, origins, beyond: PartitionId(301), subscribers };
@@ -167,7 +174,7 @@ fn each_change_has_its_bytes() {
             ],
         };
         let backoff = vec![Duration::from_millis(30_250)];
-        let delivery = Delivery { filter, backoff, ..Delivery::default() };
+        let delivery = Delivery { filter, backoff, ..recorded_delivery() };
         forms.change(golden, Change::Subscribe { id, topics, from, delivery, at: WallTime(9) });
     }
     let patch = ConfigPatch {
@@ -237,7 +244,7 @@ fn settings_and_snapshots_have_their_bytes() {
             id,
             topics,
             from: StartFrom::Earliest,
-            delivery: Delivery::default(),
+            delivery: recorded_delivery(),
             at,
         },
     ]);

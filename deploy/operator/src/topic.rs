@@ -60,7 +60,7 @@ async fn converge(
     let hash = |config: &Value| Some(fingerprint(&json!([topic.spec, config])));
     let mut config = match found {
         Some(config) if hash(&config) == status.settings_hash => config,
-        // PUT would reset the omitted settings, and the default retention could delete messages.
+        // A PUT to a node of release 0.3.0 would reset the omitted settings.
         Some(config) => {
             let settings = settings(&topic.spec, config["partitions"].as_u64());
             let config = node.send(Method::PATCH, &path, Some(&settings)).await?;

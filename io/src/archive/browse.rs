@@ -51,10 +51,11 @@ impl ArchivedTopic {
         let subscribers = entry.map(|entry| {
             let id = entry.id.clone();
             let topics = entry.topics.clone();
-            RestoredSubscription { id, topics, from: entry.from, delivery: entry.delivery.clone() }
+            let delivery = view.migrated_delivery(entry);
+            RestoredSubscription { id, topics, from: entry.from, delivery }
         });
         let name = topic.name.clone();
-        let config = topic.config.clone();
+        let config = view.migrated_config(&name, &topic.config);
         let last_partition = view.last_partition();
         let mut settings = view.settings_to_restore(&name);
         let subscribers = subscribers.collect();

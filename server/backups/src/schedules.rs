@@ -22,14 +22,17 @@ const KEEP_MAX: u32 = 1_000;
 /// The time by which a backup may be late, besides one interval.
 const LATENESS_MAX: Duration = Duration::from_secs(600);
 
-/// The settings of a schedule.
+/// The number of backups that a new schedule keeps.
+const KEEP_DEFAULT: u32 = 7;
+
+/// The settings of a schedule. An existing one keeps those that are `None`.
 pub struct NewSchedule {
     /// The interval between two backups.
     pub every: Duration,
     /// The number of its backups that are kept.
-    pub keep: u32,
-    /// The bucket or folder; `None` is the object store.
-    pub location: Option<String>,
+    pub keep: Option<u32>,
+    /// The bucket or folder; `Some(None)` is the object store.
+    pub location: Option<Option<String>>,
 }
 
 impl Backups {
@@ -48,13 +51,21 @@ impl Backups {
         NewSchedule { every, keep, location }: NewSchedule,
     ) -> Result<Schedule, ServiceError> {
         self.service.authorize(caller, Need::ADMIN)?;
-        check_schedule(&name, every, keep)?;
-        Repository::open(&self.service, location.as_deref())?.names().await?;
+        check_schedule(&name, every, keep.unwrap_or(KEEP_DEFAULT))?;
+        self.service.catch_up_view().await;
+        let location_in = |view: &View| match &location {
+            Some(given) => given.clone(),
+            None => Schedule::find(view, &name).and_then(|old| old.location),
+        };
+        let checked = location_in(&self.service.view());
+        Repository::open(&self.service, checked.as_deref())?.names().await?;
         self.check_level().await?;
         let plan = |view: &View| {
-            let mut schedule = Schedule::new(name.clone(), every, keep, location.clone());
-            match Schedule::find(view, &name) {
-                Some(old) if old.location == location => {
+            let old = Schedule::find(view, &name);
+            let keep = keep.or(old.as_ref().map(|old| old.keep)).unwrap_or(KEEP_DEFAULT);
+            let mut schedule = Schedule::new(name.clone(), every, keep, location_in(view));
+            match old {
+                Some(old) if old.location == schedule.location => {
                     schedule.tried = old.tried;
                     schedule.completed = old.completed;
                 }

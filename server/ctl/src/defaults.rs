@@ -37,7 +37,7 @@ pub(crate) struct Arguments {
     /// The maximum payload size; none means the node's limit
     #[arg(long, value_name = "SIZE", value_parser = values::bytes_or_none)]
     max_message_bytes: Option<Value>,
-    /// Delete a consumer group and its offsets after this long without use; or none
+    /// Delete a Kafka group and its offsets after this long without use; or none
     #[arg(long, value_name = "DURATION", value_parser = TopicLimit::age)]
     group_expires: Option<TopicLimit>,
     /// Restore the built-in values of these defaults, such as retention,partitions

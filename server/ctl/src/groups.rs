@@ -131,7 +131,7 @@ pub(crate) async fn groups(
             (Method::POST, path, Some(Value::Object(fields)), format!("created group {group}"))
         }
         Command::Update { group, topics, settings } => {
-            // PUT resets omitted settings, so the request repeats the current ones.
+            // Nodes of release 0.3.0 reset omitted settings, so the request repeats them.
             let current = get(&node, &group).await?;
             let changed = settings.fields(topics, models::Group::read(&current).metadata);
             anyhow::ensure!(!changed.is_empty(), "no setting was given; try --help");

@@ -127,7 +127,7 @@ pub(crate) async fn quotas(
         Command::Update(definition) => {
             let (name, changed) = definition.into_fields();
             anyhow::ensure!(!changed.is_empty(), "no setting was given; try --help");
-            // PUT removes omitted limits, so the request repeats the current ones.
+            // Nodes of release 0.3.0 remove omitted limits, so the request repeats them.
             let current = node.request(Method::GET, &path(&name), None, Duration::ZERO).await?;
             let mut fields = current.as_object().cloned().unwrap_or_default();
             fields.extend(changed);

@@ -59,6 +59,9 @@ pub(crate) enum Command {
         topic: TopicArgument,
         #[command(flatten)]
         settings: Settings,
+        /// Return settings to their defaults, such as retention,max-message-bytes
+        #[arg(long, value_name = "SETTINGS", value_delimiter = ',')]
+        reset: Vec<String>,
         #[command(flatten)]
         consent: Consent,
     },
@@ -123,7 +126,7 @@ pub(crate) struct Settings {
     /// The point at which a publish is acknowledged: fsync, replicated or leader
     #[arg(long, value_name = "LEVEL")]
     durability: Option<String>,
-    /// Remove messages after this long, such as 7d; or none
+    /// Remove messages after this long, such as 7d; or none, the default of a compacted topic
     #[arg(long, value_name = "DURATION", value_parser = TopicLimit::age)]
     retention: Option<TopicLimit>,
     /// Keep about this much of each partition, such as 10GiB; or none
@@ -213,7 +216,7 @@ pub(crate) async fn topics(
         Command::Describe(topic) => return describe(&node, &topic.name()?, format).await,
         Command::Create { topic, routing, settings } => {
             let topic = topic.name()?;
-            // PUT would reset the settings of an existing topic.
+            // PUT would change the settings of an existing topic.
             let exists = node.find(&format!("/topics/{topic}")).await?.is_some();
             anyhow::ensure!(
                 !exists,
@@ -224,10 +227,16 @@ pub(crate) async fn topics(
             fields.extend(values::object([("routing", routing.map(Value::from))]));
             (Method::PUT, topic, String::new(), Some(Value::Object(fields)), "created")
         }
-        Command::Update { topic, settings, consent } => {
+        Command::Update { topic, settings, reset, consent } => {
             let topic = topic.name()?;
             let mut needs_consent = settings.explain_units();
-            let fields = settings.fields();
+            let mut fields = settings.fields();
+            let reset: Vec<String> = reset.iter().map(|flag| flag.replace('-', "_")).collect();
+            if reset.iter().any(|name| name == "retention" || name == "retention_bytes") {
+                output::warn(&format!("a default retention may delete messages in topic {topic}"));
+                needs_consent = true;
+            }
+            fields.extend(values::object([("reset", values::non_empty(reset))]));
             anyhow::ensure!(!fields.is_empty(), "no setting was given; try --help");
             if let Some(deletion) = Deletion::of_settings(&fields) {
                 needs_consent |= deletion.announce(client, &topic).await;

@@ -14,6 +14,10 @@ use crate::error::CallResult;
 use crate::fields::{self, Cleared, optional_duration, proto_duration};
 use crate::subscriptions;
 
+/// The settings that `PutGroup` can reset.
+const CLEARABLE: [&str; 6] =
+    ["ack_wait", "max_deliver", "backoff", "filter", "session_timeout", "metadata"];
+
 pub(crate) async fn create(
     call: &Call,
     request: pb::CreateGroupRequest,
@@ -21,7 +25,8 @@ pub(crate) async fn create(
     let action = AuditedAction::new("group.create", resource(&request.group));
     let create = async {
         let id = Some(request.group).filter(|id| !id.is_empty());
-        Ok(call.service.create_group(&call.caller, id, parse_settings(request.settings)?).await?)
+        let settings = parse_settings(request.settings, &Cleared::NONE)?;
+        Ok(call.service.create_group(&call.caller, id, settings).await?)
     };
     let info = audited(call, action, create, audit_detail).await?;
     Ok(pb::CreateGroupResponse { group: Some(describe(info)) })
@@ -34,7 +39,8 @@ pub(crate) async fn put(
     let action = AuditedAction::new("group.update", resource(&request.group));
     let change = async {
         let id = fields::name("group", &request.group)?;
-        let settings = parse_settings(request.settings)?;
+        let cleared = Cleared::new(&request.clear, &CLEARABLE)?;
+        let settings = parse_settings(request.settings, &cleared)?;
         Ok(call.service.configure_group(&call.caller, &id, settings).await?)
     };
     let info = audited(call, action, change, audit_detail).await?;
@@ -81,7 +87,7 @@ pub(crate) async fn join(
             group: request.group,
             instance: request.instance_id,
             session_timeout: optional_duration("session_timeout", request.session_timeout)?,
-            settings: parse_settings(request.settings)?,
+            settings: parse_settings(request.settings, &Cleared::NONE)?,
         };
         Ok(call.service.join_group(&call.caller, join).await?)
     };
@@ -131,14 +137,19 @@ fn audit_detail(info: &GroupInfo) -> Option<Detail> {
     Some(Detail::Subscription { id: group.id.to_string(), topics: fields::texts(&group.topics) })
 }
 
-fn parse_settings(given: Option<pb::GroupSettings>) -> CallResult<GroupSettings> {
+fn parse_settings(
+    given: Option<pb::GroupSettings>,
+    cleared: &Cleared<'_>,
+) -> CallResult<GroupSettings> {
     let given = given.unwrap_or_default();
+    let session_timeout = optional_duration("session_timeout", given.session_timeout)?;
+    let metadata = Some(given.metadata).filter(|labels| !labels.is_empty());
     Ok(GroupSettings {
         topics: Some(given.topics).filter(|topics| !topics.is_empty()),
         from: parse_position("start", given.start)?.unwrap_or(StartFrom::Latest),
-        delivery: delivery_settings::parse(given.delivery, &Cleared::NONE)?,
-        session_timeout: optional_duration("session_timeout", given.session_timeout)?,
-        metadata: given.metadata,
+        delivery: delivery_settings::parse(given.delivery, cleared)?,
+        session_timeout: cleared.patch("session_timeout", session_timeout)?,
+        metadata: cleared.patch("metadata", metadata)?.map(Option::unwrap_or_default),
     })
 }
 

@@ -27,9 +27,10 @@ pub(crate) async fn put(
     call: &Call,
     request: pb::PutTopicRequest,
 ) -> CallResult<pb::PutTopicResponse> {
+    let pb::PutTopicRequest { topic, settings, reset_settings } = request;
+    let mode = ConfigureMode::CreateOrUpdate;
     let (settings, warnings) =
-        configure(call, &request.topic, request.settings, ConfigureMode::Replace, Cleared::NONE)
-            .await?;
+        configure(call, &topic, settings, mode, Cleared::NONE, reset_settings).await?;
     Ok(pb::PutTopicResponse { settings: Some(settings), warnings })
 }
 
@@ -38,8 +39,9 @@ pub(crate) async fn update(
     request: pb::UpdateTopicRequest,
 ) -> CallResult<pb::UpdateTopicResponse> {
     let cleared = Cleared::new(&request.clear, &CLEARABLE)?;
+    let mode = ConfigureMode::Update;
     let (settings, warnings) =
-        configure(call, &request.topic, request.settings, ConfigureMode::Update, cleared).await?;
+        configure(call, &request.topic, request.settings, mode, cleared, Vec::new()).await?;
     Ok(pb::UpdateTopicResponse { settings: Some(settings), warnings })
 }
 
@@ -96,10 +98,12 @@ async fn configure(
     given: Option<pb::TopicSettings>,
     mode: ConfigureMode,
     cleared: Cleared<'_>,
+    reset: Vec<String>,
 ) -> CallResult<(pb::TopicSettings, Vec<String>)> {
     let Call { service, caller, .. } = call;
     let change = async {
-        let target = service.prepare_configure(caller, fields::topic(call, topic)?, mode)?;
+        let mut target = service.prepare_configure(caller, fields::topic(call, topic)?, mode)?;
+        target.reset = reset;
         let (settings, partitioning) = parse_settings(given.unwrap_or_default(), &cleared)?;
         Ok(service.configure_topic(caller, target, settings, partitioning, None).await?)
     };

@@ -119,7 +119,7 @@ impl ConsumerBuilder {
     }
 
     /// Sets the idle time after which the node deletes the subscription or group; `None` means
-    /// never. The default is 7 days.
+    /// never, which is the default. If the node generates the id, the default is 7 days.
     pub fn expires(self, idle: Option<Duration>) -> Self {
         self.field("expires", idle.map(duration_text))
     }

@@ -255,7 +255,12 @@ impl Partition {
     /// Trims the log as far as the topic's limits, its delayed messages and its retries allow.
     fn start_trim(&mut self, ctx: &mut Context<'_>) {
         let state = &self.replica.state;
-        let config = &self.view.config;
+        // A limit that the migration has yet to remove deletes nothing (rule U3).
+        let config = if is_planted("trim-before-migration") {
+            (*self.view.config).clone()
+        } else {
+            ctx.resources.view.migrated_config(&self.view.topic, &self.view.config)
+        };
         let time =
             if is_planted("retention-by-the-wall-clock") { ctx.now.wall } else { ctx.cluster_time };
         let age =

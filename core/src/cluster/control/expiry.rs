@@ -80,7 +80,9 @@ impl Control {
             let id = &subscription.id;
             let last_used = self.last_used.get(id).copied().unwrap_or(subscription.used);
             let part = resolution_ms(lifetime);
-            if last_used.0 + lifetime.as_millis() as u64 + grace * part < at.0 {
+            let is_spared =
+                view.has_outdated_expiry(subscription) && !is_planted("expiry-before-migration");
+            if !is_spared && last_used.0 + lifetime.as_millis() as u64 + grace * part < at.0 {
                 let wait = controller_wait_ms(lifetime, at.0 - last_used.0);
                 if self.expiring_since.is_some_and(|since| since.0 + wait <= at.0)
                     && !is_planted("idle-subscriptions-stay")

@@ -7,12 +7,15 @@ use crate::cluster::event::{ControlEffect, ControlResponse};
 use crate::cluster::group::GroupConfig;
 use crate::cluster::metadata::{Change, Partition, View};
 use crate::cluster::pattern::TopicPattern;
-use crate::cluster::subscription::{Delivery, DeliveryPatch, StartFrom, Subscription};
+use crate::cluster::subscription::{
+    Delivery, DeliveryPatch, EXPIRES_TEMPORARY, StartFrom, Subscription,
+};
 use crate::error::{GroupError, Refused};
 use crate::ids::{RequestId, SubscriptionId, TopicName};
 use crate::level::{GROUPS_LEVEL, KAFKA_LEVEL, Versioned as _};
 use crate::small_limits::Limit;
 use crate::time::{Now, Time};
+use crate::zoo::is_planted;
 
 /// A subscribe request that waits until every partition has committed its start offset.
 #[derive(Debug)]
@@ -82,11 +85,21 @@ impl PendingSubscribe {
             Some("delivery settings: it has a filter, and this request has none")
         } else if self.delivery.filter.as_ref().is_some_and(|it| *it != found.delivery.filter) {
             Some("delivery settings: it has another filter")
-        } else if self.delivery.over(&found.delivery) != found.delivery {
+        } else if self.changes_delivery(&found.delivery) {
             Some("delivery settings")
         } else {
             None
         }
+    }
+
+    fn changes_delivery(&self, found: &Delivery) -> bool {
+        let mut wanted = self.delivery.over(found);
+        // The migration took a stated week for the old default (rule U3). The client that stated
+        // it must still be able to subscribe.
+        if wanted.expires == EXPIRES_TEMPORARY && found.lifetime().is_none() {
+            wanted.expires = found.expires;
+        }
+        wanted != *found
     }
 }
 
@@ -121,10 +134,10 @@ impl Control {
             if Limit::PendingSubscribes.is_reached(self.pending_subscribes.len(), SUBSCRIBES_MAX) {
                 return Some(Refused::Overloaded("too many subscriptions are being created"));
             }
-            let default = match requested.group {
-                Some(_) => self.view.defaults().group(),
-                None => Delivery::default(),
-            };
+            let mut default = Delivery::default();
+            if is_planted("named-subscription-expires") {
+                default.expires = EXPIRES_TEMPORARY;
+            }
             let delivery = requested.delivery.over(&default);
             let at = self.clock.at(now);
             let id = requested.subscription.clone();

@@ -20,8 +20,9 @@ const REVISION: &str = "catalog.revision";
 pub struct CatalogChange {
     /// The writes, applied in order.
     pub updates: Vec<SettingUpdate>,
-    /// Topics to create before the writes. An existing one stays as it is, unless it is a mirror
-    /// whose write mode the writes repeat: that takes the configuration and the added partitions.
+    /// Topics to create before the writes. An existing one stays as it is, with two exceptions. A
+    /// mirror whose write mode the writes repeat takes the configuration and the added partitions.
+    /// A topic that is listed as compacted, with no retention time, loses its unstated limits.
     pub topics: Vec<(TopicName, TopicConfig)>,
 }
 
@@ -93,6 +94,9 @@ impl View {
             return Ok(next);
         }
         for (name, config) in &change.topics {
+            if config.compaction && config.retention.is_none() {
+                next.adopt_for_rows(name);
+            }
             next.create_topic(name, config);
             // Only the mirror's own changes repeat the topic's write mode.
             if change.updates.contains(&self.write_mode(name).to_update(name)) {

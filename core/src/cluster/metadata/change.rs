@@ -244,7 +244,8 @@ pub enum Change {
         name: TopicName,
         /// The settings to change.
         patch: ConfigPatch,
-        /// Whether settings that the patch omits are reset to their defaults.
+        /// Whether settings that the patch omits are reset to their defaults. The API of releases
+        /// up to 0.3.0 did that for a PUT.
         reset: bool,
     },
     /// Restores a topic from the object store, with those of its subscriptions that do not exist

@@ -14,6 +14,7 @@ use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, Topic, View};
 use crate::cluster::remote::Origin;
 use crate::cluster::subscription::Subscription;
 use crate::ids::{ChangeIndex, PartitionId, TopicName};
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::time::WallTime;
 
 /// The amount by which change indexes exceed those of the Raft log.
@@ -111,9 +112,12 @@ impl View {
     pub(super) fn restore_cluster(&mut self, restore: &ClusterRestore) {
         let is_possible = self.restore_obstacle().is_none() && !self.nodes.is_empty();
         let source = Self::restore(&restore.snapshot).ok();
-        let Some(source) = source.filter(|it| is_possible && it.level <= self.level) else {
+        let Some(mut source) = source.filter(|it| is_possible && it.level <= self.level) else {
             return;
         };
+        if self.level >= SAFE_DEFAULTS_LEVEL {
+            source.migrate_defaults();
+        }
         let skipped = source.version.next().0.saturating_sub(self.version.0);
         let base = SettingValue::Number(self.index_base() + skipped);
         self.version = ChangeIndex(self.version.0 + skipped);

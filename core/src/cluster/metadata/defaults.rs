@@ -1,10 +1,10 @@
-//! The cluster's defaults for the settings of topics and consumer groups.
+//! The cluster's defaults for the settings of topics, and of the groups of Kafka clients.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
-use crate::cluster::subscription::{Delivery, EXPIRES_NEVER};
+use crate::cluster::subscription::{Delivery, EXPIRES_NEVER, EXPIRES_TEMPORARY};
 use crate::cluster::topic::TopicConfig;
 use crate::ids::TopicName;
 use crate::time::WallTime;
@@ -93,9 +93,7 @@ impl ClusterDefaults {
     pub fn get(&self, setting: ClusterDefault) -> Option<u64> {
         match self.0.get(&setting) {
             Some(value) => *value,
-            None if setting == ClusterDefault::GroupExpiry => {
-                Delivery::default().lifetime().map(millis)
-            }
+            None if setting == ClusterDefault::GroupExpiry => Some(millis(EXPIRES_TEMPORARY)),
             None => setting.of_topic(&TopicConfig::default()),
         }
     }
@@ -119,7 +117,7 @@ impl ClusterDefaults {
         }
     }
 
-    /// Returns the delivery settings of a consumer group that has none of its own.
+    /// Returns the delivery settings of a new group of Kafka clients.
     #[must_use]
     pub fn group(&self) -> Delivery {
         let expires = self.get(ClusterDefault::GroupExpiry).map(Duration::from_millis);

@@ -16,7 +16,7 @@ use super::{
 use crate::cluster::subscription::DeliveryPatch;
 use crate::cluster::topic::{ConfigPatch, Routing, Topic, dead_letters};
 use crate::ids::{SubscriptionId, TopicName};
-use crate::level::DEFAULTS_LEVEL;
+use crate::level::{DEFAULTS_LEVEL, SAFE_DEFAULTS_LEVEL};
 use crate::time::WallTime;
 
 /// The effect of a change of the defaults on one topic.
@@ -61,6 +61,13 @@ impl View {
             }
         }
         marks
+    }
+
+    /// Returns the write that makes a topic's setting count as inherited again, if it is marked.
+    #[must_use]
+    pub fn mark_removal(&self, name: &TopicName, setting: ClusterDefault) -> Option<SettingUpdate> {
+        let key = config_key(name, setting.topic_config()?);
+        self.settings.contains_key(&key).then_some((key, None))
     }
 
     /// Returns the change that makes a topic follow the current defaults, if it was created or
@@ -189,12 +196,14 @@ impl View {
         }
     }
 
-    /// Returns whether retention applies to a topic. One that is only compacted has no limits,
+    /// Returns whether retention applies to a topic. One that holds rows has no limits,
     /// whatever the defaults are.
     fn has_delete_policy(&self, topic: &Topic) -> bool {
         let policy = self.settings.get(&config_key(&topic.name, "cleanup.policy"));
         let Some(SettingValue::Text(policy)) = policy.map(|value| &**value) else {
-            return !topic.config.compaction;
+            let is_of_source =
+                self.level >= SAFE_DEFAULTS_LEVEL && self.holds_rows(&topic.name, &topic.config);
+            return !topic.config.compaction && !is_of_source;
         };
         policy.contains("delete") && policy.contains("compact") == topic.config.compaction
     }
@@ -227,12 +236,12 @@ fn inheritance_key(topic: &TopicName) -> SettingKey {
     SettingKey { scope: SettingScope::Topic(topic.clone()), name }
 }
 
-fn config_key(topic: &TopicName, config: &str) -> SettingKey {
+pub(super) fn config_key(topic: &TopicName, config: &str) -> SettingKey {
     let name = format!("kafka.{config}").parse().expect("a valid name");
     SettingKey { scope: SettingScope::Topic(topic.clone()), name }
 }
 
-fn mark(value: Option<u64>) -> SettingValue {
+pub(super) fn mark(value: Option<u64>) -> SettingValue {
     SettingValue::Text(value.map_or_else(|| "-1".to_owned(), |number| number.to_string()))
 }
 

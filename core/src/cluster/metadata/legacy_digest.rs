@@ -231,7 +231,7 @@ mod tests {
     use super::*;
     use crate::cluster::metadata::{Change, IsrMember, single_node_view};
     use crate::cluster::remote::{Origin, RemotePartition, StoreMark};
-    use crate::cluster::subscription::Filter;
+    use crate::cluster::subscription::{EXPIRES_TEMPORARY, Filter};
     use crate::ids::{Boot, ChangeIndex, ClusterId, DiskId, EntryIndex, Epoch, NodeId, Offset};
     use crate::time::WallTime;
 
@@ -243,8 +243,9 @@ mod tests {
                 ("trace".into(), Condition::Exists(true)),
             ],
         };
+        let plain = Delivery { expires: EXPIRES_TEMPORARY, ..Delivery::default() };
         let delivery =
-            Delivery { filter, backoff: vec![Duration::from_millis(1_500)], ..Delivery::default() };
+            Delivery { filter, backoff: vec![Duration::from_millis(1_500)], ..plain.clone() };
         let topics =
             Durability::ALL.into_iter().zip(Tier::ALL).map(|((name, durability), tier)| {
                 let config = TopicConfig {
@@ -270,7 +271,7 @@ mod tests {
                 id: format!("s{number}").parse().expect("valid subscription id"),
                 topics: ["*", "plain"].map(|text| text.parse().expect("valid pattern")).into(),
                 from,
-                delivery: if number == 0 { Delivery::default() } else { delivery.clone() },
+                delivery: if number == 0 { plain.clone() } else { delivery.clone() },
                 at: WallTime(7),
             });
         topics.chain(subscriptions).collect()

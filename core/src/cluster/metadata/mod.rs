@@ -25,6 +25,7 @@ mod groups;
 mod inheritance;
 mod kafka_groups;
 mod legacy_digest;
+mod migration;
 mod mirrored;
 mod nodes;
 mod owners;
@@ -32,6 +33,7 @@ mod partitions;
 mod pins;
 mod resize;
 mod restore_cut;
+mod retention;
 mod settings;
 mod snapshot;
 mod subscriptions;
@@ -193,6 +195,7 @@ impl View {
             Change::RestoreTopic { topic, at } => self.restore_topic(topic, *at),
             Change::ConfigureTopic { name, patch, reset } => {
                 self.configure_topic(name, patch, *reset);
+                self.mark_stated_limits(name, patch);
             }
             Change::DeleteTopic { name, first, .. } => self.delete_topic(name, *first),
             Change::Unsubscribe { id, created, unused_since, .. } => {

@@ -300,6 +300,9 @@ impl View {
         let common = self.nodes.values().map(|node| node.level).min();
         if common.is_some_and(|common| level <= common) {
             let has_safe_defaults = self.level >= SAFE_DEFAULTS_LEVEL;
+            if self.level < SAFE_DEFAULTS_LEVEL && level >= SAFE_DEFAULTS_LEVEL {
+                self.migrate_defaults();
+            }
             self.level = self.level.max(level);
             if !has_safe_defaults && self.level >= SAFE_DEFAULTS_LEVEL {
                 self.migrate_authentication();

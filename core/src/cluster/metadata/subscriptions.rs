@@ -9,7 +9,7 @@ use super::{Change, Requester, SettingKey, SettingScope, SettingValue, View};
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{Delivery, DeliveryPatch, StartFrom, Subscription};
 use crate::ids::{ChangeIndex, SubscriptionId, TopicName};
-use crate::level::Versioned as _;
+use crate::level::{SAFE_DEFAULTS_LEVEL, Versioned as _};
 use crate::time::WallTime;
 
 /// The topics that a subscription asks for.
@@ -172,7 +172,11 @@ impl View {
         unused_since: Option<WallTime>,
     ) {
         let is_target = |existing: &Arc<Subscription>| {
-            existing.created == created && unused_since.is_none_or(|since| existing.used <= since)
+            // The expiry may have been proposed before the migration (rule U3).
+            let can_expire =
+                self.level < SAFE_DEFAULTS_LEVEL || existing.delivery.lifetime().is_some();
+            existing.created == created
+                && unused_since.is_none_or(|since| can_expire && existing.used <= since)
         };
         let Some(subscription) =
             self.subscriptions.get(id).filter(|existing| is_target(existing)).cloned()

@@ -137,7 +137,8 @@ impl View {
         let own = self.settings_of(SettingScope::Topic(name.clone()));
         let all =
             own.filter(|(key, _)| !super::unclean::is_of_partition(key)).chain(of_subscriptions);
-        all.map(|(key, value)| (key.clone(), SettingValue::clone(value))).collect()
+        let stored = all.map(|(key, value)| (key.clone(), SettingValue::clone(value)));
+        stored.chain(self.missing_marks(name)).collect()
     }
 
     /// Restores a topic, with the settings of the topic and of the subscriptions that this creates.
@@ -231,17 +232,19 @@ impl View {
             // Two patches raced, and each was valid alone.
             return;
         }
-        let default = self.topic_defaults(name, patch.replication);
+        let mut config = if reset {
+            self.patch_over(name, patch, self.topic_defaults(name, patch.replication))
+        } else {
+            self.patched_config(name, patch)
+        };
         let Some(topic) = self.topics.get(name) else {
-            return self.create_topic(name, &patch.apply(&default));
+            return self.create_topic(name, &config);
         };
         if patch.partitions.is_some_and(|wanted| wanted as usize != topic.partitions.len()) {
             // The topic was created meanwhile with another partition count, so the request is
             // rejected.
             return;
         }
-        let base = if reset { default } else { topic.config.clone() };
-        let mut config = patch.apply(&base);
         config.partitions = topic.partitions.len() as u32;
         if config == topic.config {
             return;

@@ -14,7 +14,7 @@ use sprawl_core::broker::log::{
 use sprawl_core::cluster::group::GroupConfig;
 use sprawl_core::cluster::layout::{PendingMove, Transfer};
 use sprawl_core::cluster::metadata::Change;
-use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, StartFrom};
+use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
 use sprawl_core::cluster::topic::{RangeMove, Resize};
 use sprawl_core::error::GroupError;
 use sprawl_core::ids::{ChangeIndex, Generation, MemberId, Offset, PartitionId};
@@ -52,7 +52,7 @@ fn changes_and_control_records_have_their_bytes() {
     let config =
         || GroupConfig { session_timeout: TIMEOUT, metadata: [(name("k"), name("v"))].into() };
     let id = name("g");
-    let delivery = Delivery::default();
+    let delivery = super::recorded_delivery();
     let create = Change::CreateGroup {
         id,
         topics: topics(),

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::client::{Client, RetryingClient};
 use crate::output::{self, Format, plain, row};
-use crate::{models, show, url_path};
+use crate::{models, show, url_path, values};
 
 /// Time for which a request is retried while no node completes it.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -71,12 +71,13 @@ pub(crate) enum Command {
         /// The interval between two backups, such as 6h
         #[arg(long, value_name = "SPAN")]
         every: String,
-        /// The number of its backups to keep; defaults to 7
+        /// The number of its backups to keep; 7 for a new schedule
         #[arg(long, value_name = "COUNT")]
         keep: Option<u32>,
-        /// s3://BUCKET/PREFIX, or a folder that all nodes share; defaults to the object store
-        #[arg(long, value_name = "LOCATION")]
-        location: Option<String>,
+        /// s3://BUCKET/PREFIX, or a folder that all nodes share; none means the object store, which
+        /// a new schedule uses
+        #[arg(long, value_name = "LOCATION", value_parser = values::text_or_none)]
+        location: Option<Value>,
     },
     /// Deletes a schedule; its backups stay
     Unschedule {
@@ -144,7 +145,11 @@ pub(crate) async fn run(
             print_schedules(&get(&client, "/backup-schedules").await?, format).map(|()| true)
         }
         Some(Command::Schedule { name, every, keep, location }) => {
-            let body = json!({"every": every, "keep": keep, "location": location});
+            let body = Value::Object(values::object([
+                ("every", Some(json!(every))),
+                ("keep", keep.map(Value::from)),
+                ("location", location),
+            ]));
             let set =
                 client.request(Method::PUT, &schedule(&name), Some(&body), REQUEST_TIMEOUT).await?;
             let kept = json!(models::Schedule::read(&set).keep);

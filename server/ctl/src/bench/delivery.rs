@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use reqwest::Method;
 use serde_json::{Value, json};
+use sprawl_core::cluster::subscription::EXPIRES_TEMPORARY;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -57,7 +58,10 @@ impl Delivery {
         let delivery = Self { node, messages, received, progress };
         for (part, topics) in delivery.topic_groups() {
             let id = delivery.messages.subscription(part);
-            let body = json!({ "id": id, "topics": topics, "from": "earliest" });
+            // A run that is killed leaves its subscriptions behind.
+            let expires = EXPIRES_TEMPORARY.as_secs();
+            let body =
+                json!({ "id": id, "topics": topics, "from": "earliest", "expires": expires });
             delivery.node.request(Method::POST, "/subscribe", Some(&body), Duration::ZERO).await?;
         }
         Ok(delivery)

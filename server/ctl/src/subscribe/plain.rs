@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::{Value, json};
+use sprawl_core::cluster::subscription::EXPIRES_TEMPORARY;
 
 use super::Arguments;
 use super::printer::Printer;
@@ -31,6 +32,9 @@ pub(super) async fn follow(
     }
     if arguments.temporary {
         body["expires"] = Value::from(TEMPORARY_EXPIRY.as_secs());
+    } else if arguments.id.is_none() {
+        // The node cannot tell that this command has generated the id.
+        body["expires"] = Value::from(EXPIRES_TEMPORARY.as_secs());
     }
     node.request(Method::POST, "/subscribe", Some(&body), Duration::ZERO).await?;
     if arguments.id.is_none() && !arguments.temporary {

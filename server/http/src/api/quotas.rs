@@ -1,4 +1,4 @@
-//! /quotas: creates, lists, describes, replaces and deletes quotas. Also the middleware that counts
+//! /quotas: creates, lists, describes, changes and deletes quotas. Also the middleware that counts
 //! connections.
 
 use axum::extract::{Request as HttpRequest, State};
@@ -7,8 +7,10 @@ use axum::http::{HeaderValue, Method, StatusCode, Version};
 use axum::response::{IntoResponse as _, Response};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
-use sprawl_core::cluster::access::{AccessName, QuotaLimits};
-use sprawl_server_service::quotas::definitions::{self, QUOTA_TOPICS_MAX, QuotaInfo};
+use sprawl_core::cluster::access::AccessName;
+use sprawl_server_service::quotas::definitions::{
+    self, LimitSettings, QUOTA_TOPICS_MAX, QuotaInfo,
+};
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
@@ -20,7 +22,7 @@ use super::codec::{body, decode, integer, schema};
 use super::{caller, connection, json};
 use crate::problem::{Kind, Problem, ProblemDocument, Stored};
 
-/// The definition of a quota. An omitted or `null` limit means no limit.
+/// The definition of a quota. An omitted field keeps its value, and a `null` limit means no limit.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct QuotaSettings {
@@ -40,29 +42,29 @@ pub(super) struct QuotaSettings {
     #[serde(default)]
     shared: Option<bool>,
     /// Published messages per second, on each node.
-    #[serde(default, deserialize_with = "integer::optional")]
-    #[schema(minimum = 1)]
-    publish_messages_per_second: Option<u64>,
+    #[serde(default, deserialize_with = "integer::nullable")]
+    #[schema(value_type = Option<u64>, minimum = 1)]
+    publish_messages_per_second: Option<Option<u64>>,
     /// Published bytes per second, on each node.
     #[serde(default, deserialize_with = "size_or_null")]
     #[schema(value_type = Option<ByteRate>, inline)]
     publish_bytes_per_second: Option<Option<u64>>,
     /// Consumed messages per second, on each node.
-    #[serde(default, deserialize_with = "integer::optional")]
-    #[schema(minimum = 1)]
-    consume_messages_per_second: Option<u64>,
+    #[serde(default, deserialize_with = "integer::nullable")]
+    #[schema(value_type = Option<u64>, minimum = 1)]
+    consume_messages_per_second: Option<Option<u64>>,
     /// Consumed bytes per second, on each node.
     #[serde(default, deserialize_with = "size_or_null")]
     #[schema(value_type = Option<ByteRate>, inline)]
     consume_bytes_per_second: Option<Option<u64>>,
     /// Open connections to each node.
-    #[serde(default, deserialize_with = "integer::optional")]
+    #[serde(default, deserialize_with = "integer::nullable")]
     #[schema(value_type = Option<schema::Position>, inline)]
-    max_connections: Option<u64>,
+    max_connections: Option<Option<u64>>,
     /// Matching topics in the cluster.
-    #[serde(default, deserialize_with = "integer::optional")]
+    #[serde(default, deserialize_with = "integer::nullable")]
     #[schema(value_type = Option<schema::Position>, inline)]
-    max_topics: Option<u64>,
+    max_topics: Option<Option<u64>>,
     /// Bytes on disk in the matching topics, counting one replica.
     #[serde(default, deserialize_with = "size_or_null")]
     #[schema(value_type = Option<ByteRate>, inline)]
@@ -126,18 +128,18 @@ pub(super) struct Quotas {
 
 impl From<QuotaSettings> for definitions::QuotaSettings {
     fn from(given: QuotaSettings) -> Self {
-        let limits = QuotaLimits {
+        let limits = LimitSettings {
             publish_message_rate: given.publish_messages_per_second,
-            publish_byte_rate: given.publish_bytes_per_second.flatten(),
+            publish_byte_rate: given.publish_bytes_per_second,
             consume_message_rate: given.consume_messages_per_second,
-            consume_byte_rate: given.consume_bytes_per_second.flatten(),
+            consume_byte_rate: given.consume_bytes_per_second,
             connections: given.max_connections,
             topics: given.max_topics,
-            stored_bytes: given.max_stored_bytes.flatten(),
+            stored_bytes: given.max_stored_bytes,
         };
         let principal = given.principal;
         let topics = given.topics.map(|list| list.0);
-        Self { principal, topics, is_shared: given.shared.unwrap_or(false), limits }
+        Self { principal, topics, is_shared: given.shared, limits }
     }
 }
 
@@ -220,7 +222,7 @@ pub(super) async fn get_quota(
     Ok(json(StatusCode::OK, &Quota::from(info)))
 }
 
-/// Replaces a quota. Omitted limits are removed.
+/// Changes the given settings of a quota. `null` removes a limit.
 #[utoipa::path(
     put, path = "/quotas/{name}", tag = "quotas", request_body = QuotaSettings,
     params(("name" = String, Path, description = "Quota name")),
@@ -245,7 +247,7 @@ pub(super) async fn put_quota(
         let detail = format!("name: '{other}' differs from '{name}' in the path");
         return Err(Problem::new(Kind::Impossible, detail));
     }
-    let info = service.replace_quota(&caller, name, settings.into()).await?;
+    let info = service.update_quota(&caller, name, settings.into()).await?;
     Ok(json(StatusCode::OK, &Quota::from(info)))
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::group::GroupConfig;
 use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{Generation, MemberId, NUMBER_MAX, SubscriptionId};
@@ -59,7 +60,7 @@ impl Service {
         self.authorize_subscription(caller, Action::Consume, &group, topics)?;
         let instance = request.instance.map(|name| parse_name("instance_id", &name)).transpose()?;
         let session_timeout = request.session_timeout.map(check_session_timeout).transpose()?;
-        let definition = request.settings.validate(&self.view())?;
+        let definition = request.settings.validate(&self.view(), GroupConfig::default())?;
         let given = definition.delivery.clone();
         self.catch_up_view().await;
         self.ensure_group(caller, &group, definition).await?;

@@ -35,7 +35,8 @@ use crate::messages::subscriptions::{SubscriptionInfo, parse_patterns};
 use crate::{Caller, Service, ServiceError};
 use commands::{CONCURRENT_COMMANDS_MAX, REPORT_WAIT, coordinator_of};
 
-/// The topics and settings of a group, before validation.
+/// The topics and settings of a group, before validation. An existing group keeps those that are
+/// `None`.
 pub struct GroupSettings {
     /// The topic names and patterns; `None` keeps those of an existing group.
     pub topics: Option<Vec<String>>,
@@ -43,10 +44,10 @@ pub struct GroupSettings {
     pub from: StartFrom,
     /// The delivery settings of the members.
     pub delivery: DeliverySettings,
-    /// The session timeout of members that do not set their own.
-    pub session_timeout: Option<Duration>,
+    /// The session timeout of members that do not set their own; `Some(None)` is the default.
+    pub session_timeout: Option<Option<Duration>>,
     /// Labels for the application's own use.
-    pub metadata: BTreeMap<String, String>,
+    pub metadata: Option<BTreeMap<String, String>>,
 }
 
 /// A consumer group, its backlog and its members.
@@ -86,7 +87,7 @@ impl Service {
     ) -> Result<GroupInfo, ServiceError> {
         let id = parse_name("id", &id.unwrap_or_else(|| self.generate_id_for(caller)))?;
         self.authorize_subscription(caller, Action::Consume, &id, settings.topics.as_deref())?;
-        let definition = settings.validate(&self.view())?;
+        let definition = settings.validate(&self.view(), GroupConfig::default())?;
         self.catch_up_view().await;
         if self.view().is_group(&id) {
             return Err(GroupError::Exists(id).into());
@@ -94,8 +95,7 @@ impl Service {
         if definition.topics.is_none() {
             return Err(ServiceError::invalid("topics", "a new consumer group needs topics"));
         }
-        let default = self.view().defaults().group();
-        let wanted = (definition.delivery.over(&default), definition.config.clone());
+        let wanted = (definition.delivery.over(&Delivery::default()), definition.config.clone());
         self.ensure_group(caller, &id, definition).await?;
         let info = self.describe_group(caller, &id).await?;
         // A concurrent request may have created the group first.
@@ -117,7 +117,7 @@ impl Service {
         found.map(drop).ok_or_else(|| GroupError::NoGroup(id.clone()).into())
     }
 
-    /// Replaces the settings of a group. Omitted ones take their defaults, except for the topics.
+    /// Changes the topics and settings of a group. Omitted ones keep their values.
     pub async fn configure_group(
         &self,
         caller: &Caller,
@@ -125,29 +125,24 @@ impl Service {
         mut settings: GroupSettings,
     ) -> Result<GroupInfo, ServiceError> {
         self.authorize_subscription(caller, Action::Manage, id, settings.topics.as_deref())?;
+        // The change repeats what the request omits, so a stale view would undo other changes.
+        self.catch_up_view().await;
         // A Kafka group may have no topics, and clients send back the list that they have read.
         if self.view().subscriptions.get(id).is_some_and(|group| group.topics.is_empty()) {
             settings.topics.take_if(|topics| topics.is_empty());
         }
-        let GroupDefinition { topics, from, delivery, config } = settings.validate(&self.view())?;
         let current = self.find_group(id).await?;
+        let view = self.view();
+        let GroupDefinition { topics, from, delivery, config } =
+            settings.validate(&view, view.group(id).unwrap_or_default())?;
         let topics = topics.unwrap_or_else(|| current.topics.clone());
         self.authorize(caller, Need::Subscription(Action::Manage, id))?;
         let authorized = self.authorize_auto_creation(caller, &topics).await?;
-        let Delivery { ack_wait, max_deliver, backoff, filter, expires } =
-            delivery.over(&self.view().defaults().group());
-        let replacement = DeliveryPatch {
-            ack_wait: Some(ack_wait),
-            max_deliver: Some(max_deliver),
-            backoff: Some(backoff),
-            filter: Some(filter),
-            expires: Some(expires),
-        };
         let created = self.implicit_topics(&topics);
         let request = ControlRequest::ConfigureGroup {
             id: id.clone(),
             topics,
-            delivery: replacement,
+            delivery: delivery.clone(),
             config: config.clone(),
         };
         let change = self.change_metadata(self.creating_only(authorized, request));
@@ -263,21 +258,25 @@ impl Service {
 }
 
 impl GroupSettings {
-    fn validate(self, view: &View) -> Result<GroupDefinition, ServiceError> {
+    /// Takes the omitted settings of the membership from `base`.
+    fn validate(self, view: &View, base: GroupConfig) -> Result<GroupDefinition, ServiceError> {
         let Self { topics, from, delivery, session_timeout, metadata } = self;
         let mut topics = topics.map(|names| parse_patterns(view, &names)).transpose()?;
         if let Some(topics) = &mut topics {
             topics.sort();
             topics.dedup();
         }
+        let metadata = metadata.unwrap_or(base.metadata);
         let bytes: usize = metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
         if bytes > GROUP_METADATA_BYTES_MAX {
             let reason =
                 format!("keys and values must total at most {GROUP_METADATA_BYTES_MAX} bytes");
             return Err(ServiceError::invalid("metadata", reason));
         }
-        let session_timeout =
-            check_session_timeout(session_timeout.unwrap_or(SESSION_TIMEOUT_DEFAULT))?;
+        let session_timeout = match session_timeout {
+            Some(given) => check_session_timeout(given.unwrap_or(SESSION_TIMEOUT_DEFAULT))?,
+            None => base.session_timeout,
+        };
         let config = GroupConfig { session_timeout, metadata };
         Ok(GroupDefinition { topics, from, delivery: delivery.validate()?, config })
     }

@@ -9,7 +9,7 @@ use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::subscription::{
-    DeliveryPatch, SUBSCRIPTION_TOPICS_MAX, StartFrom, Subscription,
+    DeliveryPatch, EXPIRES_TEMPORARY, SUBSCRIPTION_TOPICS_MAX, StartFrom, Subscription,
 };
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{PartitionId, SubscriptionId, TopicName};
@@ -24,6 +24,8 @@ use crate::{Caller, Service, ServiceError};
 pub struct NewSubscription {
     id: SubscriptionId,
     topics: Vec<TopicPattern>,
+    /// Whether the node generated the id.
+    is_generated: bool,
 }
 
 /// A subscription that exists, and whose start position is fixed.
@@ -55,10 +57,11 @@ impl Service {
         id: Option<String>,
         topics: &[String],
     ) -> Result<NewSubscription, ServiceError> {
+        let is_generated = id.is_none();
         let id = id.unwrap_or_else(|| self.generate_id_for(caller));
         let id = id.parse().map_err(|error| ServiceError::invalid("id", error))?;
         self.authorize_subscription(caller, Action::Consume, &id, Some(topics))?;
-        Ok(NewSubscription { id, topics: parse_patterns(&self.view(), topics)? })
+        Ok(NewSubscription { id, topics: parse_patterns(&self.view(), topics)?, is_generated })
     }
 
     /// Creates a subscription, or finds an equal one with the same id.
@@ -69,8 +72,12 @@ impl Service {
         from: StartFrom,
         settings: DeliverySettings,
     ) -> Result<SubscribeOutcome, ServiceError> {
-        let NewSubscription { id, topics } = subscription;
-        let delivery = settings.validate()?;
+        let NewSubscription { id, topics, is_generated } = subscription;
+        let mut delivery = settings.validate()?;
+        if is_generated {
+            // A client that restarts gets another id, and nobody would delete this subscription.
+            delivery.expires = delivery.expires.or(Some(EXPIRES_TEMPORARY));
+        }
         let mut authorized = Vec::new();
         if !self.view().subscriptions.contains_key(&id) {
             authorized = self.authorize_auto_creation(caller, &topics).await?;

@@ -1,4 +1,4 @@
-//! Creating, describing, replacing and deleting quotas.
+//! Creating, describing, changing and deleting quotas.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,16 +18,34 @@ use crate::{Caller, Service, ServiceError};
 /// The maximum number of topic patterns of a quota.
 pub const QUOTA_TOPICS_MAX: usize = 100;
 
-/// A quota as a client sent it, before validation.
+/// A quota as a client sent it, before validation. An existing quota keeps what is `None`.
 pub struct QuotaSettings {
-    /// The selector of principals; `None` selects all.
+    /// The selector of principals; by default, all.
     pub principal: Option<String>,
-    /// The topic patterns; `None` selects all topics except system topics.
+    /// The topic patterns; by default, all topics except system topics.
     pub topics: Option<Vec<String>>,
     /// Whether all that it matches share one budget.
-    pub is_shared: bool,
+    pub is_shared: Option<bool>,
     /// The limits to enforce.
-    pub limits: QuotaLimits,
+    pub limits: LimitSettings,
+}
+
+/// The [`QuotaLimits`] in a request. `None` omits a limit, and `Some(None)` removes it.
+pub struct LimitSettings {
+    /// Published messages per second.
+    pub publish_message_rate: Option<Option<u64>>,
+    /// Published bytes per second.
+    pub publish_byte_rate: Option<Option<u64>>,
+    /// Consumed messages per second.
+    pub consume_message_rate: Option<Option<u64>>,
+    /// Consumed bytes per second.
+    pub consume_byte_rate: Option<Option<u64>>,
+    /// Open connections.
+    pub connections: Option<Option<u64>>,
+    /// Topics that match the quota's patterns.
+    pub topics: Option<Option<u64>>,
+    /// Bytes stored in the topics that match the quota's patterns.
+    pub stored_bytes: Option<Option<u64>>,
 }
 
 /// A quota, and its usage by all principals together.
@@ -74,23 +92,27 @@ impl Service {
         settings: QuotaSettings,
     ) -> Result<QuotaInfo, ServiceError> {
         self.authorize(caller, Need::Cluster(ClusterAccess::Admin))?;
-        let check = |policy: &AccessPolicy, name: &AccessName| match find(policy, name) {
+        let quota = settings.validate(&name, None)?;
+        self.store_quota(|policy| match find(policy, &name) {
             Ok(_) => Err(ServiceError::Conflict(format!("quota '{name}' already exists"))),
-            Err(_) => Ok(()),
-        };
-        self.store_quota(settings.validate(name)?, check).await
+            Err(_) => Ok(quota.clone()),
+        })
+        .await
     }
 
-    /// Replaces an existing quota. A rate that changes starts with a full budget.
-    pub async fn replace_quota(
+    /// Changes an existing quota. A rate that changes starts with a full budget.
+    pub async fn update_quota(
         &self,
         caller: &Caller,
         name: AccessName,
         settings: QuotaSettings,
     ) -> Result<QuotaInfo, ServiceError> {
         self.authorize(caller, Need::Cluster(ClusterAccess::Admin))?;
-        self.store_quota(settings.validate(name)?, |policy, name| find(policy, name).map(drop))
-            .await
+        self.store_quota(|policy| {
+            let old: &Quota = find(policy, &name)?;
+            settings.validate(&name, Some(old))
+        })
+        .await
     }
 
     /// Deletes a quota.
@@ -126,11 +148,10 @@ impl Service {
 
     async fn store_quota(
         &self,
-        quota: Quota,
-        check: impl Fn(&AccessPolicy, &AccessName) -> Result<(), ServiceError>,
+        plan: impl Fn(&AccessPolicy) -> Result<Quota, ServiceError>,
     ) -> Result<QuotaInfo, ServiceError> {
-        let put = || (AccessEdit::from(AccessRecord::Quota(quota.clone())), ());
-        self.edit_access(|policy| check(policy, &quota.name).map(|()| put())).await?;
+        let put = |quota: Quota| (AccessEdit::from(AccessRecord::Quota(quota.clone())), quota);
+        let quota = self.edit_access(|policy| plan(policy).map(put)).await?;
         if quota.limits.stored_bytes.is_some() {
             self.start_measuring(&mut self.lock_usage().0.storage);
         }
@@ -170,20 +191,21 @@ impl Service {
 }
 
 impl QuotaSettings {
-    fn validate(self, name: AccessName) -> Result<Quota, ServiceError> {
-        let Self { principal, topics, is_shared, limits } = self;
-        let principal = principal.map_or(Ok(Selector::everyone()), |text| text.parse());
-        let principal = principal.map_err(|error| ServiceError::invalid("principal", error))?;
-        let topics = topics.unwrap_or_else(|| vec![">".to_owned()]);
-        if !(1..=QUOTA_TOPICS_MAX).contains(&topics.len()) {
-            let reason = format!("a quota needs 1 to {QUOTA_TOPICS_MAX} patterns");
-            return Err(ServiceError::invalid("topics", reason));
-        }
-        let parse = |text: &String| {
-            let invalid = |error| ServiceError::invalid("topics", format!("'{text}': {error}"));
-            text.parse::<GrantPattern>().map_err(invalid)
+    fn validate(&self, name: &AccessName, old: Option<&Quota>) -> Result<Quota, ServiceError> {
+        let principal = match (&self.principal, old) {
+            (Some(text), _) => {
+                text.parse().map_err(|error| ServiceError::invalid("principal", error))?
+            }
+            (None, Some(old)) => old.principal.clone(),
+            (None, None) => Selector::everyone(),
         };
-        let topics = topics.iter().map(parse).collect::<Result<_, _>>()?;
+        let topics = match (&self.topics, old) {
+            (Some(texts), _) => parse_topics(texts)?,
+            (None, Some(old)) => old.topics.clone(),
+            (None, None) => parse_topics(&[">".to_owned()])?,
+        };
+        let is_shared = self.is_shared.unwrap_or(old.is_some_and(|old| old.is_shared));
+        let limits = self.limits.over(old.map(|old| old.limits).unwrap_or_default());
         for limit in Limit::ALL {
             let min = u64::from(limit.is_rate());
             if limit.of(&limits).is_some_and(|value| !(min..=NUMBER_MAX).contains(&value)) {
@@ -191,8 +213,34 @@ impl QuotaSettings {
                 return Err(ServiceError::invalid(limit.name(), reason));
             }
         }
-        Ok(Quota { name, principal, topics, is_shared, limits })
+        Ok(Quota { name: name.clone(), principal, topics, is_shared, limits })
     }
+}
+
+impl LimitSettings {
+    fn over(&self, old: QuotaLimits) -> QuotaLimits {
+        QuotaLimits {
+            publish_message_rate: self.publish_message_rate.unwrap_or(old.publish_message_rate),
+            publish_byte_rate: self.publish_byte_rate.unwrap_or(old.publish_byte_rate),
+            consume_message_rate: self.consume_message_rate.unwrap_or(old.consume_message_rate),
+            consume_byte_rate: self.consume_byte_rate.unwrap_or(old.consume_byte_rate),
+            connections: self.connections.unwrap_or(old.connections),
+            topics: self.topics.unwrap_or(old.topics),
+            stored_bytes: self.stored_bytes.unwrap_or(old.stored_bytes),
+        }
+    }
+}
+
+fn parse_topics(texts: &[String]) -> Result<Vec<GrantPattern>, ServiceError> {
+    if !(1..=QUOTA_TOPICS_MAX).contains(&texts.len()) {
+        let reason = format!("a quota needs 1 to {QUOTA_TOPICS_MAX} patterns");
+        return Err(ServiceError::invalid("topics", reason));
+    }
+    let parse = |text: &String| {
+        let invalid = |error| ServiceError::invalid("topics", format!("'{text}': {error}"));
+        text.parse::<GrantPattern>().map_err(invalid)
+    };
+    texts.iter().map(parse).collect()
 }
 
 fn find<'a>(policy: &'a AccessPolicy, name: &AccessName) -> Result<&'a Arc<Quota>, ServiceError> {

@@ -47,9 +47,9 @@ impl Service {
         }
         let view = self.view();
         let is_unchanged = DeadLetterRoute::of(&view, topic).is_some_and(|it| it.target == *target);
-        // A replacement repeats every setting. It must not lend its grants to a paused route.
-        let keeps_owner =
-            mode == ConfigureMode::Replace || !self.may_copy_dead_letters(caller, topic, target);
+        // A PUT may repeat every setting. It must not lend its grants to a paused route.
+        let keeps_owner = mode == ConfigureMode::CreateOrUpdate
+            || !self.may_copy_dead_letters(caller, topic, target);
         if is_unchanged && keeps_owner {
             return Ok(None);
         }

@@ -4,6 +4,7 @@ pub mod auto_split;
 mod dead_letter_retention;
 mod dead_letter_route;
 mod names;
+mod reset;
 pub mod resize;
 pub mod topic_change;
 pub mod topic_settings;
@@ -25,6 +26,7 @@ use sprawl_io::partition_stats::PartitionStats;
 use crate::authorization::{Need, Visibility};
 use crate::cluster::node::StatsByPartition;
 use crate::schemas::missing_subject_warning;
+use crate::topics::reset::Reset;
 use crate::topics::topic_change::TopicChange;
 use crate::topics::topic_settings::{PartitioningSettings, TopicSettings, is_dead_letter_topic};
 use crate::{Caller, Protocol, Service, ServiceError, response};
@@ -56,14 +58,14 @@ pub struct PartitionInfo {
     pub stats: Option<PartitionStats>,
 }
 
-/// Selects how a configure request treats omitted settings and a missing topic.
+/// Selects how a configure request treats a missing topic. Omitted settings keep their values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConfigureMode {
-    /// Creates the topic if needed, and resets omitted settings to their defaults.
-    Replace,
-    /// Requires the topic to exist, and keeps omitted settings.
+    /// Creates the topic if needed.
+    CreateOrUpdate,
+    /// Requires the topic to exist.
     Update,
-    /// Creates the topic. If another request has just done so, keeps omitted settings.
+    /// Creates the topic. If another request has just done so, updates it.
     Create,
 }
 
@@ -71,6 +73,8 @@ pub enum ConfigureMode {
 pub struct ConfigureTarget {
     /// The name of the compression to set, if any.
     pub compression: Option<String>,
+    /// The names of the settings that return to their defaults, unless the request sets them.
+    pub reset: Vec<String>,
     name: TopicName,
     mode: ConfigureMode,
 }
@@ -140,7 +144,7 @@ impl Service {
         } else if is_reserved(&view, &name) {
             return Err(ServiceError::invalid("topic", RESERVED_NAME));
         }
-        Ok(ConfigureTarget { name, mode, compression: None })
+        Ok(ConfigureTarget { name, mode, compression: None, reset: Vec::new() })
     }
 
     /// Creates a topic, or changes its settings and grows it. A rejected request changes nothing.
@@ -150,11 +154,15 @@ impl Service {
         caller: &Caller,
         target: ConfigureTarget,
         settings: TopicSettings,
-        partitioning: PartitioningSettings,
+        mut partitioning: PartitioningSettings,
         subject: Option<Option<String>>,
     ) -> Result<ConfigureOutcome, ServiceError> {
         self.authorize(caller, Need::Topics(Action::Manage, target.name.as_str()))?;
-        let ConfigureTarget { name, mode, compression } = target;
+        let ConfigureTarget { name, mode, compression, reset } = target;
+        let reset = Reset::new(reset)?;
+        let compression = reset.resolve("compression", compression, "producer".to_owned());
+        let subject = reset.resolve("schema", subject, None);
+        partitioning.auto_split = reset.resolve("auto_split", partitioning.auto_split, None);
         let patch = settings.validate()?;
         if patch.pinned == Some(Some(Tier::Cloud)) {
             self.archive()?;
@@ -163,7 +171,7 @@ impl Service {
             || partitioning.auto_split.is_some()
             || compression.is_some()
             || matches!(subject, Some(Some(_)))
-            || patch.compaction == Some(true) && self.check_compaction().is_err()
+            || patch.compaction == Some(true)
         {
             self.await_first_level().await;
         }
@@ -175,11 +183,12 @@ impl Service {
             ownership = self.claim_dead_letter_route(caller, &name, target, mode).await?;
             check_dead_letter_route(&self.view(), &name, target)?;
         }
-        let reset = mode == ConfigureMode::Replace;
         let view = self.view();
-        let mut change = TopicChange::plan(&view, name.clone(), (patch, partitioning), reset)?;
+        let complete = reset.complete(&view, &name, patch.clone());
+        let mut change = TopicChange::plan(&view, name.clone(), (complete, partitioning))?;
         change.ownership = ownership;
-        change.keep_limits(&view);
+        change.keep_limits(&view, &patch);
+        change.inherit(reset.inherited(&patch));
         self.include_dead_letters(caller, &mut change);
         compression.iter().try_for_each(|name| change.compress(&view, name))?;
         if let Some(subject) = subject {

@@ -5,7 +5,9 @@
 
 use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{ClusterDefaults, SettingUpdate, View, compression_update};
+use sprawl_core::cluster::metadata::{
+    ClusterDefault, ClusterDefaults, SettingUpdate, View, compression_update,
+};
 use sprawl_core::cluster::topic::{ConfigPatch, Resize, Routing, TopicConfig};
 use sprawl_core::error::{Refused, ResizeError};
 use sprawl_core::ids::TopicName;
@@ -32,29 +34,27 @@ pub struct TopicChange {
     /// The dead-letter topics that take the retention time of `config`.
     overtaken: Vec<TopicName>,
     patch: ConfigPatch,
-    reset: bool,
     auto_split: Vec<SettingUpdate>,
     /// The subject that the topic is to require. `None` keeps the current one.
     subject: Option<Option<String>>,
     compression: Option<SettingUpdate>,
     own_limits: Vec<SettingUpdate>,
+    /// The settings that are to count as defaults again.
+    inherited: Vec<ClusterDefault>,
     /// The write that records the owner of the dead-letter target in `patch`.
     pub(super) ownership: Option<SettingUpdate>,
 }
 
 impl TopicChange {
-    /// Checks the request as a whole. With `reset`, omitted settings take their defaults.
+    /// Checks the request as a whole. Omitted settings keep their values.
     pub fn plan(
         view: &View,
         name: TopicName,
         (mut patch, partitioning): (ConfigPatch, PartitioningSettings),
-        reset: bool,
     ) -> Result<Self, ServiceError> {
         let refuse = |error| Err(Refused::Resize(error).into());
         let existing = view.topics.get(&name).map(|topic| &topic.config);
-        let default = view.topic_defaults(&name, patch.replication);
-        let base = if reset { &default } else { existing.unwrap_or(&default) };
-        let config = patch.apply(base);
+        let config = view.patched_config(&name, &patch);
         let named_routing = partitioning.routing.as_deref().map(parse_routing).transpose()?;
         let routing = named_routing.unwrap_or(view.routing(&name));
         let count = patch.partitions.or(existing.map(|config| config.partitions));
@@ -66,10 +66,9 @@ impl TopicChange {
                 Some(limits.validate(floor.unwrap_or_else(|| keyed_count(view, &name, count)))?)
             }
             Some(None) => None,
-            None if reset => None,
             None => current,
         };
-        if let Some((min_in_sync, replication)) = view.min_in_sync_conflict(&name, &patch, reset) {
+        if let Some((min_in_sync, replication)) = view.min_in_sync_conflict(&name, &patch, false) {
             return Err(Refused::MinInSyncAboveReplication { min_in_sync, replication }.into());
         }
         if existing.is_some() && routing != view.routing(&name) {
@@ -110,21 +109,23 @@ impl TopicChange {
             defaults: view.defaults(),
             overtaken: Vec::new(),
             patch,
-            reset,
             auto_split,
             subject: None,
             compression: None,
             own_limits: Vec::new(),
+            inherited: Vec::new(),
             ownership: None,
         })
     }
 
-    /// Keeps the limits that the request names from following the cluster's defaults.
-    pub(crate) fn keep_limits(&mut self, view: &View) {
-        let routing = self.creation.as_ref().map(|(_, routing)| *routing);
-        if routing.unwrap_or(view.routing(&self.name)) == Routing::Modulo {
-            self.own_limits = view.own_limits(&self.name, &self.patch);
-        }
+    /// Keeps the limits that the request states from counting as defaults.
+    pub(crate) fn keep_limits(&mut self, view: &View, stated: &ConfigPatch) {
+        self.own_limits = view.own_limits(&self.name, stated);
+    }
+
+    /// Makes these settings count as defaults again.
+    pub fn inherit(&mut self, settings: impl IntoIterator<Item = ClusterDefault>) {
+        self.inherited.extend(settings);
     }
 
     /// Adds a change of the compression. `producer` stores batches as they arrive.
@@ -157,7 +158,7 @@ impl TopicChange {
 impl Service {
     /// Commits the steps of a change, and waits a few seconds for the key ranges that it moves.
     pub async fn change_topic(&self, change: TopicChange) -> Result<(), ServiceError> {
-        let TopicChange { name, creation, growth, patch, reset, ownership, .. } = change;
+        let TopicChange { name, creation, growth, patch, ownership, .. } = change;
         if patch.compaction == Some(true) {
             self.check_compactable(&name).await?;
         }
@@ -175,7 +176,8 @@ impl Service {
         if let Some(ownership) = ownership {
             if !self.view().topics.contains_key(&name) {
                 let patch = ConfigPatch { dead_letter_topic: None, ..patch.clone() };
-                let request = ControlRequest::ConfigureTopic { name: name.clone(), patch, reset };
+                let request =
+                    ControlRequest::ConfigureTopic { name: name.clone(), patch, reset: false };
                 self.change_metadata(request).await?;
                 has_begun = true;
             }
@@ -193,13 +195,16 @@ impl Service {
             has_begun = true;
         }
         // After a creation, this has an effect only if another request created the topic first.
-        let request = ControlRequest::ConfigureTopic { name: name.clone(), patch, reset };
+        let request = ControlRequest::ConfigureTopic { name: name.clone(), patch, reset: false };
         let configured = self.change_metadata(request).await;
         configured.map_err(|error| if has_begun { incomplete(&error) } else { error })?;
         // The view has the change above, and so every earlier change of the subject.
         let required = change.subject.and_then(|new| requirement_update(&self.view(), &name, new));
         let mut updates: Vec<_> =
             change.auto_split.into_iter().chain(required).chain(change.compression).collect();
+        for setting in change.inherited {
+            updates.extend(self.view().mark_removal(&name, setting));
+        }
         updates.extend(change.own_limits);
         if !updates.is_empty() {
             let stored = self.change_metadata(ControlRequest::Set(updates)).await;

@@ -219,14 +219,15 @@ pub(super) struct BackupScheduleSettings {
     /// Interval between two backups.
     #[schema(value_type = schema::Span, inline)]
     pub(super) every: Span,
-    /// Number of its backups to keep. Defaults to 7.
+    /// Number of its backups to keep. If omitted, it stays as it is, or is 7 for a new schedule.
     #[serde(default, deserialize_with = "integer::optional")]
     #[schema(minimum = 1, maximum = 1000)]
     pub(super) keep: Option<u32>,
-    /// `s3://BUCKET/PREFIX`, or the absolute path of a folder that all nodes share. Defaults to the
-    /// object store.
-    #[serde(default)]
-    pub(super) location: Option<String>,
+    /// `s3://BUCKET/PREFIX`, or the absolute path of a folder that all nodes share. `null` means
+    /// the object store, which is the default. If omitted, it stays as it is.
+    #[serde(default, deserialize_with = "given")]
+    #[schema(value_type = Option<String>)]
+    pub(super) location: Option<Option<String>>,
 }
 
 /// The schedules.

@@ -23,9 +23,6 @@ use documents::{
     RestoreRequest, RestoredName,
 };
 
-/// The number of its backups that a schedule keeps by default.
-const KEEP_DEFAULT: u32 = 7;
-
 /// The query parameters that say where a backup is.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -322,7 +319,7 @@ pub(super) async fn put_backup_schedule(
     let name = name.parse()?;
     let BackupScheduleSettings { every, keep, location } =
         decode::parse(&body::read(&service, request).await?.bytes)?;
-    let new = NewSchedule { every: every.0, keep: keep.unwrap_or(KEEP_DEFAULT), location };
+    let new = NewSchedule { every: every.0, keep, location };
     let schedule = backups.put_schedule(&caller, name, new).await?;
     Ok(json(StatusCode::OK, &BackupSchedule::new(schedule, &backups.failing_schedules())))
 }

@@ -45,8 +45,7 @@ pub(crate) struct DefaultsChange {
     #[serde(default, deserialize_with = "byte_size::size_or_null")]
     #[schema(value_type = Option<byte_size::MessageSize>, inline)]
     max_message_bytes: Option<Option<u32>>,
-    /// Time without use after which a consumer group and its offsets are deleted. `null` means
-    /// never.
+    /// Time without use after which a Kafka group and its offsets are deleted. `null` means never.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<schema::Span>, inline)]
     group_expires: Option<Option<Span>>,
@@ -70,7 +69,7 @@ pub(crate) struct DefaultsDocument {
     retention_bytes: Option<u64>,
     /// Maximum payload size in bytes. `null` means that only the node's limit applies.
     max_message_bytes: Option<u32>,
-    /// Seconds without use after which a consumer group is deleted. `null` means never.
+    /// Seconds without use after which a Kafka group is deleted. `null` means never.
     group_expires: Option<f64>,
     /// Names of the fields that have been set. The others have their built-in values.
     configured: Vec<String>,
@@ -91,7 +90,7 @@ pub(crate) async fn get_defaults(
 
 /// Changes the defaults for topics and consumer groups.
 ///
-/// New topics and groups take them. Existing topics with `modulo` routing and the groups of Kafka
+/// New topics and Kafka groups take them. Existing topics with `modulo` routing and the groups of Kafka
 /// clients follow too, unless they have their own value. A lower retention deletes their messages.
 #[utoipa::path(
     patch, path = "/cluster/defaults", tag = "cluster",

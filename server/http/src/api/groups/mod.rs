@@ -249,7 +249,7 @@ pub(super) async fn get_group(
     Ok(json(StatusCode::OK, &group))
 }
 
-/// Replaces the topics and settings of a consumer group, which keeps its members and offsets.
+/// Changes the topics and settings of a consumer group, which keeps its members and offsets.
 #[utoipa::path(
     put, path = "/consumer-groups/{id}", tag = "groups", request_body = ConsumerGroupSettings,
     params(("id" = inline(schema::Name), Path, description = "Group id")),

@@ -10,15 +10,16 @@ use sprawl_server_service::groups::GroupSettings;
 use utoipa::ToSchema;
 
 use crate::api::codec::bounded_list::BoundedList;
-use crate::api::codec::schema::given;
+use crate::api::codec::schema::{given, nullable_duration};
 use crate::api::codec::{integer, schema};
 use crate::api::subscriptions::delivery_settings::{Backoff, SubscriptionPatch};
 use crate::api::subscriptions::filter::Filter;
 use crate::api::subscriptions::start_position::StartText;
 use crate::problem::Problem;
 
-/// The topics and settings of a consumer group. Omitted settings take their defaults. The
-/// read-only fields of a group are ignored, so that a client can send back what it has read.
+/// The topics and settings of a consumer group. An omitted setting keeps its value, and `null`
+/// restores its default. The read-only fields of a group are ignored, so that a client can send
+/// back what it has read.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ConsumerGroupSettings {
@@ -37,28 +38,30 @@ pub(crate) struct ConsumerGroupSettings {
     #[schema(value_type = schema::Beginning, inline, required = false)]
     from: Option<StartText>,
     /// Session timeout of members that do not set their own, from 1s to 1h. Defaults to 30s.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<schema::Span>, inline)]
-    session_timeout: Option<Span>,
+    session_timeout: Option<Option<Span>>,
     /// Labels for the group's users, up to 16 KiB in total.
-    #[serde(default)]
-    metadata: Option<BTreeMap<String, String>>,
+    #[serde(default, deserialize_with = "given")]
+    #[schema(value_type = Option<BTreeMap<String, String>>)]
+    metadata: Option<Option<BTreeMap<String, String>>>,
     /// Time within which a member must acknowledge a message. Defaults to 30s.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<schema::Span>, inline)]
-    ack_wait: Option<Span>,
+    ack_wait: Option<Option<Span>>,
     /// Number of deliveries after which a message is dead-lettered. Defaults to 5.
-    #[serde(default, deserialize_with = "integer::optional")]
-    #[schema(minimum = 1, maximum = 10_000)]
-    max_deliver: Option<u64>,
+    #[serde(default, deserialize_with = "integer::nullable")]
+    #[schema(value_type = Option<u64>, minimum = 1, maximum = 10_000)]
+    max_deliver: Option<Option<u64>>,
     /// Delays before redeliveries. They also hold back the later messages of the same key.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<Vec<schema::Span>>, inline)]
-    backoff: Option<Backoff>,
+    backoff: Option<Option<Backoff>>,
     /// Selects the messages that the group receives. Defaults to all.
-    #[serde(default)]
-    filter: Option<Filter>,
-    /// Idle time after which the group is deleted. Defaults to 7d; `null` means never.
+    #[serde(default, deserialize_with = "given")]
+    #[schema(value_type = Option<Filter>)]
+    filter: Option<Option<Filter>>,
+    /// Idle time after which the group is deleted. Defaults to `null`, which means never.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<schema::Span>, inline)]
     expires: Option<Option<Span>>,
@@ -96,17 +99,13 @@ impl TryFrom<ConsumerGroupSettings> for GroupSettings {
 
     fn try_from(body: ConsumerGroupSettings) -> Result<Self, Problem> {
         let ConsumerGroupSettings { ack_wait, max_deliver, backoff, filter, expires, .. } = body;
-        let ack_wait = Some(ack_wait);
-        let max_deliver = Some(max_deliver);
-        let backoff = Some(backoff);
-        let filter = Some(filter);
         Ok(Self {
             topics: body.topics.map(|topics| topics.0),
             from: body.from.map_or(Ok(StartFrom::Latest), StartText::parse)?,
             delivery: SubscriptionPatch { ack_wait, max_deliver, backoff, filter, expires }
                 .try_into()?,
-            session_timeout: body.session_timeout.map(|span| span.0),
-            metadata: body.metadata.unwrap_or_default(),
+            session_timeout: nullable_duration(body.session_timeout),
+            metadata: body.metadata.map(Option::unwrap_or_default),
         })
     }
 }

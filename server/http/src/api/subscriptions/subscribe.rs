@@ -1,8 +1,6 @@
 //! POST /subscribe: creates a durable subscription, or joins a consumer group. The start
 //! position is fixed before the response is sent.
 
-use std::collections::BTreeMap;
-
 use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -67,7 +65,8 @@ pub(crate) struct Subscribe {
     /// Delivers only the messages that match. Defaults to all messages.
     #[serde(default)]
     filter: Option<Filter>,
-    /// Idle time after which the subscription is deleted. Defaults to 7d; `null` means never.
+    /// Idle time after which the subscription is deleted. `null` means never, which is the default
+    /// unless the node generates the id: then it is 7d.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<schema::Span>, inline)]
     expires: Option<Option<Span>>,
@@ -202,8 +201,7 @@ async fn join(
     let session_timeout = params.session_timeout.take().map(|span| span.0);
     let (from, delivery) = params.into_settings()?;
     let delivery = delivery.try_into()?;
-    let settings =
-        GroupSettings { topics, from, delivery, session_timeout: None, metadata: BTreeMap::new() };
+    let settings = GroupSettings { topics, from, delivery, session_timeout: None, metadata: None };
     let request = JoinRequest { group, instance, session_timeout, settings };
     let (info, ignored) = service.join_group(caller, request).await?;
     Ok(Subscribed {

@@ -24,12 +24,11 @@ use crate::api::codec::{body, byte_size, decode, integer, schema};
 use crate::api::json;
 use crate::problem::{Kind, Problem, ProblemDocument};
 
-/// Topic settings. An omitted field keeps its value (PATCH) or takes its default (PUT).
+/// Topic settings. An omitted field keeps its value, or takes its default in a new topic.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Wishes {
-    /// Number of partitions. A higher number grows the topic, and a lower one is rejected. An
-    /// existing topic keeps its number if this is omitted.
+    /// Number of partitions. A higher number grows the topic, and a lower one is rejected.
     #[serde(default, deserialize_with = "integer::optional")]
     #[schema(minimum = 1, maximum = 1024)]
     partitions: Option<u32>,
@@ -48,7 +47,8 @@ pub(crate) struct Wishes {
     #[serde(default)]
     #[schema(pattern = "^(fsync|replicated|leader)$")]
     durability: Option<String>,
-    /// Minimum time for which messages are retained. `null` means forever.
+    /// Minimum time for which messages are retained. `null` means forever, which is the default of
+    /// a compacted topic.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<schema::Span>, inline)]
     retention: Option<Option<Span>>,
@@ -74,8 +74,7 @@ pub(crate) struct Wishes {
     /// is removed if its newest message is a tombstone.
     #[serde(default)]
     compaction: Option<bool>,
-    /// The compression of new batches on disk. `producer` stores them as they arrive. An existing
-    /// topic keeps its value if this is omitted.
+    /// The compression of new batches on disk. `producer` stores them as they arrive.
     #[serde(default)]
     #[schema(pattern = "^(producer|uncompressed|gzip|snappy|lz4|zstd)$")]
     compression: Option<String>,
@@ -98,6 +97,10 @@ pub(crate) struct Wishes {
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<TopicSchema>)]
     schema: Option<Option<TopicSchema>>,
+    /// Names of the fields that return to their defaults, unless the request sets them. Not
+    /// `partitions` or `routing`.
+    #[serde(default)]
+    reset: Vec<String>,
 }
 
 /// The schema that a topic requires.
@@ -190,15 +193,15 @@ impl From<Wishes> for TopicSettings {
     }
 }
 
-/// Creates a topic or replaces its settings.
+/// Creates a topic or changes its settings.
 ///
-/// Omitted settings take their defaults, except for `partitions`, `routing` and `compression`.
+/// An existing topic keeps the settings that the request omits.
 #[utoipa::path(
     put, path = "/topics/{topic}", tag = "topics",
     params(
         ("topic" = inline(schema::Name), Path, description = "Topic name"),
         ("If-None-Match" = Option<String>, Header,
-            description = "With `*`, the request only creates the topic, and resets no setting"),
+            description = "With `*`, the request only creates the topic"),
     ),
     request_body = Wishes,
     responses(
@@ -219,7 +222,7 @@ pub(crate) async fn put(
 ) -> Result<Response, Problem> {
     // Topics have no entity tags, so no other value can match.
     let only_creates = request.headers().get(IF_NONE_MATCH).is_some_and(|value| value == "*");
-    let mode = if only_creates { ConfigureMode::Create } else { ConfigureMode::Replace };
+    let mode = if only_creates { ConfigureMode::Create } else { ConfigureMode::CreateOrUpdate };
     configure(&service, &caller, topic.topic(&service, &caller)?, request, mode).await
 }
 
@@ -265,12 +268,12 @@ async fn configure(
     }
     let mut body = decode::parse::<Wishes>(&buffered.bytes)?;
     target.compression = body.compression.take();
+    target.reset = std::mem::take(&mut body.reset);
     let partitioning = PartitioningSettings {
         routing: body.routing.take(),
         auto_split: body.auto_split.take().map(|field| field?.0),
     };
-    let schema = body.schema.take().or((mode == ConfigureMode::Replace).then_some(None));
-    let subject = schema.map(|schema| Some(schema?.subject));
+    let subject = body.schema.take().map(|schema| Some(schema?.subject));
     let ConfigureOutcome { view, topic, warnings } =
         service.configure_topic(caller, target, body.into(), partitioning, subject).await?;
     Ok(json(StatusCode::OK, &Config { warnings, ..Config::of(&view, &topic) }))

@@ -188,7 +188,11 @@ impl Kafka {
         view.validate_settings(&updates).map_err(Refused::Settings)?;
         let is_changed = patch != ConfigPatch::default();
         let partitioning = PartitioningSettings { routing: None, auto_split: None };
-        let mut change = TopicChange::plan(&view, name.clone(), (patch, partitioning), false)?;
+        let mut change = TopicChange::plan(&view, name.clone(), (patch, partitioning))?;
+        let is_unset = |config: &str| overrides.get(config).is_none();
+        change.inherit(
+            ClusterDefault::ALL.into_iter().filter(|it| it.topic_config().is_some_and(is_unset)),
+        );
         self.service.include_dead_letters(caller, &mut change);
         if validate_only {
             return Ok(());

@@ -186,14 +186,20 @@ impl Overrides {
                 config.replication
             )));
         }
-        Ok(ConfigPatch {
+        let mut patch = ConfigPatch {
             min_in_sync,
             retention: changed(config.retention, retention),
             retention_bytes: changed(config.retention_bytes, bytes),
             message_bytes_max: changed(config.message_bytes_max, message_bytes_max),
             compaction: changed(config.compaction, policy.contains(COMPACT)),
             ..ConfigPatch::default()
-        })
+        };
+        // The start of compaction would lift the limits that the patch omits.
+        if patch.compaction == Some(true) {
+            patch.retention = Some(retention);
+            patch.retention_bytes = Some(bytes);
+        }
+        Ok(patch)
     }
 
     /// Returns the writes that replace the text in `stored` with these configs.

@@ -38,7 +38,7 @@ impl Kafka {
             return Err(AdminError::Replication(reason));
         }
         let partitioning = PartitioningSettings { routing: None, auto_split: None };
-        let change = TopicChange::plan(&view, name.clone(), (patch, partitioning), false)?;
+        let change = TopicChange::plan(&view, name.clone(), (patch, partitioning))?;
         let result = self.service.change_topic(change).await;
         let detail = Some(format!("{factor} replicas"));
         self.audit_topic_change(caller, "AlterPartitionReassignments", name, detail, &result);
