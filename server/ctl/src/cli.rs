@@ -342,6 +342,7 @@ fn execute(mut line: Cli, matches: &ArgMatches, version: &str) -> anyhow::Result
     if let Command::Keyring(command) = line.command {
         return crate::keyring::run(command, line.output);
     }
+    line.credentials.check_none_is_empty()?;
     let profile = line.profile.as_deref().filter(|name| !name.is_empty());
     // A saved profile inherits from another only on request, and not from the shell's.
     let is_explicit = matches.value_source("profile") == Some(ValueSource::CommandLine);

@@ -56,7 +56,11 @@ pub(crate) async fn clients(
     format: Format,
 ) -> anyhow::Result<bool> {
     match command.unwrap_or_else(|| Command::List(Selection::default())) {
-        Command::List(selection) => print(&selection.read(client).await?, format).map(|()| true),
+        Command::List(selection) => {
+            let (connections, is_complete) = selection.read(client).await?;
+            print(&connections, format)?;
+            Ok(is_complete)
+        }
         Command::Close { ids } => {
             let mut has_closed_all = true;
             // A client that has left by itself must not keep the others connected.
@@ -74,10 +78,12 @@ pub(crate) async fn clients(
 }
 
 impl Selection {
-    async fn read(&self, client: &Client) -> anyhow::Result<Vec<Value>> {
+    /// Returns the connections, and whether only an explicit `--limit` left any out.
+    async fn read(&self, client: &Client) -> anyhow::Result<(Vec<Value>, bool)> {
         let limit = self.limit.or(self.all.then_some(PAGE_MAX)).map(|limit| limit.to_string());
         let mut rows = Vec::new();
         let mut after = None::<String>;
+        let mut is_complete = true;
         loop {
             let query = [
                 ("node", self.node_id.as_deref()),
@@ -95,13 +101,16 @@ impl Selection {
             let missing = plain(&page.missing_nodes);
             if !missing.is_empty() {
                 output::warn(&format!("the list lacks nodes that did not respond: {missing}"));
+                is_complete = false;
             }
             after = page.next;
             if after.is_none() {
                 if page.total > rows.len() as u64 {
                     output::warn(&format!("{} connections match; --all lists them", page.total));
+                    // With --all, the total differs only because connections come and go.
+                    is_complete &= self.limit.is_some() || self.all;
                 }
-                return Ok(rows);
+                return Ok((rows, is_complete));
             }
         }
     }

@@ -6,7 +6,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use rustls::{ClientConfig, RootCertStore};
 use sprawl_io::tls::{self, TlsFiles, TlsMaterial};
@@ -17,7 +17,7 @@ const HEADING: &str = "Security options";
 /// The id of `--key`.
 const KEY_ID: &str = "client_key_path";
 
-/// The credentials and trust settings of the client. An empty value counts as unset.
+/// The credentials and trust settings of the client.
 #[derive(Clone, Default, clap::Args)]
 pub(crate) struct Credentials {
     /// The token to authenticate with. Prefer the variable, which is not in the process list
@@ -49,6 +49,25 @@ pub(crate) fn renamed_key_option() -> clap::Arg {
 }
 
 impl Credentials {
+    /// Fails if an option is empty. Otherwise a variable that a script failed to set would make the
+    /// command run with a profile's credentials, with none, or without TLS.
+    pub(crate) fn check_none_is_empty(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.token() != Some(""),
+            "--token (SPRAWL_TOKEN) is empty; give a token, or unset it"
+        );
+        let files = [
+            ("--ca-cert (SPRAWL_CA_CERT)", &self.trusted_ca_path),
+            ("--cert (SPRAWL_CERT)", &self.client_cert_path),
+            ("--key (SPRAWL_KEY)", &self.client_key_path),
+        ];
+        for (option, file) in files {
+            let is_empty = file.as_ref().is_some_and(|file| file.is_empty());
+            ensure!(!is_empty, "{option} is empty; name a file, or unset it");
+        }
+        Ok(())
+    }
+
     /// Returns whether a TLS option is set, which makes `https` the default scheme.
     pub(crate) fn implies_tls(&self) -> bool {
         path(self.trusted_ca_path.as_ref()).or(path(self.client_cert_path.as_ref())).is_some()
@@ -56,7 +75,7 @@ impl Credentials {
 
     /// Returns the token, without the white space that a file or a paste leaves around it.
     pub(crate) fn token(&self) -> Option<&str> {
-        self.bearer_token.as_deref().map(str::trim).filter(|token| !token.is_empty())
+        self.bearer_token.as_deref().map(str::trim)
     }
 
     /// Returns the headers of every request.
@@ -97,7 +116,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// Returns the path of an option, unless it is empty.
+/// Returns the path of an option.
 pub(crate) fn path(value: Option<&OsString>) -> Option<PathBuf> {
-    value.filter(|value| !value.is_empty()).map(PathBuf::from)
+    value.map(PathBuf::from)
 }

@@ -292,6 +292,7 @@ impl DeadLetterQueue {
                      --offsets, and then purge";
             result["has_unverified"] = json!(true);
         }
+        let is_complete = missing.is_empty() && not_found.is_none();
         if !missing.is_empty() {
             let missing = Vec::from_iter(missing);
             text += &format!("; skipped those of missing topics: {}", missing.join(", "));
@@ -303,7 +304,7 @@ impl DeadLetterQueue {
             result["not_found"] = offsets;
         }
         output::result(&result, &text, format)?;
-        Ok(not_found.is_none())
+        Ok(is_complete)
     }
 
     async fn purge(

@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
@@ -15,7 +15,7 @@ use crate::output::{self, Format};
 /// The field of a printed message that replaces the payload if it cannot be decrypted.
 pub(crate) const ERROR_FIELD: &str = "decryption_error";
 
-/// The keyring of a command. An empty value counts as unset.
+/// The keyring of a command.
 #[derive(Debug, Args)]
 pub(crate) struct KeyringOption {
     /// The keyring for end-to-end encryption of payloads; see the keyring command
@@ -33,7 +33,7 @@ pub(crate) struct DecryptionOptions {
     allow_plaintext: bool,
 }
 
-/// Decrypts the messages of a command, and remembers whether any was rejected.
+/// Decrypts the messages of a command, and remembers whether any was unreadable.
 #[derive(Debug)]
 pub(crate) struct Decryptor {
     keyring: Option<Keyring>,
@@ -43,8 +43,12 @@ pub(crate) struct Decryptor {
 
 impl KeyringOption {
     pub(crate) fn load(&self) -> anyhow::Result<Option<Keyring>> {
-        let path = self.keyring.as_ref().filter(|path| !path.is_empty());
-        Ok(path.map(Keyring::load).transpose()?)
+        // A variable that a script failed to set must not turn encryption off.
+        ensure!(
+            self.keyring.as_ref().is_none_or(|path| !path.is_empty()),
+            "--keyring (SPRAWL_KEYRING) is empty; name a file, or unset it"
+        );
+        Ok(self.keyring.as_ref().map(Keyring::load).transpose()?)
     }
 }
 
@@ -59,6 +63,7 @@ impl Decryptor {
     /// Replaces the envelope in a message with its payload. Returns `false` if the keyring rejects
     /// it, after a warning; the message then has [`ERROR_FIELD`] instead of a payload.
     pub(crate) fn decrypt(&mut self, message: &mut Value) -> anyhow::Result<bool> {
+        self.has_failed |= models::Message::read(message).decode_error.is_some();
         let Some(keyring) = &self.keyring else { return Ok(true) };
         let result = keyring.decrypt(&bytes(message, "payload")?, &bytes(message, "key")?);
         let (field, value) = match result.map(String::from_utf8) {
@@ -86,7 +91,7 @@ impl Decryptor {
         Ok(())
     }
 
-    /// Returns whether no message was rejected.
+    /// Returns whether every message could be decrypted and decoded.
     pub(crate) fn accepted_all(&self) -> bool {
         !self.has_failed
     }

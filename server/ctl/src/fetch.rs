@@ -1,13 +1,14 @@
-//! `sprawlctl fetch`: prints the messages of a partition, starting at an offset, without a
-//! subscription.
+//! `sprawlctl fetch`: prints the stored messages of a topic or partition, without a subscription.
 
 use std::time::Duration;
 
+use anyhow::ensure;
 use clap::Args;
+use reqwest::Method;
 use sprawl_core::ids::TopicName;
 use sprawl_server_formats::duration;
 
-use crate::client::Client;
+use crate::client::{Client, RetryingClient};
 use crate::decode::DecodeOption;
 use crate::envelope::DecryptionOptions;
 use crate::models;
@@ -23,7 +24,7 @@ pub(crate) struct Arguments {
     /// The topic
     #[arg(short, long, value_parser = TopicName::parse_any)]
     topic: TopicName,
-    /// The partition number; defaults to 0
+    /// The partition number; defaults to all, one after another
     #[arg(long)]
     partition: Option<u32>,
     /// The first offset to print
@@ -51,7 +52,8 @@ pub(crate) struct Arguments {
     decode: DecodeOption,
 }
 
-/// Prints messages up to the end offset that the partition had at the first read.
+/// Prints messages up to the end offset that each partition had at its first read. Returns whether
+/// none is missing.
 pub(crate) async fn fetch(
     client: Client,
     arguments: Arguments,
@@ -60,43 +62,60 @@ pub(crate) async fn fetch(
     let format = arguments.format.unwrap_or(output);
     let mut decryptor = arguments.decryption.load()?;
     let node = client.with_retries(RETRY_TIMEOUT);
-    let partition = arguments.partition.unwrap_or(0);
-    if let Some(count) = arguments.last {
-        let reader = Reader::at_end(&node, &arguments.topic, partition).await?;
-        for message in reader.decoding(arguments.decode).preceding(&node, count).await? {
-            decryptor.print(message, format)?;
+    let topic = &arguments.topic;
+    let mut wait = arguments.wait;
+    let mut left = arguments.max.unwrap_or(u64::MAX);
+    let mut is_complete = true;
+    for partition in arguments.partitions(&node).await? {
+        if let Some(count) = arguments.last {
+            let reader = Reader::at_end(&node, topic, partition).await?;
+            for message in reader.decoding(arguments.decode).preceding(&node, count).await? {
+                decryptor.print(message, format)?;
+            }
+            continue;
         }
-    } else {
-        let mut reader = Reader::new(&arguments.topic, partition, arguments.offset)
+        let mut reader = Reader::new(topic, partition, arguments.offset)
             .in_zone(arguments.zone.as_deref())
             .decoding(arguments.decode);
-        let mut wait = arguments.wait;
-        let mut left = arguments.max.unwrap_or(u64::MAX);
         // Ignore messages published after the first read, or the command would never end on a
         // busy topic.
         while left > 0 && !reader.is_done() {
-            for message in reader.read(&node, left, wait.take().unwrap_or_default()).await? {
+            let wanted = reader.next;
+            let messages = reader.read(&node, left, wait.take().unwrap_or_default()).await?;
+            // Offset 0 stands for the oldest message that is left.
+            if wanted > 0 && reader.start > wanted {
+                let last = reader.start - 1;
+                output::warn(&format!(
+                    "the offsets {wanted} to {last} of {topic}/{partition} have been deleted"
+                ));
+                is_complete = false;
+            }
+            for message in messages {
                 decryptor.print(message, format)?;
                 left = left.saturating_sub(1);
             }
         }
     }
-    if arguments.partition.is_none() {
-        mention_other_partitions(&client, &arguments.topic).await;
-    }
-    Ok(decryptor.accepted_all())
+    Ok(is_complete && decryptor.accepted_all())
 }
 
-/// Says that only a part of the topic was printed, if it has several partitions.
-async fn mention_other_partitions(client: &Client, topic: &TopicName) {
-    let node = client.with_retries(Duration::ZERO);
-    // The messages are already printed, so a failure here does not fail the command.
-    let Ok(Some(described)) = node.find(&format!("/topics/{topic}")).await else { return };
-    let count = models::Topic::read(&described).partition_count();
-    if count > 1 {
-        output::warn(&format!(
-            "read only partition 0 of {count} partitions; choose one with --partition, or follow \
-             all with `sprawlctl tail {topic} --from earliest`"
-        ));
+impl Arguments {
+    /// Returns the numbers of the partitions to read.
+    async fn partitions(&self, node: &RetryingClient) -> anyhow::Result<Vec<u32>> {
+        if let Some(partition) = self.partition {
+            return Ok(vec![partition]);
+        }
+        let topic = &self.topic;
+        let path = format!("/topics/{topic}");
+        let described = node.request(Method::GET, &path, None, Duration::ZERO).await?;
+        let count = models::Topic::read(&described).partition_count();
+        ensure!(count > 0, "the node's response has no partitions");
+        let is_for_one = self.offset > 0 || self.last.is_some() || self.wait.is_some();
+        ensure!(
+            count == 1 || !is_for_one,
+            "topic '{topic}' has {count} partitions, and --offset, --last and --wait apply to \
+             one; add --partition, or use `sprawlctl tail`"
+        );
+        Ok((0..u32::try_from(count)?).collect())
     }
 }

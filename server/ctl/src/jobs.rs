@@ -66,6 +66,9 @@ pub(crate) struct Lookup {
     /// The maximum number of rows
     #[arg(long, value_name = "N")]
     limit: Option<u32>,
+    /// Exit with 0 even if the rows are incomplete or stale
+    #[arg(long)]
+    allow_partial: bool,
 }
 
 /// Runs a subcommand of `jobs`.
@@ -166,10 +169,10 @@ impl Lookup {
         let path = url_path::build(&["tables", self.table.as_str(), "rows"], &query);
         match client.open(Method::GET, &path, None).await? {
             OpenResponse::Success(response) => {
-                rows::print(&client::read_body(response).await?, format)?;
+                let body = client::read_body(response).await?;
+                Ok(rows::print(&body, self.limit, format)? || self.allow_partial)
             }
             OpenResponse::Failure(problem) => bail!(problem.detail()),
         }
-        Ok(true)
     }
 }

@@ -53,9 +53,9 @@ pub(crate) enum Command {
 /// The part of a list to show.
 #[derive(Debug, Args)]
 pub(crate) struct Range {
-    /// Maximum number of rows
-    #[arg(long, value_name = "N", default_value_t = PAGE_MAX)]
-    limit: usize,
+    /// Maximum number of rows; defaults to all
+    #[arg(long, value_name = "N")]
+    limit: Option<usize>,
     /// Start after this client id or name
     #[arg(long, value_name = "NAME")]
     after: Option<String>,
@@ -120,8 +120,9 @@ impl Range {
     ) -> anyhow::Result<Vec<Value>> {
         let mut items = Vec::new();
         let mut after = self.after;
-        while items.len() < self.limit {
-            let limit = (self.limit - items.len()).min(PAGE_MAX).to_string();
+        let wanted = self.limit.unwrap_or(usize::MAX);
+        while items.len() < wanted {
+            let limit = (wanted - items.len()).min(PAGE_MAX).to_string();
             let query = [("filter", filter), ("limit", Some(&limit)), ("after", after.as_deref())];
             let page = client.get(&path(&[resource], &query)).await?;
             let page = models::MqttPage::read(&page);

@@ -26,7 +26,7 @@ pub(crate) struct Reader {
     /// The next offset to read.
     pub(crate) next: u64,
     /// The start of the partition when the last page was read.
-    start: u64,
+    pub(crate) start: u64,
     /// The end of the partition when the first page was read.
     end: Option<u64>,
     /// The partition id from the previous page. It is sent with each read, so that the read fails

@@ -42,19 +42,20 @@ pub(crate) struct LiveTable {
     widths: Vec<usize>,
 }
 
-/// Prints an answer of the kind `rows`: as a table, or as one JSON object per row.
-pub(crate) fn print(body: &[u8], format: Format) -> anyhow::Result<()> {
+/// Prints an answer of the kind `rows`: as a table, or as one JSON object per row. Returns whether
+/// it is whole and current. An answer that ends at the `limit` that the user gave is whole.
+pub(crate) fn print(body: &[u8], limit: Option<u32>, format: Format) -> anyhow::Result<bool> {
     let set: RowSet<'_> = serde_json::from_slice(body).context("the node sent invalid rows")?;
+    let mut columns = Columns::default();
     match format {
         Format::Json => set.rows.iter().try_for_each(|row| output::line(&one_line(row)))?,
         Format::Text => {
-            let mut columns = Columns::default();
             let rows = set.rows.iter().map(|row| columns.cells(row));
             let mut rows = rows.collect::<anyhow::Result<Vec<_>>>()?;
             rows.iter_mut().for_each(|row| row.resize(columns.names.len(), NULL.to_owned()));
             let count = rows.len();
             if count > 0 {
-                rows.insert(0, columns.names);
+                rows.insert(0, columns.names.clone());
             }
             output::table(&rows)?;
             output::line(&format!("({count} {})", if count == 1 { "row" } else { "rows" }))?;
@@ -63,13 +64,14 @@ pub(crate) fn print(body: &[u8], format: Format) -> anyhow::Result<()> {
     if let Some(notice) = &set.stale {
         output::warn(notice);
     }
-    if set.truncated {
+    let is_cut = set.truncated && limit.is_none_or(|limit| set.rows.len() < limit as usize);
+    if is_cut {
         output::warn("the result is incomplete, because it reached a limit; narrow the query");
     }
     if set.skipped > 0 {
         warn_skipped(set.skipped, set.skipped_reason);
     }
-    Ok(())
+    Ok(!is_cut && set.skipped == 0 && set.stale.is_none() && !columns.has_omitted)
 }
 
 /// Reports the number of rows that a query could not decode or compute.
@@ -79,6 +81,11 @@ pub(crate) fn warn_skipped(count: u64, first_reason: Option<String>) {
 }
 
 impl LiveTable {
+    /// Returns whether a column was left out.
+    pub(crate) fn has_omitted_columns(&self) -> bool {
+        self.columns.has_omitted
+    }
+
     /// Prints a row. Returns `false` if the reader has closed the pipe.
     pub(crate) fn print(&mut self, row: &RawValue, format: Format) -> anyhow::Result<bool> {
         if format == Format::Json {

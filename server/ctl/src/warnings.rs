@@ -2,22 +2,25 @@
 
 use std::io::{self, IsTerminal as _};
 
-use serde_json::Value;
-
 use crate::client::Client;
 use crate::output::{self, Format, plain};
-use crate::{models, show};
+use crate::models;
 
-/// Prints the warnings that the client may see.
+/// Prints the warnings that the client may see. Returns whether the list is complete.
 pub(crate) async fn warnings(client: &Client, format: Format) -> anyhow::Result<bool> {
-    show::one(client, "/warnings", list, format).await
-}
-
-fn list(response: &Value) -> anyhow::Result<()> {
-    let models::WarningList { warnings, partial } = models::WarningList::read(response);
+    let response = client.get("/warnings").await?;
+    let models::WarningList { warnings, partial } = models::WarningList::read(&response);
+    match format {
+        Format::Json => output::line(&response.to_string())?,
+        Format::Text => list(&warnings)?,
+    }
     if partial {
         output::warn("the list is incomplete: a node did not report, or there are too many");
     }
+    Ok(!partial)
+}
+
+fn list(warnings: &[models::Warning]) -> anyhow::Result<()> {
     if warnings.is_empty() {
         // Scripts compare the output, so only a terminal gets the hint.
         if io::stderr().is_terminal() {
@@ -25,7 +28,7 @@ fn list(response: &Value) -> anyhow::Result<()> {
         }
         return output::line("no warnings");
     }
-    for warning in &warnings {
+    for warning in warnings {
         output::line(&format!("{}: {}", plain(&warning.kind), plain(&warning.summary)))?;
         let details =
             [("since", &warning.since), ("cause", &warning.cause), ("remedy", &warning.remedy)];

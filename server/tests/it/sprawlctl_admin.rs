@@ -60,8 +60,9 @@ fn topics_are_created_changed_followed_purged_and_deleted() {
 
     succeeds(at, "publish -t t -p x -c 30 --id m");
     assert_eq!(succeeds(at, "tail t --from earliest --max 30"), ["x"; 30]);
-    assert!(notices(at, "fetch -t t").contains("only partition 0 of 3"));
-    assert!(!notices(at, "fetch -t t --partition 0").contains("only partition"));
+    assert_eq!(succeeds(at, "fetch -t t"), ["x"; 30]);
+    assert_eq!(succeeds(at, "fetch -t t --max 29"), ["x"; 29]);
+    fails(at, "fetch -t t --offset 1", "has 3 partitions");
     fails(at, "tail absent", "topic 'absent' does not exist");
     assert_eq!(get(at, "/subscriptions").json()["count"], 0);
 
@@ -222,4 +223,35 @@ fn role_update_removes_only_what_it_names() {
     succeeds(at, "tokens update app --add-role r --remove-role admin");
     fails(at, "tokens update app --remove-role admin", "is not one of the roles");
     assert_eq!(json_output(at, "tokens show app")["roles"], json!(["monitor", "r"]));
+}
+
+#[test]
+fn partial_answer_is_an_error() {
+    let (_folder, node) = start();
+    let at = &node.address;
+    succeeds(at, "publish -t t -p x -c 3");
+    let query = |flags: &[&str]| run(ctl(at).args(["sql", "SELECT id FROM t"]).args(flags));
+    let skipping = query(&[]);
+    assert_eq!(skipping.status.code(), Some(1), "{skipping:?}");
+    assert!(stderr_of(&skipping).contains("rows skipped because of an error: 3"), "{skipping:?}");
+    assert!(query(&["--allow-partial"]).status.success());
+
+    succeeds(at, "topics purge t");
+    fails(at, "fetch -t t --offset 1", "the offsets 1 to 2 of t/0 have been deleted");
+    assert!(succeeds(at, "fetch -t t").is_empty());
+}
+
+#[test]
+fn empty_token_key_or_keyring_is_an_error() {
+    let (_folder, node) = start();
+    let at = &node.address;
+    let variables = ["SPRAWL_TOKEN", "SPRAWL_CA_CERT", "SPRAWL_CERT", "SPRAWL_KEY", "SPRAWL_KEYRING"];
+    for variable in variables {
+        let output = run(ctl(at).env(variable, "").args(["publish", "-t", "t", "-p", "secret"]));
+        let is_named = stderr_of(&output).contains(&format!("({variable}) is empty"));
+        assert!(!output.status.success() && is_named, "{output:?}");
+    }
+    fails(at, "topics --token=", "is empty");
+    fails(at, "publish -t t -p secret --keyring=", "is empty");
+    assert_eq!(get(at, "/topics/t").status, 404);
 }

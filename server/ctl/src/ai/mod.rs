@@ -66,6 +66,7 @@ pub(crate) async fn ai(
     }
     if models::Completeness::read(&response).partial {
         output::warn(predictions::PARTIAL_NOTICE);
+        return Ok(false);
     }
     Ok(true)
 }

@@ -108,5 +108,5 @@ pub(super) async fn run(
     if is_partial {
         output::warn(PARTIAL_NOTICE);
     }
-    Ok(true)
+    Ok(!is_partial)
 }

@@ -63,6 +63,8 @@ pub(crate) fn apply(
     let all = Profiles::load()?;
     let Some(name) = named.or(all.current.as_deref()) else { return Ok(()) };
     let profile = all.get(name)?.clone();
+    let has_empty_token = profile.token.as_ref().is_some_and(|token| token.trim().is_empty());
+    anyhow::ensure!(!has_empty_token, "the token of profile {name} is empty; save the profile again");
     if !is_given("nodes") {
         *nodes = profile.nodes;
     }

@@ -34,12 +34,15 @@ pub(crate) struct Arguments {
     /// Stop each live query after this many rows
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     max: Option<u64>,
+    /// Go on, and exit with 0, even if a result is cut short, has skipped rows or is stale
+    #[arg(long)]
+    allow_partial: bool,
 }
 
 /// Runs the statements, or the shell.
 pub(crate) async fn sql(
     client: &Client,
-    Arguments { statement, file, from, max }: Arguments,
+    Arguments { statement, file, from, max, allow_partial }: Arguments,
     format: Format,
 ) -> anyhow::Result<bool> {
     let script: Option<Box<dyn Read + Send>> = match (statement, file) {
@@ -53,8 +56,7 @@ pub(crate) async fn sql(
     };
     let session = Session { client, format, from, max, is_interactive: script.is_none() };
     match script {
-        Some(script) => script::run(&session, script).await?,
-        None => shell::run(&session).await?,
+        Some(script) => script::run(&session, script, allow_partial).await,
+        None => shell::run(&session).await.map(|()| true),
     }
-    Ok(true)
 }

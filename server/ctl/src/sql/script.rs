@@ -6,7 +6,7 @@ use anyhow::{Context as _, anyhow};
 use sprawl_server_formats::text;
 use tokio::sync::mpsc;
 
-use super::session::{Ending, Interrupts, Session};
+use super::session::{Ending, Interrupts, Outcome, Session};
 use super::splitter::{STATEMENT_BYTES_MAX, Splitter};
 use crate::input_file::LineFeeds;
 use crate::output;
@@ -17,8 +17,9 @@ const LINES_QUEUED_MAX: usize = 64;
 /// The lines of the input, without their line endings.
 type Lines = mpsc::Receiver<anyhow::Result<String>>;
 
-/// Runs the statements of a script, up to the first error or Ctrl-C.
-pub(super) async fn run(session: &Session<'_>, input: Box<dyn Read + Send>) -> anyhow::Result<()> {
+/// Runs the statements of a script, up to the first error, partial result or Ctrl-C. Returns
+/// whether it succeeded.
+pub(super) async fn run(session: &Session<'_>, input: Box<dyn Read + Send>, allow_partial: bool) -> anyhow::Result<bool> {
     let mut lines = read_lines(input)?;
     let mut interrupts = Interrupts::listen()?;
     let mut splitter = Splitter::default();
@@ -31,15 +32,20 @@ pub(super) async fn run(session: &Session<'_>, input: Box<dyn Read + Send>) -> a
         };
         is_empty &= statements.is_empty();
         for statement in statements {
-            if session.run(&statement, &mut interrupts).await? == Ending::Interrupted {
-                return Ok(());
+            let Outcome { ending, is_whole } = session.run(&statement, &mut interrupts).await?;
+            if !is_whole && !allow_partial {
+                output::warn("the result is partial; --allow-partial accepts it");
+                return Ok(false);
+            }
+            if ending == Ending::Interrupted {
+                return Ok(true);
             }
         }
         if line.is_none() {
             if is_empty {
                 output::warn("the input has no statement");
             }
-            return Ok(());
+            return Ok(true);
         }
     }
 }

@@ -7,8 +7,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use super::diagnostic;
+use super::live::LiveQuery;
 use super::splitter::Statement;
-use super::{diagnostic, live};
 use crate::client::{self, Client, OpenResponse};
 use crate::output::{self, Format, plain};
 use crate::{jobs, models, rows};
@@ -32,6 +33,22 @@ pub(super) enum Ending {
     Completed,
     /// Ctrl-C ended a live query.
     Interrupted,
+}
+
+/// The result of a statement that did not fail.
+#[derive(Debug)]
+pub(super) struct Outcome {
+    pub(super) ending: Ending,
+    /// False if rows or columns were left out, or if the rows are stale.
+    pub(super) is_whole: bool,
+}
+
+/// The first response to a statement.
+enum Started {
+    /// The answer has been printed.
+    Answered { is_whole: bool },
+    /// The rows of a live query follow.
+    Live(Box<reqwest::Response>),
 }
 
 /// Receives Ctrl-C, which no longer ends the process.
@@ -65,21 +82,28 @@ impl Session<'_> {
         &self,
         statement: &Statement,
         interrupts: &mut Interrupts,
-    ) -> anyhow::Result<Ending> {
+    ) -> anyhow::Result<Outcome> {
         let started = interrupts.cancel(self.start(statement)).await;
         let started = started.context("interrupted; the statement may still take effect")?;
-        let Some(response) = started? else { return Ok(Ending::Completed) };
+        let response = match started? {
+            Started::Answered { is_whole } => {
+                return Ok(Outcome { ending: Ending::Completed, is_whole });
+            }
+            Started::Live(response) => *response,
+        };
         if self.is_interactive {
             output::warn("waiting for rows; Ctrl-C stops the query");
         }
-        match interrupts.cancel(live::follow(response, self.max, self.format)).await {
-            Some(ended) => ended.map(|()| Ending::Completed),
-            None => Ok(Ending::Interrupted),
-        }
+        let mut query = LiveQuery::default();
+        let ending = match interrupts.cancel(query.follow(response, self.max, self.format)).await {
+            Some(ended) => ended.map(|()| Ending::Completed)?,
+            None => Ending::Interrupted,
+        };
+        Ok(Outcome { ending, is_whole: query.is_whole() })
     }
 
     /// Sends a statement. Returns the response of a live query, and prints any other.
-    async fn start(&self, statement: &Statement) -> anyhow::Result<Option<reqwest::Response>> {
+    async fn start(&self, statement: &Statement) -> anyhow::Result<Started> {
         let mut body = json!({"sql": statement.text});
         if let Some(from) = &self.from {
             body["from"] = from.as_str().into();
@@ -92,18 +116,19 @@ impl Session<'_> {
         };
         let media_type = response.headers().get(CONTENT_TYPE);
         if media_type.is_some_and(|value| value.as_bytes().starts_with(b"application/x-ndjson")) {
-            return Ok(Some(response));
+            return Ok(Started::Live(Box::new(response)));
         }
         let is_created = response.status() == reqwest::StatusCode::CREATED;
-        self.print(&client::read_body(response).await?, statement, is_created)?;
-        Ok(None)
+        let is_whole = self.print(&client::read_body(response).await?, statement, is_created)?;
+        Ok(Started::Answered { is_whole })
     }
 
-    fn print(&self, body: &[u8], statement: &Statement, is_created: bool) -> anyhow::Result<()> {
+    /// Prints an answer, and returns whether it is whole.
+    fn print(&self, body: &[u8], statement: &Statement, is_created: bool) -> anyhow::Result<bool> {
         let invalid = |error| anyhow!("the node sent an invalid answer: {error}");
         let AnswerKind { kind } = serde_json::from_slice(body).map_err(invalid)?;
         if kind == "rows" {
-            return rows::print(body, self.format);
+            return rows::print(body, None, self.format);
         }
         let answer: Value = serde_json::from_slice(body).map_err(invalid)?;
         let summary = models::SqlSummary::read(&answer);
@@ -111,7 +136,7 @@ impl Session<'_> {
         let keyword = statement.text.get(..4).unwrap_or_default();
         let text = match kind.as_str() {
             "job" if self.format == Format::Text && keyword.eq_ignore_ascii_case("DESC") => {
-                return jobs::describe(job);
+                return jobs::describe(job).map(|()| true);
             }
             "job" if is_created => {
                 format!("created {} {}", plain(&job.kind), plain(&job.name))
@@ -121,6 +146,6 @@ impl Session<'_> {
             "dropped" => format!("dropped job {}", plain(&summary.name)),
             _ => answer.to_string(),
         };
-        output::result(&answer, &text, self.format)
+        output::result(&answer, &text, self.format).map(|()| true)
     }
 }

@@ -70,7 +70,7 @@ async fn run_line(
 ) -> anyhow::Result<Ending> {
     for statement in splitter.push(line).inspect_err(|_| *splitter = Splitter::default())? {
         editor.remember(&statement.text).await;
-        if session.run(&statement, interrupts).await? == Ending::Interrupted {
+        if session.run(&statement, interrupts).await?.ending == Ending::Interrupted {
             eprintln!();
             return Ok(Ending::Interrupted);
         }

@@ -14,6 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::screen::Screen;
 use crate::client::{Client, RequestError};
+use crate::models;
 use crate::output::{self, Format};
 
 /// The shortest time between frames.
@@ -104,6 +105,10 @@ async fn print_frames(
             Some(first) => Ok(first),
             None => fetch_next(client, arguments).await,
         };
+        if metrics.as_ref().is_ok_and(|it| models::ClusterMetrics::read(it).partial) {
+            output::warn("the figures lack nodes that did not respond");
+            is_complete = false;
+        }
         let text = match (metrics, format) {
             (Ok(metrics), Format::Json) => metrics.to_string(),
             (Ok(metrics), Format::Text) => {

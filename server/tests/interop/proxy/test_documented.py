@@ -48,7 +48,7 @@ def origin_of(client):
     return client["node"], client["address"], client["proxy"]
 
 
-def sprawlctl(node, *arguments):
+def sprawlctl(node, *arguments, code=0):
     command = [
         BINARIES / "sprawlctl",
         "--nodes",
@@ -57,7 +57,9 @@ def sprawlctl(node, *arguments):
         ADMIN_TOKEN,
         *arguments,
     ]
-    return subprocess.run(command, capture_output=True, text=True, check=True)
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == code, done
+    return done
 
 
 def test_mqtt_client_is_listed_closed_and_audited(nodes):
@@ -209,5 +211,5 @@ def test_stopped_node_summarizes_its_refusals_and_is_reported_missing(nodes):
     assert sum(counts) == 20
     assert len(lines) <= 4
     assert "a wrong token" not in log
-    assert "did not respond: n3" in sprawlctl(front, "clients").stderr
+    assert "did not respond: n3" in sprawlctl(front, "clients", code=1).stderr
     assert front.request("DELETE", f"/clients/{client['id']}")[0] == 503

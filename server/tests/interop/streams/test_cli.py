@@ -136,7 +136,7 @@ def test_rows_keep_their_column_order_and_digits(cli, orders):
 
 def test_skipped_rows_are_reported(cli, orders):
     cli.run("publish", "-t", orders, "-p", "not JSON")
-    printed, notice = cli.run("sql", f"SELECT id FROM {orders}")
+    printed, notice = cli.run("sql", f"SELECT id FROM {orders}; SHOW JOBS", code=1)
     assert printed.endswith("(2 rows)\n")
     assert "rows skipped because of an error: 1" in notice
 
@@ -243,8 +243,9 @@ def test_rows_of_a_failed_table_come_with_a_notice(cli):
     cli.run("sql", f"CREATE TABLE heads WITH (state_limit = '1KiB') AS {select}")
     wait_for("the job to fail", lambda: cli.node.get("/jobs/heads")["status"] == "failed")
     notice = cli.node.get("/tables/heads/rows")["stale"]
-    assert notice in cli.run("sql", "SELECT * FROM heads")[1]
-    assert notice in cli.run("jobs", "rows", "heads", "--output", "json")[1]
+    assert notice in cli.error("sql", "SELECT * FROM heads")
+    assert notice in cli.error("jobs", "rows", "heads", "--output", "json")
+    assert notice in cli.run("jobs", "rows", "heads", "--allow-partial")[1]
     cli.run("jobs", "drop", "heads")
 
 
@@ -363,4 +364,4 @@ def test_topic_requires_a_schema_and_its_messages_are_decoded(cli):
     [message] = cli.json("fetch", "-t", "levels", "--max", "1", "--decode")
     assert (message["decoded"], message["schema_id"]) == ({"n": 42}, schema["id"])
     cli.run("publish", "-t", "levels", stdin=header + b"\xff")
-    assert "cannot decode levels/0 offset 2" in cli.run("fetch", "-t", "levels", "--decode")[1]
+    assert "cannot decode levels/0 offset 2" in cli.error("fetch", "-t", "levels", "--decode")

@@ -54,11 +54,13 @@ fn default_setup_gives_a_secure_node_on_which_every_command_works() {
     {
         stdout(run(&mut as_admin(&dir, &node, arguments)));
     }
-    assert_fails(&mut as_admin(&dir, &node, "topics --token="), "--token or SPRAWL_TOKEN");
+    assert_fails(&mut as_admin(&dir, &node, "topics --token=wrong"), "--token or SPRAWL_TOKEN");
 
     stdout(run(&mut security(&dir, "cert --client alice")));
     let whoami = |stem: &str| {
-        let mut shell = as_admin(&dir, &node, "--token= auth whoami");
+        let mut shell = command(SPRAWLCTL);
+        shell.args(["-n", &node.address, "auth", "whoami"]);
+        shell.env("SPRAWL_CA_CERT", dir.join("ca.crt"));
         shell.env("SPRAWL_CERT", dir.join(format!("{stem}.crt")));
         run(shell.env("SPRAWL_KEY", dir.join(format!("{stem}.key"))))
     };
