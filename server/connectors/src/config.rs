@@ -68,7 +68,12 @@ impl ConnectorConfig {
     pub fn edited(&self, changes: &str) -> Result<Self, ConfigError> {
         check_size(changes)?;
         let mut options = self.to_json().as_object().cloned().unwrap_or_default();
-        for (name, value) in parse_options::<Map<String, Value>>(changes)? {
+        let changes = parse_options::<Map<String, Value>>(changes)?;
+        // Every new Parquet sink has this option, which no other format accepts.
+        if changes.get("format").is_some_and(|format| *format != "parquet") {
+            options.remove("column_prefix");
+        }
+        for (name, value) in changes {
             if value.is_null() {
                 options.remove(&name);
             } else {
@@ -83,6 +88,21 @@ impl ConnectorConfig {
             old.check_edit(new)?;
         }
         Ok(edited)
+    }
+
+    /// Gives a Parquet sink the default `column_prefix` if it names none. A sink whose `stored`
+    /// options already lack one keeps the column names that its files have.
+    ///
+    /// # Errors
+    ///
+    /// [`ConfigError::Invalid`] if the option `columns` has one of the resulting names.
+    pub fn with_column_prefix(self, stored: Option<&Self>) -> Result<Self, ConfigError> {
+        let Self::S3Sink(mut options) = self else { return Ok(self) };
+        let keeps_names = matches!(stored, Some(Self::S3Sink(old)) if old.lacks_column_prefix());
+        if options.lacks_column_prefix() && !keeps_names {
+            options.set_default_column_prefix();
+        }
+        Self::parse(ConnectorKind::S3Sink, &Self::S3Sink(options).to_json().to_string())
     }
 
     /// Checks the options of a sink against the columns of its topic.

@@ -3,8 +3,8 @@
 use std::io::{self, IsTerminal as _};
 
 use crate::client::Client;
-use crate::output::{self, Format, plain};
 use crate::models;
+use crate::output::{self, Format, plain};
 
 /// Prints the warnings that the client may see. Returns whether the list is complete.
 pub(crate) async fn warnings(client: &Client, format: Format) -> anyhow::Result<bool> {

@@ -245,7 +245,8 @@ fn partial_answer_is_an_error() {
 fn empty_token_key_or_keyring_is_an_error() {
     let (_folder, node) = start();
     let at = &node.address;
-    let variables = ["SPRAWL_TOKEN", "SPRAWL_CA_CERT", "SPRAWL_CERT", "SPRAWL_KEY", "SPRAWL_KEYRING"];
+    let variables =
+        ["SPRAWL_TOKEN", "SPRAWL_CA_CERT", "SPRAWL_CERT", "SPRAWL_KEY", "SPRAWL_KEYRING"];
     for variable in variables {
         let output = run(ctl(at).env(variable, "").args(["publish", "-t", "t", "-p", "secret"]));
         let is_named = stderr_of(&output).contains(&format!("({variable}) is empty"));

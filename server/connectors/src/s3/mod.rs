@@ -47,6 +47,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(120);
 const FLUSH_INTERVAL_MS_MAX: u64 = 3_600_000;
 const PREFIX_BYTES_MAX: usize = 512;
+/// The `column_prefix` that a new Parquet sink gets. BigQuery reserves names that start with
+/// `_partition`, and Iceberg also `_deleted`.
+const COLUMN_PREFIX_DEFAULT: &str = "sprawl_";
 /// The number of a batch's objects that are uploaded at the same time.
 const UPLOADS_MAX: usize = 8;
 /// The endings of bucket names for which the SDK chooses another host than the endpoint.
@@ -156,6 +159,16 @@ impl S3SinkConfig {
         if self.is_parquet() { parquet_file::check_folders(self, topic) } else { Ok(()) }
     }
 
+    /// Returns whether this Parquet sink names no prefix, and so writes `_offset` and so on.
+    pub(crate) fn lacks_column_prefix(&self) -> bool {
+        self.is_parquet() && self.column_prefix.is_none()
+    }
+
+    pub(crate) fn set_default_column_prefix(&mut self) {
+        self.column_prefix = Some(COLUMN_PREFIX_DEFAULT.to_owned());
+    }
+
+    /// Returns the prefix in effect. Releases up to 0.3.0 stored none for their default.
     fn column_prefix(&self) -> &str {
         self.column_prefix.as_deref().unwrap_or("_")
     }

@@ -1,7 +1,7 @@
 //! Messages as a Parquet file: a column for each typed field, and columns for everything else.
 //!
-//! No message is rejected, and no value is dropped: what fits no typed column goes to `_extra`, or
-//! to `_raw` if the payload is not a JSON object.
+//! No message is rejected, and no value is dropped: what fits no typed column goes to the column
+//! `extra`, or to `raw` if the payload is not a JSON object. Both names follow `column_prefix`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

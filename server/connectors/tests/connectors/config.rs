@@ -208,3 +208,21 @@ fn choice_of_columns_that_cannot_be_honoured_is_refused() {
         assert!(error.contains(expected), "{changes}: {error}");
     }
 }
+
+#[test]
+fn new_parquet_sink_gets_portable_column_names_and_an_existing_one_keeps_its_own() {
+    let stored = parse(S3Sink, "format", json!("parquet")).expect("valid");
+    let prefix = |config: &ConnectorConfig| config.to_json()["column_prefix"].clone();
+    let edit = |old: &ConnectorConfig, changes: &str| {
+        old.edited(changes).and_then(|new| new.with_column_prefix(Some(old))).expect("valid")
+    };
+    let new = stored.clone().with_column_prefix(None).expect("valid");
+    assert_eq!(prefix(&new), "sprawl_");
+    assert_eq!(prefix(&edit(&new, r#"{"column_prefix":null}"#)), "sprawl_");
+    assert_eq!(stored.clone().with_column_prefix(Some(&stored)), Ok(stored.clone()));
+    assert!(prefix(&edit(&stored, r#"{"flush_interval_ms":1}"#)).is_null());
+
+    let lines = edit(&new, r#"{"format":"ndjson","prefix":"lines/"}"#);
+    assert!(prefix(&lines).is_null());
+    assert_eq!(prefix(&edit(&lines, r#"{"format":"parquet","prefix":"files/"}"#)), "sprawl_");
+}

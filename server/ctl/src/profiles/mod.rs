@@ -64,7 +64,10 @@ pub(crate) fn apply(
     let Some(name) = named.or(all.current.as_deref()) else { return Ok(()) };
     let profile = all.get(name)?.clone();
     let has_empty_token = profile.token.as_ref().is_some_and(|token| token.trim().is_empty());
-    anyhow::ensure!(!has_empty_token, "the token of profile {name} is empty; save the profile again");
+    anyhow::ensure!(
+        !has_empty_token,
+        "the token of profile {name} is empty; save the profile again"
+    );
     if !is_given("nodes") {
         *nodes = profile.nodes;
     }

@@ -19,7 +19,11 @@ type Lines = mpsc::Receiver<anyhow::Result<String>>;
 
 /// Runs the statements of a script, up to the first error, partial result or Ctrl-C. Returns
 /// whether it succeeded.
-pub(super) async fn run(session: &Session<'_>, input: Box<dyn Read + Send>, allow_partial: bool) -> anyhow::Result<bool> {
+pub(super) async fn run(
+    session: &Session<'_>,
+    input: Box<dyn Read + Send>,
+    allow_partial: bool,
+) -> anyhow::Result<bool> {
     let mut lines = read_lines(input)?;
     let mut interrupts = Interrupts::listen()?;
     let mut splitter = Splitter::default();

@@ -6,6 +6,7 @@ use sprawl_core::cluster::metadata::CatalogChange;
 use sprawl_core::cluster::topic::DEAD_LETTERS;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::TopicName;
+use sprawl_core::level::CHANGE_DATA_LEVEL;
 use sprawl_core::tasks::connectors::connector_topic;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::messages::publish::parse_topic;
@@ -71,7 +72,9 @@ impl Connectors {
     ) -> Result<ConnectorInfo, ServiceError> {
         self.service.authorize(caller, Need::ADMIN)?;
         let log = parse_name(&new.name)?;
-        let (settings, config) = parse_settings(new)?;
+        let (mut settings, config) = parse_settings(new)?;
+        let config = self.with_column_prefix(&log, config).await?;
+        settings.config = config.to_json().to_string();
         self.check_config(&config).await?;
         let start = match config.kind().is_source() {
             true => None,
@@ -109,7 +112,8 @@ impl Connectors {
         let mut edited = seen.clone();
         if let Some(options) = &changes.config {
             let config = seen.config().and_then(|old| old.edited(options));
-            let config = config.map_err(invalid_config)?;
+            let config =
+                self.with_column_prefix(&seen.log, config.map_err(invalid_config)?).await?;
             self.check_config(&config).await?;
             self.check_columns(&seen.log, &seen.settings.topic, &config)?;
             edited.settings.config = config.to_json().to_string();
@@ -136,6 +140,27 @@ impl Connectors {
         let updated =
             self.service.within_topic_quota(caller, edited.actor().writes, update).await?;
         Ok(self.connector_info(updated).await)
+    }
+
+    /// Names the fixed columns of a Parquet sink. An edit of an existing sink, and a repeat of its
+    /// creation, keep the names that it has.
+    async fn with_column_prefix(
+        &self,
+        log: &TopicName,
+        config: ConnectorConfig,
+    ) -> Result<ConnectorConfig, ServiceError> {
+        if config.kind() != ConnectorKind::S3Sink {
+            return Ok(config);
+        }
+        self.service.await_first_level().await;
+        self.service.catch_up_view().await;
+        let view = self.service.view();
+        // Older nodes cannot read the option.
+        if view.level < CHANGE_DATA_LEVEL {
+            return Ok(config);
+        }
+        let stored = Definition::find(&view, log).and_then(|old| old.config().ok());
+        config.with_column_prefix(stored.as_ref()).map_err(invalid_config)
     }
 
     /// Checks options against the topic's columns. A connector that already has a clash can still

@@ -183,7 +183,7 @@ def read_parquet(node, s3, folder, topic, count, **options):
     database = duckdb.connect(config={"autoinstall_known_extensions": False})
     database.execute("SET TimeZone = 'UTC'")
     files = f"{folder}/raw/{topic}/**/*.parquet"
-    offset = options.get("column_prefix", "_") + "offset"
+    offset = options.get("column_prefix", "sprawl_") + "offset"
     return database.read_parquet(files, hive_partitioning=True).order(offset)
 
 
@@ -217,7 +217,7 @@ def test_duckdb_reads_typed_columns_in_folders_by_time(node, s3, tmp_path):
     texts = table.select(", ".join(f"{name}::text" for name in columns)).fetchall()
     assert texts == [tuple(one[2] for one in fields), *[(None,) * len(fields)] * 3]
     assert table.select(
-        "dt::text, hr::int, _key, _deleted, _extra, _raw"
+        "dt::text, hr::int, sprawl_key, sprawl_deleted, sprawl_extra, sprawl_raw"
     ).fetchall() == [
         ("2025-01-31", 23, b"k", False, None, None),
         ("2025-02-01", 0, b"k", False, unfit, None),
@@ -232,7 +232,7 @@ def test_parquet_takes_its_columns_from_a_job(node, s3, tmp_path):
     sql = "CREATE STREAM priced AS SELECT id, price FROM prices (id BIGINT, price DECIMAL(9,2))"
     node.call("POST", "/sql", {"sql": sql})
     table = read_parquet(node, s3, tmp_path, "priced", 1)
-    assert table.select("id, price, _extra").fetchall() == [(1, Decimal("19.99"), None)]
+    assert table.select("id, price, sprawl_extra").fetchall() == [(1, Decimal("19.99"), None)]
 
 
 @pytest.mark.parametrize(
