@@ -126,10 +126,15 @@ impl Plan {
         find!(self, Modifier::StateTtl(ttl) => *ttl)
     }
 
+    /// The option `clock_tolerance`, in milliseconds.
+    pub(crate) fn clock_tolerance(&self) -> Option<i64> {
+        find!(self, Modifier::ClockTolerance(most) => *most)
+    }
+
     /// Whether an event time is beyond the option `clock_tolerance`.
     pub(super) fn is_from_fast_clock(&self, time: i64, stored: WallTime) -> bool {
         let ahead = time.saturating_sub_unsigned(stored.0);
-        ahead > 0 && find!(self, Modifier::ClockTolerance(most) => ahead > *most) == Some(true)
+        ahead > 0 && self.clock_tolerance().is_some_and(|most| ahead > most)
     }
 
     /// The types of a job's output columns.

@@ -75,7 +75,7 @@ pub struct CreateJob {
 }
 
 /// The options of a job, with their defaults filled in. Its two topics differ from each other and
-/// from its sources, and neither is a system topic.
+/// from its sources, and neither is a system topic, except for an errors topic below `_dead`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobOptions {
     /// The output topic. The default is the job's name.
@@ -91,11 +91,13 @@ pub struct JobOptions {
     /// The time without messages after which a partition no longer holds back the watermark: 10
     /// seconds by default, and positive.
     pub idle_timeout: Duration,
-    /// The event time for which a table keeps a closed window: 1 day by default.
+    /// The event time for which a table keeps a closed window: by default, all time.
     pub retention: Duration,
     /// The limit of each task's state in bytes: at least 1 KiB, and by default and at most
     /// `LARGE_STATE_BYTES_MAX`.
     pub state_limit: u64,
+    /// Whether a replacement may rebuild the state although some of its input was removed.
+    pub accepts_data_loss: bool,
 }
 
 /// The position at which a job starts to read.

@@ -7,7 +7,8 @@ use super::{Mode, Step};
 use crate::streams::accumulator::Sign;
 use crate::streams::decode::InputMessage;
 use crate::streams::groups::{ChangedGroup, Group};
-use crate::streams::results::{ResultRow, table_row, with_trailer};
+use crate::streams::results::{ResultRow, table_row, trailer, with_trailer};
+use crate::streams::state::{Section, successor};
 
 impl Step<'_> {
     /// Applies a row that is never retracted. It skips the windows that end by `watermark`.
@@ -65,6 +66,22 @@ impl Step<'_> {
         if let Some(evaluated) = self.evaluate_group(group) {
             self.apply(evaluated, i64::MIN);
         }
+    }
+
+    /// Computes the result of the first stored group from a key on. Returns the key after it.
+    pub(super) fn project_group(&mut self, from: &[u8]) -> Option<Vec<u8>> {
+        self.flush();
+        let is_in_table = self.groups.form.is_in_table;
+        let section = if is_in_table { Section::Table } else { Section::Group };
+        let (key, stored) = self.state.seek(&section.key(&[]), from)?;
+        if is_in_table {
+            let group = self.state.decode(trailer(&stored).unwrap_or_default())?;
+            self.flush_into_table(key.to_vec(), ChangedGroup { group, stored: Some(stored) });
+        } else {
+            let group: Group = self.state.decode(&stored)?;
+            self.emit_group(&group);
+        }
+        Some(successor(&key))
     }
 
     /// Writes a group and its result as one row of the state.

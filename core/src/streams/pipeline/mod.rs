@@ -201,6 +201,17 @@ impl Pipeline {
         self.plan.join.is_some() && self.step(rows, env).resume_one()
     }
 
+    /// Computes the result of a table's first group from this key on, and emits it if it differs.
+    /// Returns the key at which to continue; `None` if there is no such group.
+    pub(crate) fn project_group(
+        &mut self,
+        from: &[u8],
+        rows: &dyn StoredRows,
+        env: &Environment<'_>,
+    ) -> Option<Vec<u8>> {
+        self.step(rows, env).project_group(from)
+    }
+
     /// Writes the changed groups to the state. Each that has no window emits its new value.
     pub(crate) fn flush(&mut self, rows: &dyn StoredRows, env: &Environment<'_>) {
         let mut step = self.step(rows, env);

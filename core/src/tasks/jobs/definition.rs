@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::statement::stated_option;
 use crate::cluster::access::Actor;
 use crate::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
-use crate::cluster::topic::TopicConfig;
+use crate::cluster::topic::{DEAD_LETTERS, TopicConfig};
 use crate::ids::{Offset, PartitionId, TopicName};
 use crate::level::LARGE_TABLES_LEVEL;
 use crate::streams::Plan;
 use crate::time::WallTime;
 use crate::wire;
+use crate::zoo::is_planted;
 
 /// The prefix of the topics of jobs.
 pub const JOB_PREFIX: &str = TopicName::JOB_PREFIX;
@@ -22,11 +24,16 @@ pub const PARALLELISM_MAX: u32 = 16;
 pub const STATE_BYTES_MAX: u64 = 40 << 20;
 /// The same from feature level 9: half of the size at which a log is no longer compacted.
 pub const LARGE_STATE_BYTES_MAX: u64 = 4 << 30;
+/// The [`JobDefinition::retention`] of a table that keeps all of its windows.
+pub const UNLIMITED_RETENTION: Duration = Duration::MAX;
 
+/// The retention that releases up to 0.3.0 stored for a statement without one.
+const FORMER_DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 const DEFINITION: &str = "job.definition";
 const CONTROL: &str = "job.control";
 const REVISION: &str = "job.revision";
 const ACCEPTANCE: &str = "job.acceptance";
+const KEPT_SINCE: &str = "job.kept_since";
 
 /// The part of a job that only CREATE OR REPLACE changes. This is a stored form: add no fields.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -96,7 +103,7 @@ impl JobDefinition {
     /// Reads the definition of the job with this topic.
     #[must_use]
     pub fn of(view: &View, topic: &TopicName) -> Option<Self> {
-        read(view, topic, DEFINITION)
+        read(view, topic, DEFINITION).map(Self::without_default_retention)
     }
 
     /// Returns the topic of the job that writes its results to `output`.
@@ -128,6 +135,39 @@ impl JobDefinition {
     #[must_use]
     pub fn to_update(&self, topic: &TopicName) -> SettingUpdate {
         update(topic, DEFINITION, self)
+    }
+
+    /// Whether the errors topic gets the rejected rows themselves (rule F2g).
+    #[must_use]
+    pub fn copies_rejected_rows(&self) -> bool {
+        matches!(self.errors.as_str().split_once('.'), Some((DEAD_LETTERS, _)))
+    }
+
+    /// Lifts a retention that was only the default of an older release. Doing that at each read
+    /// also covers the definitions in backups and archives.
+    pub(super) fn without_default_retention(mut self) -> Self {
+        let is_default = self.is_table
+            && self.retention == FORMER_DEFAULT_RETENTION
+            && self.plan.window().is_some()
+            && self.stated("retention").is_none();
+        if is_default && !is_planted("table-keeps-default-retention") {
+            self.retention = UNLIMITED_RETENTION;
+            self.explanation = self.explanation.replace(", and a closed window for 1d", "");
+        }
+        self
+    }
+
+    /// The value that the statement gives to an option.
+    pub(super) fn stated(&self, option: &str) -> Option<&str> {
+        stated_option(&self.sql, option)
+    }
+
+    pub(super) fn starts_at_latest(&self) -> bool {
+        self.stated("start").is_some_and(|start| start.eq_ignore_ascii_case("latest"))
+    }
+
+    pub(super) fn start_of(&self, partition: PartitionId) -> Option<Offset> {
+        self.starts.iter().find(|(id, _)| *id == partition).map(|(_, offset)| *offset)
     }
 }
 
@@ -181,6 +221,19 @@ impl JobRevision {
     #[must_use]
     pub fn to_update(&self, topic: &TopicName) -> SettingUpdate {
         update(topic, REVISION, self)
+    }
+
+    /// Reads the oldest revision whose state the current one keeps (rule F5c). `None` if the
+    /// current one has built its own. The setting needs feature level 11.
+    pub(super) fn kept_since(view: &View, topic: &TopicName) -> Option<u64> {
+        read(view, topic, KEPT_SINCE)
+    }
+
+    pub(super) fn set_kept_since(topic: &TopicName, number: Option<u64>) -> SettingUpdate {
+        match number {
+            Some(number) => update(topic, KEPT_SINCE, &number),
+            None => (key(topic, KEPT_SINCE), None),
+        }
     }
 }
 

@@ -73,8 +73,11 @@ impl Job {
         let view = ctx.view;
         let topic = &own.topic;
         let newest = (JobDefinition::of(view, topic)?, JobRevision::of(view, topic));
-        let (definition, revision) = match rows::read::<(_, JobRevision)>(rows::INSTALLED, ctx) {
-            Some(installed) if installed.1 != newest.1 => installed,
+        let installed = rows::read::<(JobDefinition, JobRevision)>(rows::INSTALLED, ctx);
+        let (definition, revision) = match installed {
+            Some((old, revision)) if revision != newest.1 => {
+                (old.without_default_retention(), revision)
+            }
             Some(_) => newest,
             // The job may have been replaced before it ran at a level that stores definitions.
             None => (newest.0, JobRevision { number: 0, ..newest.1 }),
@@ -154,7 +157,9 @@ impl Job {
     }
 
     pub(super) fn is_replacing(&self) -> bool {
-        self.successor.is_some() || self.replacement.stage.is_some()
+        self.successor.is_some()
+            || self.replacement.stage.is_some()
+            || self.replacement.projection.is_some()
     }
 
     /// Drops what the pipeline holds, and continues from the table.
@@ -232,6 +237,7 @@ fn has_damaged_rows(ctx: &TaskContext<'_>) -> bool {
         || Pipeline::has_damaged_progress(ctx)
         || rows::is_damaged::<(JobDefinition, JobRevision)>(rows::INSTALLED, ctx)
         || rows::is_damaged::<Stage>(rows::STAGE, ctx)
+        || rows::is_damaged::<Vec<u8>>(rows::PROJECTION, ctx)
         || rows::is_damaged::<u64>(rows::INCOMPLETE, ctx)
 }
 

@@ -1,4 +1,12 @@
 //! The messages that a job writes to its output and errors topics.
+//!
+//! # F2g. Only an errors topic below `_dead` gets the content of rows
+//!
+//! Reading such a topic takes a grant that spells out `_dead`. Any other errors topic gets a row's
+//! reason and position, but not its message or the text of its error, which may quote values.
+//!
+//! *Without it:* whoever may read `public.>` gets the columns that a job leaves out of
+//! `public.people`, from `public.people.errors`.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +21,14 @@ use crate::mqtt_topic::RETAIN;
 use crate::streams::{Output, RESULT_BYTES_MAX, Rejected, ResultRow};
 use crate::tasks::runtime::TopicPartition;
 use crate::time::WallTime;
+use crate::zoo::is_planted;
 
 const JSON: &str = "application/json";
 /// The maximum length of the text of an error, in characters.
 const ERROR_CHARS_MAX: usize = 300;
+/// The text that stands for an error outside `_dead`.
+const WITHHELD_ERROR: &str = "the row and its error are left out; to get them, give the job an \
+                              errors_topic that starts with _dead.";
 
 /// Returns the size of the largest payload that a job writes to a topic.
 pub(super) fn payload_bytes_max(view: &View, topic: &TopicName) -> usize {
@@ -33,7 +45,8 @@ pub(super) fn by_destination(
 ) -> Vec<(TopicPartition, Vec<ExtendedMessage>)> {
     let results = output.results.into_iter().map(result_message);
     let bytes_max = payload_bytes_max(view, &definition.errors);
-    let errors = output.rejected.into_iter().map(|row| error_message(row, bytes_max));
+    let copies_rows = definition.copies_rejected_rows() || is_planted("job-errors-show-rows");
+    let errors = output.rejected.into_iter().map(|row| error_message(row, copies_rows, bytes_max));
     let mut all = route_output(results, definition, routes, view);
     all.extend(route(errors, &definition.errors, None, view));
     all
@@ -115,10 +128,11 @@ fn result_message(row: ResultRow) -> (ExtendedMessage, u32) {
 }
 
 /// Returns the original message with headers that give its position and the reason. One that is too
-/// large keeps only those headers.
-fn error_message(row: Rejected, bytes_max: usize) -> (ExtendedMessage, u32) {
+/// large, or that may not be copied, keeps only those headers.
+fn error_message(row: Rejected, copies_row: bool, bytes_max: usize) -> (ExtendedMessage, u32) {
     let is_plain = |letter: char| if letter.is_control() { ' ' } else { letter };
-    let error: String = row.error.chars().map(is_plain).take(ERROR_CHARS_MAX).collect();
+    let error = if copies_row { row.error.as_str() } else { WITHHELD_ERROR };
+    let error: String = error.chars().map(is_plain).take(ERROR_CHARS_MAX).collect();
     let mut headers =
         vec![("sprawl-error-reason", row.reason.name().to_owned()), ("sprawl-error", error)];
     let (mut message, partition) = match row.input {
@@ -134,7 +148,7 @@ fn error_message(row: Rejected, bytes_max: usize) -> (ExtendedMessage, u32) {
             (ExtendedMessage { content_type, payload: row.values, ..Default::default() }, 0)
         }
     };
-    if message.bytes() > bytes_max {
+    if !copies_row || message.bytes() > bytes_max {
         message = ExtendedMessage { payload: Some(Bytes::new()), ..Default::default() };
         headers.push(("sprawl-payload-omitted", "true".to_owned()));
     }

@@ -13,18 +13,21 @@ mod replacement;
 mod reports;
 mod routes;
 mod rows;
+mod statement;
 mod status;
 mod step;
+mod succession;
 mod task;
 mod upstream;
 
 pub use definition::{
     JOB_PREFIX, JobControl, JobDefinition, JobRevision, LARGE_STATE_BYTES_MAX, PARALLELISM_MAX,
-    STATE_BYTES_MAX, job_topic, job_topic_config,
+    STATE_BYTES_MAX, UNLIMITED_RETENTION, job_topic, job_topic_config,
 };
 #[doc(hidden)]
 pub use incomplete::INCOMPLETE_CAUSE;
 pub use protocol::{InputProgress, JobProgress, JobReply, JobReport, JobRequest};
 pub use query_ceilings::QueryCeilings;
 pub(super) use routes::Routes;
+pub use succession::{Rebuild, RetainedInput, Succession};
 pub use task::JobTask;

@@ -1,7 +1,10 @@
 //! The change of a task to a new definition, after CREATE OR REPLACE (rule F5a).
 //!
-//! The task keeps its outbox, and builds its state anew. Each stage commits with the step that
-//! reaches it, so the next leader continues there.
+//! A task whose state fits the new plan (rule F5c) only exchanges its definition. If the columns of
+//! a table have changed, it then computes the result of each stored group again.
+//!
+//! Any other task keeps its outbox, and builds its state anew. Each stage commits with the step
+//! that reaches it, so the next leader continues there.
 //!
 //! The task first writes the results that the old definition still owes, and deletes its state. A
 //! stream with state then reads its input again up to its old positions. It discards those results,
@@ -27,11 +30,13 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::definition::JobRevision;
 use super::exchange::{Exchange, end_in, report_in};
 use super::job::Job;
 use super::messages::tombstones;
 use super::protocol::{InputProgress, JobReport, JobRequest};
 use super::rows::{self, Write};
+use super::succession::has_other_results;
 use crate::broker::request::{FetchFrom, Request, Response};
 use crate::ids::{IdHash, Offset};
 use crate::key_order::end_request;
@@ -101,6 +106,8 @@ impl Replay {
 #[derive(Debug, Default)]
 pub(super) struct Replacement {
     pub(super) stage: Option<Stage>,
+    /// The key of the next group whose result is computed again. Any stage can be under way too.
+    pub(super) projection: Option<Vec<u8>>,
     pub(super) exchange: Exchange,
     /// Whether all tasks have delivered the last results of the old plan.
     is_drained: bool,
@@ -110,7 +117,8 @@ pub(super) struct Replacement {
 
 impl Replacement {
     pub(super) fn load(ctx: &TaskContext<'_>) -> Self {
-        Self { stage: rows::read(rows::STAGE, ctx), ..Self::default() }
+        let projection = rows::read(rows::PROJECTION, ctx);
+        Self { stage: rows::read(rows::STAGE, ctx), projection, ..Self::default() }
     }
 
     pub(super) fn replay(&self) -> Option<&Replay> {
@@ -132,7 +140,36 @@ impl Replacement {
 }
 
 impl Job {
-    /// Stores the successor as the task's definition. The old plan must have nothing left to write.
+    /// Whether the successor continues from this task's state. The task may have missed revisions.
+    pub(super) fn keeps_state(&self, ctx: &TaskContext<'_>) -> bool {
+        let kept = JobRevision::kept_since(ctx.view, &self.own.topic);
+        kept.is_some_and(|number| number <= self.revision.number)
+            && !is_planted("replaced-job-forgets-state")
+    }
+
+    /// Stores the successor as the definition of the task's state. A failure stays, because only a
+    /// resume may accept it.
+    pub(super) fn adopt_successor(&mut self, ctx: &mut TaskContext<'_>) -> Option<()> {
+        let successor @ (new, _) = self.successor.as_ref()?;
+        let mut writes = vec![rows::write(rows::INSTALLED, successor)];
+        // Without a stored definition, the task does not know which plan its results come from.
+        let is_known = ctx.get(rows::INSTALLED).is_some();
+        if !is_known || has_other_results(&self.definition.plan, &new.plan) {
+            let samples = ctx.scan(rows::SAMPLE).chain(ctx.scan(rows::UNFILTERED));
+            writes.extend(samples.map(|(key, _)| rows::deletion(key)));
+            let has_groups = new.plan.aggregation.is_some() && new.plan.window().is_none();
+            if new.is_table && has_groups && !is_planted("replaced-table-keeps-columns") {
+                writes.push(rows::write(rows::PROJECTION, &Vec::<u8>::new()));
+            }
+        }
+        commit(writes, ctx)?;
+        ctx.reset_inputs(true);
+        self.reports.refuse_all(ctx);
+        *self = Self::load(&self.own, ctx)?;
+        Some(())
+    }
+
+    /// Stores the successor, and starts to rebuild. The old plan must have nothing left to write.
     pub(super) fn install_successor(&mut self, ctx: &mut TaskContext<'_>) -> Option<()> {
         let successor @ (new, _) = self.successor.as_ref()?;
         let has_state = new.plan.division(new.is_table) != Division::Partitions;
@@ -153,6 +190,7 @@ impl Job {
             rows::deletion(&Section::Failure.key(&[])),
             rows::deletion(rows::GAPS),
             rows::deletion(rows::INCOMPLETE),
+            rows::deletion(rows::PROJECTION),
         ];
         let samples = ctx.scan(rows::SAMPLE).chain(ctx.scan(rows::UNFILTERED));
         writes.extend(samples.map(|(key, _)| rows::deletion(key)));

@@ -13,6 +13,8 @@ use crate::wire;
 pub(super) const INSTALLED: &[u8] = b"D";
 /// The stage of a replacement, until it is complete.
 pub(super) const STAGE: &[u8] = b"R";
+/// The key of the next group whose result a replaced table computes again. It needs level 11.
+pub(super) const PROJECTION: &[u8] = b"P";
 /// A key of a replaced table's topic, by its hash, while the new plan has not written it.
 pub(super) const LEFTOVER: &[u8] = b"L";
 /// The key ranges by which results are routed.

@@ -89,6 +89,14 @@ struct StepProgress {
     failure: Option<(String, Cause)>,
     /// The gaps that a resume after `failure` accepts.
     reported_gaps: Vec<Gap>,
+    /// The place that the step has reached in computing a replaced table's results again.
+    projection: Option<Projection>,
+}
+
+enum Projection {
+    /// The key of the next group.
+    At(Vec<u8>),
+    Done,
 }
 
 impl Job {
@@ -122,6 +130,12 @@ impl Job {
             let owes_results = self.replacement.stage.is_none()
                 && ctx.get(rows::INSTALLED).is_some()
                 && self.pipeline.has_backlog(ctx);
+            if self.keeps_state(ctx) {
+                // Running the old plan would count as the resume that accepts a failure.
+                let can_finish = owes_results && self.failure(ctx).is_none();
+                return can_finish && self.evaluate(env, ctx)
+                    || !self.is_damaged && self.adopt_successor(ctx).is_some();
+            }
             return owes_results && self.evaluate(env, ctx)
                 || !self.is_damaged && self.install_successor(ctx).is_some();
         }
@@ -197,6 +211,7 @@ impl Job {
         while !self.is_step_full(&progress, env) && self.pipeline.close_one(ctx, env) {
             progress.units += 1;
         }
+        self.project_groups(&mut progress, env, ctx);
         let limit = self.control.state_limit(ctx.view);
         if rows::state_bytes(ctx) > limit {
             // The windows that this step has closed may free enough.
@@ -215,6 +230,28 @@ impl Job {
             }
         }
         progress
+    }
+
+    /// Computes the results of stored groups with a table's new columns, until the step is full.
+    fn project_groups(
+        &mut self,
+        progress: &mut StepProgress,
+        env: &Environment<'_>,
+        ctx: &TaskContext<'_>,
+    ) {
+        let Some(mut from) = self.replacement.projection.clone() else { return };
+        if self.successor.is_some() {
+            return;
+        }
+        while !self.is_step_full(progress, env) {
+            let Some(next) = self.pipeline.project_group(&from, ctx, env) else {
+                progress.projection = Some(Projection::Done);
+                return;
+            };
+            from = next;
+            progress.units += 1;
+        }
+        progress.projection = Some(Projection::At(from));
     }
 
     /// Passes the gaps that a resume has accepted, and fails at any others (rule F2f). Returns
@@ -342,7 +379,16 @@ impl Job {
             // Only updates are lost, because the operators remember which rows exist.
             rows.retain(|(key, new)| key.len() == 1 || new.is_none() || ctx.read(key).is_none());
         }
-        self.write(BulkStep { rows, messages, taken: progress.taken }, ctx)
+        match &progress.projection {
+            Some(Projection::At(key)) => rows.push(rows::write(rows::PROJECTION, key)),
+            Some(Projection::Done) => rows.push(rows::deletion(rows::PROJECTION)),
+            None => {}
+        }
+        let is_written = self.write(BulkStep { rows, messages, taken: progress.taken }, ctx);
+        if is_written && progress.projection.is_some() {
+            self.replacement.projection = rows::read(rows::PROJECTION, ctx);
+        }
+        is_written
     }
 
     /// Returns the writes that store the newest result of each lane (rule F4a).

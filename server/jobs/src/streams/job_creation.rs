@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use sprawl_core::cluster::access::{Action, Permissions};
 use sprawl_core::cluster::metadata::{CatalogChange, SettingKey, SettingUpdate, View, WriteMode};
-use sprawl_core::cluster::topic::TopicConfig;
+use sprawl_core::cluster::topic::{DEAD_LETTERS, TopicConfig};
 use sprawl_core::fair_share::FairShare;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
 use sprawl_core::streams::{Division, Plan, RowType};
@@ -107,8 +107,10 @@ impl Jobs {
         };
         self.authorize_job_change(caller, &definition)?;
         check_name(&name)?;
-        let outputs = [&definition.output, &definition.errors];
-        outputs.into_iter().try_for_each(|topic| check_not_reserved(caller.protocol, topic))?;
+        check_not_reserved(caller.protocol, &definition.output)?;
+        if !definition.copies_rejected_rows() {
+            check_not_reserved(caller.protocol, &definition.errors)?;
+        }
         let output = &definition.output;
         if definition.plan.retains_for_mqtt() && self.service.is_mqtt_topic(output) == Some(false) {
             return Err(ServiceError::Invalid(format!(
@@ -267,6 +269,7 @@ pub(super) fn check_definition(
         }
     }
     check_inputs(view, job)?;
+    check_errors_topic(view, job)?;
     let output = &definition.output;
     if definition.is_table && view.topics.get(output).is_some_and(|one| !one.config.compaction) {
         return conflict(format!("topic '{output}' is not compacted, so it cannot hold a table"));
@@ -309,6 +312,23 @@ fn check_inputs(view: &View, job: &JobEntry) -> Result<(), ServiceError> {
     Err(ServiceError::Invalid(format!(
         "each task would read {each} partitions, but can read {INPUTS_MAX}; {advice}"
     )))
+}
+
+/// Checks that a job's errors do not join the dead letters of a topic, which has other readers.
+fn check_errors_topic(view: &View, job: &JobEntry) -> Result<(), ServiceError> {
+    let errors = &job.definition.errors;
+    let Some((DEAD_LETTERS, origin)) = errors.as_str().split_once('.') else { return Ok(()) };
+    let is_taken = origin == job.definition.output.as_str()
+        || TopicName::parse_any(origin)
+            .is_ok_and(|name| name.is_system() || view.topics.contains_key(&name));
+    if is_taken {
+        return Err(ServiceError::Conflict(format!(
+            "topic '{errors}' is for the dead letters of '{origin}'; choose another errors_topic, \
+             such as '{DEAD_LETTERS}.sql.{}'",
+            job.name
+        )));
+    }
+    Ok(())
 }
 
 /// Checks that an output topic belongs to one job. Jobs may share an errors topic.

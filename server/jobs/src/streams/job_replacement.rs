@@ -1,17 +1,25 @@
-//! CREATE OR REPLACE: gives a job a new definition in one change. Its tasks do the rest (rule F5a).
+//! CREATE OR REPLACE: gives a job a new definition in one change. The core decides what becomes of
+//! its state (rules F5c and F5d), and its tasks do the rest (rule F5a).
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::level::CHAINS_LEVEL;
-use sprawl_core::streams::{Division, Modifier, Plan, Selected};
-use sprawl_core::tasks::jobs::{JobDefinition, JobReply, JobRequest};
-use sprawl_server_service::groups::commands::REPORT_WAIT;
-use sprawl_server_service::{Caller, ServiceError};
+use sprawl_core::ids::TopicName;
+use sprawl_core::level::{CHAINS_LEVEL, SAFE_DEFAULTS_LEVEL};
+use sprawl_core::streams::Division;
+use sprawl_core::tasks::jobs::{
+    JobDefinition, JobReply, JobRequest, Rebuild, RetainedInput, Succession,
+};
+use sprawl_core::time::WallTime;
+use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, REPORT_WAIT};
+use sprawl_server_service::{Caller, ServiceError, response};
 use sprawl_sql::CreateJob;
 use tokio::time::{Instant, sleep};
 
+use super::history::PartitionCursor;
 use super::job::JobEntry;
 use super::job_control::Intent;
 use super::job_creation::{check_definition, creation, output_type};
@@ -21,8 +29,7 @@ use crate::Jobs;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Jobs {
-    /// Replaces a job, or creates it. Also returns whether that changed anything: repeating the
-    /// job's own statement does not, unless it now has another plan.
+    /// Replaces a job, or creates it. Also returns whether the job now does anything else.
     pub(super) async fn replace_job(
         &self,
         caller: &Caller,
@@ -38,21 +45,22 @@ impl Jobs {
         };
         let Some(old) = old else { return self.create_job(caller, sql, statement, basis).await };
         let partitions = statement.options.partitions;
+        let accepts_loss = statement.options.accepts_data_loss;
         let mut new = self.define_job(caller, sql, statement).await?;
         check_replacement(basis, &old, &new)?;
+        let succession = self.succession(caller, basis, &old, &new).await?;
+        let before = &*old.definition;
+        let after = (*new.definition).clone();
+        let definition = match succession {
+            Succession::Unchanged if before.sql == after.sql => return Ok((old, false)),
+            Succession::Unchanged => JobDefinition { sql: after.sql, ..before.clone() },
+            Succession::KeepsState => JobDefinition { starts: before.starts.clone(), ..after },
+            Succession::Rebuilds => self.plan_rebuild(&old, after, accepts_loss).await?,
+        };
+        let is_changed = succession != Succession::Unchanged;
+        new.definition = Arc::new(definition);
+        new.revision.number = old.revision.number + u64::from(is_changed);
         new.revision.schema = self.schema_of_results(caller, &new).await?;
-        let before = &old.definition;
-        let after = &new.definition;
-        if (&before.sql, without_clock_tolerance(&before.plan), old.revision.schema)
-            == (&after.sql, without_clock_tolerance(&after.plan), new.revision.schema)
-        {
-            return Ok((old, false));
-        }
-        // A table with `start = 'latest'` keeps the input that it has counted.
-        if !after.is_table || !after.starts.is_empty() {
-            new.definition = Arc::new(self.with_starts_of(before, after).await?);
-        }
-        new.revision.number = old.revision.number + 1;
         let outputs = vec![new.definition.output.clone(), new.definition.errors.clone()];
         let replace = self.service.edit_catalog(|view| {
             // The checks above hold only for `old`, which may have been replaced meanwhile.
@@ -65,33 +73,122 @@ impl Jobs {
             check_definition(view, basis, &job)?;
             let mut change = creation(view, &job, partitions);
             change.updates.extend(output_type(view, &job.definition, true));
+            change.updates.extend(succession.to_update(view, &job.topic));
             Ok((change, job))
         });
         let job = self.service.within_topic_quota(caller, outputs, replace).await?;
         self.await_revision(&job).await;
-        Ok((job, true))
+        Ok((job, is_changed))
     }
 
-    /// Returns a job's new definition, which starts where the old one did in their common
-    /// sources, or at the first retained message.
-    async fn with_starts_of(
+    /// Decides what becomes of the state, given the schema of the results and the feature level.
+    async fn succession(
         &self,
-        old: &JobDefinition,
-        new: &JobDefinition,
-    ) -> Result<JobDefinition, ServiceError> {
-        let mut starts = Vec::new();
-        for topic in new.sources() {
-            let is_common =
-                old.sources().contains(&topic) && new.plan.joined_table() != Some(topic);
-            let definition = if is_common { old } else { new };
-            for cursor in self.open_cursors(topic).await? {
-                // A new cursor is at the first retained message. A start before it is left out,
-                // because a partition without a start is read from its first message.
-                let start = definition.starts.iter().find(|(id, _)| *id == cursor.id);
-                starts.extend(start.copied().filter(|(_, offset)| *offset >= cursor.next));
-            }
+        caller: &Caller,
+        view: &View,
+        old: &JobEntry,
+        new: &JobEntry,
+    ) -> Result<Succession, ServiceError> {
+        let mut succession = Succession::between(&old.definition, &new.definition);
+        if succession == Succession::Rebuilds {
+            // A rebuild may still be refused, and must then have registered no schema.
+            return Ok(succession);
         }
-        Ok(JobDefinition { starts, ..new.clone() })
+        if self.schema_of_results(caller, new).await? != old.revision.schema {
+            let has_new_rows = old.definition.plan.row_type() != new.definition.plan.row_type();
+            // A table writes only the rows that change, so the others would keep the old schema.
+            succession = if new.definition.is_table && !has_new_rows {
+                Succession::Rebuilds
+            } else {
+                Succession::KeepsState
+            };
+        }
+        // A task on an older node rebuilds its state at every new revision.
+        if succession == Succession::KeepsState && view.level < SAFE_DEFAULTS_LEVEL {
+            return Ok(Succession::Rebuilds);
+        }
+        Ok(succession)
+    }
+
+    /// Checks that a job can rebuild its state, and gives its new definition the offsets for that.
+    async fn plan_rebuild(
+        &self,
+        old: &JobEntry,
+        new: JobDefinition,
+        accepts_loss: bool,
+    ) -> Result<JobDefinition, ServiceError> {
+        check_rebuild(old, &new)?;
+        let mut inputs = Vec::new();
+        for topic in new.sources() {
+            inputs.extend(self.retained_inputs(old, topic).await?);
+        }
+        let has_replay = !new.is_table && has_state(&new);
+        let mut progress = None;
+        if has_replay && !accepts_loss && inputs.iter().any(|input| input.start.0 > 0) {
+            let deadline = Instant::now() + REPORT_WAIT;
+            progress = Some(self.task_progress(old, 0, deadline).await?.progress);
+        }
+        let now = self.service.cluster_time();
+        let rebuild = Rebuild { old: &old.definition, new: &new, progress: progress.as_ref(), now };
+        if let Some(input) = inputs.iter().find(|input| !accepts_loss && rebuild.lacks(input)) {
+            return Err(ServiceError::Conflict(format!(
+                "job '{}' cannot be replaced: the new statement rebuilds its state, but messages \
+                 that it needs were removed from topic '{}'; create a second job for the new \
+                 statement, or add the option accept_data_loss = true to rebuild without them",
+                old.name, input.topic
+            )));
+        }
+        let starts = rebuild.starts(&inputs);
+        Ok(JobDefinition { starts, ..new })
+    }
+
+    /// Describes what is left of each partition of a job's source.
+    async fn retained_inputs(
+        &self,
+        job: &JobEntry,
+        topic: &TopicName,
+    ) -> Result<Vec<RetainedInput>, ServiceError> {
+        let cursors = self.open_cursors(topic).await?;
+        let view = self.service.view();
+        let created = |topic: &TopicName| view.partition_number(topic, 0).map(|one| one.created);
+        let is_newer_than_job = created(topic) > created(&job.topic);
+        let has_compaction = view.topics.get(topic).is_some_and(|found| found.config.compaction);
+        let ids = cursors.iter().filter(|_| has_compaction).map(|cursor| cursor.id).collect();
+        let stats = &self.service.partition_stats(ids).await.unwrap_or_default();
+        let inputs = stream::iter(cursors).map(|cursor| async move {
+            // A partition that does not answer may have been compacted.
+            let is_whole = stats
+                .get(&cursor.id)
+                .is_some_and(|one| one.messages >= one.end.0.saturating_sub(one.start.0));
+            Ok(RetainedInput {
+                removed_until: self.removed_until(&cursor).await?,
+                topic: cursor.topic,
+                partition: cursor.partition,
+                id: cursor.id,
+                start: cursor.next,
+                is_compacted: has_compaction && !is_whole,
+                is_newer_than_job,
+            })
+        });
+        inputs.buffered(CONCURRENT_COMMANDS_MAX).try_collect().await
+    }
+
+    /// Returns a time after which none of the messages before a new cursor was stored.
+    async fn removed_until(&self, cursor: &PartitionCursor) -> Result<WallTime, ServiceError> {
+        if cursor.next.0 == 0 {
+            return Ok(WallTime(0));
+        }
+        let read = || async move {
+            let topic = cursor.topic.clone();
+            let partition = cursor.partition;
+            let from = FetchFrom::Offset(cursor.next);
+            let wait = Duration::ZERO;
+            let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
+            response::fetched(self.service.request(request, wait).await)
+        };
+        let page = self.retry_read(&cursor.topic, None, read).await?;
+        let first = page.records.first().map(|record| record.header().time);
+        Ok(first.unwrap_or_else(|| self.service.cluster_time()))
     }
 
     /// Waits a while for the tasks to take the new definition, so that it handles later messages.
@@ -107,19 +204,10 @@ impl Jobs {
     }
 }
 
-/// Feature level 10 gives plans a default tolerance. That alone must not rebuild a job when a
-/// script repeats its statement, because retention may have removed some of its input.
-fn without_clock_tolerance(plan: &Plan) -> Plan {
-    let mut plan = plan.clone();
-    plan.select.retain(|item| !matches!(item, Selected::Modifier(Modifier::ClockTolerance(_))));
-    plan
-}
-
+/// Checks what no replacement can change.
 fn check_replacement(view: &View, old: &JobEntry, new: &JobEntry) -> Result<(), ServiceError> {
     let before = &old.definition;
     let after = &new.definition;
-    // Tasks stop at different positions, so no common point divides the old results from the new.
-    let has_state = |job: &JobDefinition| job.plan.division(false) != Division::Partitions;
     let obstacle = if view.level < CHAINS_LEVEL {
         format!("that needs feature level {CHAINS_LEVEL}")
     } else if before.is_table != after.is_table {
@@ -130,15 +218,33 @@ fn check_replacement(view: &View, old: &JobEntry, new: &JobEntry) -> Result<(), 
         "without mqtt_retain, its retained messages would no longer follow its rows".to_owned()
     } else if old.parallelism != new.parallelism {
         format!("its parallelism must stay {}", old.parallelism)
-    } else if !before.is_table && before.plan.emits_changes(false) {
-        "a stream over changes could no longer delete the rows that it has written".to_owned()
-    } else if old.parallelism > 1 && !after.is_table && (has_state(before) || has_state(after)) {
-        "a stream with state and several tasks would repeat or lose results".to_owned()
     } else {
         return Ok(());
     };
-    Err(ServiceError::Conflict(format!(
+    Err(cannot_replace(old, &obstacle))
+}
+
+/// Refuses the streams whose state cannot be rebuilt.
+fn check_rebuild(old: &JobEntry, after: &JobDefinition) -> Result<(), ServiceError> {
+    let before = &old.definition;
+    let obstacle = if !before.is_table && before.plan.emits_changes(false) {
+        "a stream over changes could no longer delete the rows that it has written"
+    } else if old.parallelism > 1 && !after.is_table && (has_state(before) || has_state(after)) {
+        // Tasks stop at different positions, so no point divides the old results from the new.
+        "a stream with state and several tasks would repeat or lose results"
+    } else {
+        return Ok(());
+    };
+    Err(cannot_replace(old, obstacle))
+}
+
+fn has_state(job: &JobDefinition) -> bool {
+    job.plan.division(job.is_table) != Division::Partitions
+}
+
+fn cannot_replace(job: &JobEntry, obstacle: &str) -> ServiceError {
+    ServiceError::Conflict(format!(
         "job '{}' cannot be replaced: {obstacle}; drop it and create it again instead",
-        old.name
-    )))
+        job.name
+    ))
 }

@@ -246,7 +246,7 @@ impl Jobs {
         Ok((info, shows_missing_rows(reply)?))
     }
 
-    async fn task_progress(
+    pub(super) async fn task_progress(
         &self,
         job: &JobEntry,
         task: u32,

@@ -6,6 +6,7 @@ use sprawl_core::streams::plan::{
     Aggregate, AggregateFunction, Aggregation, Join, JoinKind, Selected, Source, Window,
 };
 use sprawl_core::streams::{Expr, Plan, Value};
+use sprawl_core::tasks::jobs::UNLIMITED_RETENTION;
 
 pub(crate) use self::render::column_name;
 use self::render::{identifier, render, render_list};
@@ -32,8 +33,11 @@ pub(crate) fn explain_job(job: &CreateJob) -> String {
         (key, _) => render_list(key, &steps.names),
     };
     if job.kind == JobKind::Table {
-        let retention = format_duration(options.retention.as_millis() as i64);
-        let expiry = plan.window().map(|_| format!(", and a closed window for {retention}"));
+        let has_expiry = plan.window().is_some() && options.retention != UNLIMITED_RETENTION;
+        let expiry = has_expiry.then(|| {
+            let retention = format_duration(options.retention.as_millis() as i64);
+            format!(", and a closed window for {retention}")
+        });
         steps.push(format!("Keep the newest row for each key{}", expiry.unwrap_or_default()));
     }
     if let Some(ttl) = plan.state_ttl() {

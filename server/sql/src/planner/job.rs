@@ -27,7 +27,7 @@ pub(super) fn plan_job(create: &Create, catalog: &dyn Catalog) -> Result<CreateJ
     };
     let Planned { mut plan, row_type, .. } = plan_branches(&create.select, context)?;
     check_key(create, &settings, &plan)?;
-    settings.add_clock_tolerance(&mut plan, catalog)?;
+    settings.add_timing(&mut plan, catalog)?;
     if plan.is_revised() {
         check_ttl(create, &settings, &plan)?;
         plan.add(Modifier::RowType(row_type));

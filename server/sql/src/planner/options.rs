@@ -3,10 +3,11 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use sprawl_core::cluster::topic::PARTITIONS_MAX;
+use sprawl_core::cluster::topic::{DEAD_LETTERS, PARTITIONS_MAX};
 use sprawl_core::ids::TopicName;
 use sprawl_core::streams::{Modifier, OutputFormat, Plan};
-use sprawl_core::tasks::jobs::{LARGE_STATE_BYTES_MAX, PARALLELISM_MAX};
+use sprawl_core::tasks::jobs::{LARGE_STATE_BYTES_MAX, PARALLELISM_MAX, UNLIMITED_RETENTION};
+use sprawl_core::zoo::is_planted;
 use sprawl_server_formats::size;
 
 use crate::catalog::Catalog;
@@ -15,7 +16,7 @@ use crate::statement::{JobOptions, Start};
 use crate::syntax::{Name, Setting};
 use crate::units::parse_duration;
 
-const JOB_OPTIONS: [&str; 14] = [
+const JOB_OPTIONS: [&str; 15] = [
     "topic",
     "partitions",
     "key",
@@ -30,11 +31,12 @@ const JOB_OPTIONS: [&str; 14] = [
     "errors_topic",
     "clock_tolerance",
     "mqtt_retain",
+    "accept_data_loss",
 ];
 const STATE_BYTES_MIN: u64 = 1 << 10;
 const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT_CLOCK_TOLERANCE_MS: i64 = 60_000;
-const DEFAULT_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
+const DEFAULT_GRACE_MS: i64 = 5_000;
 
 /// Settings whose names are known and different.
 pub(super) struct Options<'a>(&'a [Setting]);
@@ -56,8 +58,12 @@ impl<'a> Options<'a> {
         Ok(self.read("grace", milliseconds)?.unwrap_or(0))
     }
 
-    /// Gives a plan that has a watermark the option `clock_tolerance`.
-    pub(super) fn add_clock_tolerance(&self, plan: &mut Plan, catalog: &dyn Catalog) -> Result<()> {
+    /// Gives a plan that has a watermark its default `grace`, and the option `clock_tolerance`.
+    pub(super) fn add_timing(&self, plan: &mut Plan, catalog: &dyn Catalog) -> Result<()> {
+        let has_default_grace = plan.source.time.is_some() && self.get("grace").is_none();
+        if has_default_grace && !is_planted("window-without-grace") {
+            plan.grace = DEFAULT_GRACE_MS;
+        }
         if let Some(setting) = self.get("clock_tolerance")
             && !catalog.is_extended()
         {
@@ -100,9 +106,8 @@ impl<'a> Options<'a> {
 
     /// Reads the options that are not part of the plan, for the job with this name.
     pub(super) fn for_job(&self, name: &Name) -> Result<JobOptions> {
-        let topic = |option: &str, suffix: &str| -> Result<TopicName> {
-            let default = || format!("{}{suffix}", name.value).parse().expect("a valid job name");
-            self.read(option, topic_name).map(|topic| topic.unwrap_or_else(default))
+        let named = |suffix: &str| -> TopicName {
+            format!("{}{suffix}", name.value).parse().expect("a valid job name")
         };
         let duration = |option, minimum, default| {
             let read = |setting: &Setting| match milliseconds(setting)? {
@@ -113,14 +118,17 @@ impl<'a> Options<'a> {
         };
         let parallelism = self.read("parallelism", |set| count(set, 1..=PARALLELISM_MAX))?;
         Ok(JobOptions {
-            topic: topic("topic", "")?,
-            errors_topic: topic("errors_topic", ".errors")?,
+            topic: self.read("topic", output_topic)?.unwrap_or_else(|| named("")),
+            errors_topic: self
+                .read("errors_topic", errors_topic)?
+                .unwrap_or_else(|| named(".errors")),
             partitions: self.read("partitions", |setting| count(setting, 1..=PARTITIONS_MAX))?,
             parallelism: parallelism.unwrap_or(1),
             start: self.read("start", start)?.unwrap_or(Start::Earliest),
             idle_timeout: duration("idle_timeout", 1, DEFAULT_IDLE_TIMEOUT)?,
-            retention: duration("retention", 0, DEFAULT_RETENTION)?,
+            retention: duration("retention", 0, UNLIMITED_RETENTION)?,
             state_limit: self.read("state_limit", state_limit)?.unwrap_or(LARGE_STATE_BYTES_MAX),
+            accepts_data_loss: self.read("accept_data_loss", boolean)?.unwrap_or(false),
         })
     }
 
@@ -170,7 +178,15 @@ fn count(setting: &Setting, range: RangeInclusive<u32>) -> Result<u32> {
     })
 }
 
-fn topic_name(setting: &Setting) -> Result<TopicName> {
+fn errors_topic(setting: &Setting) -> Result<TopicName> {
+    let name = &setting.value.value;
+    if matches!(name.split_once('.'), Some((DEAD_LETTERS, _))) {
+        return name.parse::<TopicName>().map_err(|reason| invalid(setting, reason.to_string()));
+    }
+    output_topic(setting)
+}
+
+fn output_topic(setting: &Setting) -> Result<TopicName> {
     match setting.value.value.parse::<TopicName>() {
         Ok(topic) if topic.is_system() => {
             Err(invalid(setting, "a job cannot write to a topic whose name starts with _"))

@@ -37,13 +37,20 @@ fn windows_and_late_rows(options: &str, rows: &[(u64, u64)]) -> (usize, u64) {
 
 #[test]
 fn fast_clock_makes_no_other_row_late() {
-    let rows = [(1, 7201), (2, 2), (3, 7203), (4, 4), (11, 11)];
+    let rows = [(1, 7201), (2, 2), (3, 7203), (4, 4), (15, 15)];
     assert_eq!(windows_and_late_rows("", &rows), (1, 0));
     assert_eq!(windows_and_late_rows("WITH (clock_tolerance = '3h')", &rows), (0, 3));
 }
 
 #[test]
 fn input_with_only_fast_clocks_follows_the_time_of_storing() {
-    assert_eq!(windows_and_late_rows("", &[(1, 7201), (7269, 14469)]), (0, 0));
-    assert_eq!(windows_and_late_rows("", &[(1, 7201), (7270, 14470)]), (1, 0));
+    assert_eq!(windows_and_late_rows("", &[(1, 7201), (7274, 14474)]), (0, 0));
+    assert_eq!(windows_and_late_rows("", &[(1, 7201), (7275, 14475)]), (1, 0));
+}
+
+#[test]
+fn row_that_is_five_seconds_late_counts_by_default() {
+    let rows = [(1, 1), (14, 14), (14, 9), (15, 15), (15, 9)];
+    assert_eq!(windows_and_late_rows("", &rows), (1, 1));
+    assert_eq!(windows_and_late_rows("WITH (grace = 0)", &rows), (1, 2));
 }

@@ -9,3 +9,4 @@ mod limits;
 mod plans;
 mod reference;
 mod refusals;
+mod replacement;

@@ -46,7 +46,8 @@ fn options_have_defaults() {
         (options.partitions, options.parallelism, options.start),
         (None, 1, Start::Earliest)
     );
-    assert_eq!((options.idle_timeout.as_secs(), options.retention.as_secs()), (10, 86_400));
+    assert_eq!((options.idle_timeout.as_secs(), options.retention), (10, Duration::MAX));
+    assert!(!options.accepts_data_loss);
     assert_eq!(
         (options.state_limit, job.plan.grace),
         (sprawl_core::tasks::jobs::LARGE_STATE_BYTES_MAX, 0)

@@ -836,6 +836,18 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     job("right-join-row-expires-by-upper", "–", "JobMatchesBatch"),
     // A job passes trimmed messages without failing.
     job("job-skips-lost-input", "F2f", "JobReportsLoss"),
+    // A task rebuilds its state at every replacement.
+    job("replaced-job-forgets-state", "F5c", "JobMatchesBatch"),
+    // A table that keeps its groups also keeps the rows of its old columns.
+    job("replaced-table-keeps-columns", "F5c", "JobMatchesBatch"),
+    // A rebuild is allowed although some of its input was removed.
+    job("rebuild-lacks-input", "F5d", "JobMatchesBatch"),
+    // A window without the option `grace` closes at the first row after its end.
+    job("window-without-grace", "–", "TimelyRowIsNotLate"),
+    // A table of an older release drops the windows that are a day old.
+    job("table-keeps-default-retention", "–", "JobMatchesBatch"),
+    // Every errors topic gets copies of the rejected rows.
+    job("job-errors-show-rows", "F2g", "JobErrorsHideRows"),
     // A switchover copies acknowledged ranges only if the floor is behind.
     mirror("switchover-drops-ack-ranges", "F19", "SwitchoverKeepsAcks"),
     // Compaction does not wait for open transactions in evicted segments.
