@@ -487,6 +487,8 @@ pub(in crate::broker) struct Fetch {
     pub(in crate::broker) filters: Option<Arc<[Filter]>>,
     /// The number of partitions that the reader knows as possible donors, if it obeys barriers.
     pub(in crate::broker) donors: Option<u32>,
+    /// Whether the reader is a Kafka consumer, which cannot pass the copies for others (rule S7b).
+    pub(in crate::broker) is_kafka: bool,
 }
 
 impl Fetch {

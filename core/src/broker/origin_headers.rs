@@ -1,20 +1,25 @@
 //! The headers that give the origin of a dead letter, and of its redriven copy.
+//!
+//! The headers of a redrive count only on a message whose id starts with [`REDRIVEN_ID_PREFIX`].
+//! A client may use such an id, as when it forwards a copy to another topic, but its message then
+//! loses those headers. Kafka messages have no id.
 
-use super::log::{ExtendedMessage, Record};
-use crate::ids::{NUMBER_MAX, Offset, SubscriptionId, TopicName};
+use super::log::{Body, ExtendedMessage, Record};
+use super::partition::REDRIVEN_INTO;
+use super::redrive::PERIOD_HEADER;
+use crate::ids::{MessageId, NUMBER_MAX, Offset, PartitionId, TopicName};
+use crate::zoo::is_planted;
 
 /// The header with `TOPIC/PARTITION/OFFSET` of the message that was first dead-lettered.
-const REDRIVEN_FROM: &str = "Sprawl-Redriven-From";
+pub const REDRIVEN_FROM: &str = "Sprawl-Redriven-From";
 /// The header with the connector that could not write the message.
 pub const REDRIVEN_CONNECTOR: &str = "Sprawl-Redriven-Connector";
-/// The header with the only subscription that receives a redriven message.
-#[doc(hidden)]
+/// The header with the only consumer that receives a redriven message: the id of a subscription,
+/// or a [`connector_recipient`].
 pub const REDRIVEN_TO: &str = "Sprawl-Redriven-To";
 /// The start of the id of every redriven message.
-#[doc(hidden)]
 pub const REDRIVEN_ID_PREFIX: &str = "redriven-";
 /// The header with the subscription that could not process the message.
-#[doc(hidden)]
 pub const REDRIVEN_SUBSCRIPTION: &str = "Sprawl-Redriven-Subscription";
 /// The prefix of the headers that describe the origin of a dead letter.
 const ORIGIN_PREFIX: &str = "Sprawl-Dead-";
@@ -24,15 +29,19 @@ pub const ORIGIN_TOPIC: &str = "Sprawl-Dead-Topic";
 pub const ORIGIN_PARTITION: &str = "Sprawl-Dead-Partition";
 /// The header with the original offset.
 const ORIGIN_OFFSET: &str = "Sprawl-Dead-Offset";
+/// The header with the original id.
+const ORIGIN_ID: &str = "Sprawl-Dead-Id";
+/// The header with the connector that stored the dead letter.
+const ORIGIN_CONNECTOR: &str = "Sprawl-Dead-Connector";
 /// The header with the original TTL, which restarts on redrive.
 pub const ORIGIN_TTL: &str = "Sprawl-Dead-Ttl";
 /// The dead-letter headers that a redriven message keeps, with their new names: the original id, by
 /// which consumers can deduplicate; the consumer that failed; and the producer and sequence.
 /// The last two stay headers, because publishing with them would make the message a duplicate.
 const RENAMED_HEADERS: [(&str, &str); 5] = [
-    ("Sprawl-Dead-Id", "Sprawl-Redriven-Id"),
+    (ORIGIN_ID, "Sprawl-Redriven-Id"),
     ("Sprawl-Dead-Subscription", REDRIVEN_SUBSCRIPTION),
-    ("Sprawl-Dead-Connector", REDRIVEN_CONNECTOR),
+    (ORIGIN_CONNECTOR, REDRIVEN_CONNECTOR),
     ("Sprawl-Dead-Producer", "Sprawl-Redriven-Producer"),
     ("Sprawl-Dead-Sequence", "Sprawl-Redriven-Sequence"),
 ];
@@ -43,10 +52,21 @@ pub type Origin = (u32, Offset);
 /// Returns the origin of a message of `topic`, if it was redriven.
 #[must_use]
 pub fn redriven_from(message: &ExtendedMessage, topic: &TopicName) -> Option<Origin> {
-    let rest = header(message, REDRIVEN_FROM)?.strip_prefix(topic.as_str())?.strip_prefix('/')?;
-    let (partition, offset) = rest.split_once('/')?;
-    let offset = offset.parse::<u64>().ok().filter(|offset| *offset < NUMBER_MAX)?;
-    Some((partition.parse().ok()?, Offset(offset)))
+    if is_copy_id(message.id.as_ref()) { parse_redriven_from(message, topic) } else { None }
+}
+
+/// Whether a message with this id may be the copy of a dead letter.
+#[must_use]
+pub fn is_copy_id(id: Option<&MessageId>) -> bool {
+    id.is_some_and(|id| id.as_str().starts_with(REDRIVEN_ID_PREFIX))
+}
+
+/// Removes the headers by which a client's message would pass for the copy of a dead letter.
+pub fn remove_redrive_headers<V>(id: Option<&MessageId>, headers: &mut Vec<(String, V)>) {
+    if is_copy_id(id) {
+        let reserved = [REDRIVEN_TO, REDRIVEN_FROM, REDRIVEN_INTO, PERIOD_HEADER];
+        headers.retain(|(name, _)| !reserved.contains(&name.as_str()));
+    }
 }
 
 /// Returns the first header with this name, if its value is text.
@@ -59,7 +79,11 @@ pub fn header<'a>(message: &'a ExtendedMessage, name: &str) -> Option<&'a str> {
 /// Returns the value of `REDRIVEN_FROM`. A message that fails again keeps its first position.
 #[must_use]
 pub fn first_position(letter: &ExtendedMessage, topic: &TopicName) -> Option<String> {
-    let (partition, offset) = redriven_from(letter, topic).or_else(|| failed_at(letter))?;
+    // A connector's letter has no id of its original, and has the header only if that was a copy.
+    let was_copy = header(letter, ORIGIN_ID).is_some_and(|id| id.starts_with(REDRIVEN_ID_PREFIX))
+        || header(letter, ORIGIN_CONNECTOR).is_some();
+    let earlier = if was_copy { parse_redriven_from(letter, topic) } else { None };
+    let (partition, offset) = earlier.or_else(|| failed_at(letter))?;
     Some(format!("{topic}/{partition}/{offset}"))
 }
 
@@ -76,15 +100,58 @@ pub fn restore_headers<V>(headers: &mut Vec<(String, V)>, from: Option<V>) {
     headers.extend(from.map(|position| (REDRIVEN_FROM.to_owned(), position)));
 }
 
-/// Whether a message was redriven to another subscription than `id` (rule S7b).
-pub(super) fn is_for_other(record: &Record, id: &SubscriptionId) -> bool {
-    // A consumer that publishes a result with the headers of its job gives it another id.
+/// Returns the value of [`REDRIVEN_TO`] for a connector. No subscription can have it as its id.
+#[must_use]
+pub fn connector_recipient(name: &str) -> String {
+    format!("connectors/{name}")
+}
+
+/// Whether a message is a copy for another consumer than `reader` (rule S7b). A reader that stores
+/// no dead letters, such as a job, has no name.
+#[must_use]
+pub fn is_for_other(record: &Record, reader: Option<&str>) -> bool {
+    recipient(record).is_some_and(|recipient| Some(recipient.as_str()) != reader)
+        && !is_planted("copy-reaches-every-consumer")
+}
+
+/// Returns the only consumer for which a message is meant, if it is such a copy.
+pub(super) fn recipient(record: &Record) -> Option<String> {
     if !record.may_have_id_prefix(REDRIVEN_ID_PREFIX) {
-        return false;
+        return None;
     }
-    let Ok(Some(message)) = record.message() else { return false };
-    message.id.as_ref().is_some_and(|own| own.as_str().starts_with(REDRIVEN_ID_PREFIX))
-        && header(&message, REDRIVEN_TO).is_some_and(|recipient| recipient != id.as_str())
+    recipient_in(&record.body().ok()?).map(str::to_owned)
+}
+
+/// Like [`recipient`], for a decoded entry.
+pub(super) fn recipient_in(body: &Body) -> Option<&str> {
+    match body {
+        Body::Message(draft) if is_copy_id(Some(&draft.envelope.id)) => {
+            let found = draft.envelope.headers.iter().find(|(name, _)| name == REDRIVEN_TO);
+            found.map(|(_, value)| value.as_str())
+        }
+        Body::Extended(message, _) if is_copy_id(message.id.as_ref()) => {
+            header(message, REDRIVEN_TO)
+        }
+        Body::Message(_) | Body::Extended(..) | Body::Note(_) => None,
+    }
+}
+
+/// Returns a copy of `partition` as one that is meant for every consumer.
+pub(super) fn without_recipient(record: &Record, partition: PartitionId) -> Record {
+    let Ok(mut body) = record.body() else { return record.clone() };
+    match &mut body {
+        Body::Message(draft) => draft.envelope.headers.retain(|(name, _)| name != REDRIVEN_TO),
+        Body::Extended(message, _) => message.headers.retain(|(name, _)| name != REDRIVEN_TO),
+        Body::Note(_) => {}
+    }
+    Record::seal(partition, *record.header(), &body)
+}
+
+fn parse_redriven_from(message: &ExtendedMessage, topic: &TopicName) -> Option<Origin> {
+    let rest = header(message, REDRIVEN_FROM)?.strip_prefix(topic.as_str())?.strip_prefix('/')?;
+    let (partition, offset) = rest.split_once('/')?;
+    let offset = offset.parse::<u64>().ok().filter(|offset| *offset < NUMBER_MAX)?;
+    Some((partition.parse().ok()?, Offset(offset)))
 }
 
 fn failed_at(letter: &ExtendedMessage) -> Option<Origin> {

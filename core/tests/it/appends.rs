@@ -224,9 +224,10 @@ fn expected_offset_counts_uncommitted_messages_and_does_not_affect_a_retry() {
 fn redrive_is_refused_only_for_an_unsearched_message_of_its_key() {
     let mut node = started();
     let keyed = |key: &'static str| ExtendedMessage { key: Some(key.into()), ..sized(1) };
-    let redrive = |key, partition: &'static str| {
+    let redrive = |key: &'static str, partition: &'static str| {
         let headers = vec![(REDRIVEN_INTO.to_owned(), Some(partition.into()))];
-        let message = ExtendedMessage { headers, ..keyed(key) };
+        let id = Some(format!("redriven-{key}").parse().expect("valid id"));
+        let message = ExtendedMessage { id, headers, ..keyed(key) };
         AppendBatch { expected_offset: Some(Offset(1)), ..batch(vec![message]) }
     };
     send(&mut node, batch(vec![keyed("a"), keyed("b"), keyed("c")]));

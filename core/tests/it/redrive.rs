@@ -1,14 +1,53 @@
 //! The conditions and recipients of the copies that a redrive stores.
 
-use sprawl_core::broker::log::PublishOptions;
-use sprawl_core::broker::origin_headers::REDRIVEN_TO;
+use sprawl_core::broker::command::CursorAction;
+use sprawl_core::broker::log::{CommitStamp, CommittedOffset, Isolation, PublishOptions};
+use sprawl_core::broker::origin_headers::{REDRIVEN_TO, remove_redrive_headers};
 use sprawl_core::broker::redrive::Period;
+use sprawl_core::broker::request::{LocalRequest, LogRead, Request, Response};
+use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::subscription::DeliveryPatch;
+use sprawl_core::ids::{MessageId, Offset};
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 use sprawl_core::time::WallTime;
 
+use crate::cursors::{cursor_request, position_of};
 use crate::dead_letters::read_topic;
 use crate::delivery::{offsets, subscribed};
-use crate::harness::{Node, draft, subscription};
+use crate::harness::{Node, Unsynced, draft, subscription, topic};
+
+/// Starts a node whose topic has a copy for another consumer, one for the test's subscription, and
+/// a client's message that only has the header of a copy.
+fn with_copies() -> Node {
+    let mut node = subscribed(DeliveryPatch::default());
+    node.unsynced.push_back(Unsynced::Change(Change::Raise { level: SAFE_DEFAULTS_LEVEL }));
+    node.sync();
+    let own = subscription();
+    for (id, to) in [("redriven-0", "other"), ("redriven-1", own.as_str()), ("result", "other")] {
+        publish(&mut node, id, (REDRIVEN_TO.to_owned(), to.to_owned()));
+    }
+    node
+}
+
+fn call(node: &mut Node, request: Request) -> Option<Response> {
+    let id = node.request(request);
+    node.sync();
+    node.responses.remove(&id)
+}
+
+fn on_cursor(node: &mut Node, action: CursorAction) -> Option<Response> {
+    let created = node.view.subscriptions[&subscription()].created;
+    call(node, cursor_request(topic(), created, action))
+}
+
+fn kafka_offsets(node: &mut Node) -> Vec<u64> {
+    let id = node.view.partition_number(&topic(), 0).expect("the topic exists").id;
+    let isolation = Isolation::ReadCommitted;
+    let read = LogRead { from: Offset(0), created_since: None, isolation, bytes_max: 1 << 20 };
+    let response = call(node, Request::Local(Box::new(LocalRequest::Read(id, read))));
+    let Some(Response::Fetched { records, .. }) = response else { panic!("{response:?}") };
+    records.iter().map(|record| record.header().offset.0).collect()
+}
 
 fn publish(node: &mut Node, id: &str, header: (String, String)) {
     let mut draft = draft(id);
@@ -20,19 +59,54 @@ fn publish(node: &mut Node, id: &str, header: (String, String)) {
 #[test]
 fn copy_is_stored_only_within_its_period() {
     let mut node = subscribed(DeliveryPatch::default());
-    for (id, from, until) in [("late", 0, 1), ("early", u64::MAX, u64::MAX), ("due", 0, u64::MAX)] {
+    for (id, from, until) in [
+        ("redriven-late", 0, 1),
+        ("redriven-early", u64::MAX, u64::MAX),
+        ("redriven-due", 0, u64::MAX),
+    ] {
         let period = Period { from: WallTime(from), until: WallTime(until) };
         publish(&mut node, id, period.to_header());
     }
-    assert_eq!(read_topic(&mut node, "orders"), [("due".to_owned(), Vec::new())]);
+    assert_eq!(read_topic(&mut node, "orders"), [("redriven-due".to_owned(), Vec::new())]);
+}
+
+#[test]
+fn header_of_a_period_means_nothing_on_another_message() {
+    let mut node = subscribed(DeliveryPatch::default());
+    let header = Period { from: WallTime(0), until: WallTime(1) }.to_header();
+    publish(&mut node, "plain", header.clone());
+    assert_eq!(read_topic(&mut node, "orders"), [("plain".to_owned(), vec![header])]);
+}
+
+#[test]
+fn forwarded_copy_loses_its_recipient() {
+    let headers = vec![(REDRIVEN_TO.to_owned(), "mail"), ("Region".to_owned(), "eu")];
+    for (id, kept) in [("redriven-0", &headers[1..]), ("result", &headers[..])] {
+        let id: MessageId = id.parse().expect("a valid id");
+        let mut sent = headers.clone();
+        remove_redrive_headers(Some(&id), &mut sent);
+        assert_eq!(sent, kept);
+    }
 }
 
 #[test]
 fn subscription_skips_the_copies_for_others() {
-    let mut node = subscribed(DeliveryPatch::default());
-    let own = subscription();
-    for (id, to) in [("redriven-0", "other"), ("redriven-1", own.as_str()), ("result", "other")] {
-        publish(&mut node, id, (REDRIVEN_TO.to_owned(), to.to_owned()));
-    }
-    assert_eq!(offsets(&mut node), [1, 2]);
+    assert_eq!(offsets(&mut with_copies()), [1, 2]);
+}
+
+#[test]
+fn copy_for_another_consumer_is_no_lag_even_after_a_restart() {
+    let lag = |node: &mut Node| position_of(on_cursor(node, CursorAction::Report)).map(|it| it.lag);
+    let mut node = with_copies();
+    assert_eq!(lag(&mut node), Ok(2));
+    assert_eq!(lag(&mut node.crash()), Ok(2));
+}
+
+#[test]
+fn kafka_consumers_get_only_the_copies_for_a_cursor_that_they_commit() {
+    let mut node = with_copies();
+    assert_eq!(kafka_offsets(&mut node), [2]);
+    let commit = Some(CommittedOffset::new(Offset(0)));
+    on_cursor(&mut node, CursorAction::RecordOffset(CommitStamp::default(), commit));
+    assert_eq!(kafka_offsets(&mut node), [1, 2]);
 }

@@ -59,7 +59,7 @@ pub(crate) enum Command {
         /// The partition of --offsets [default: 0]
         #[arg(long, requires = "offsets", conflicts_with = "max")]
         partition: Option<u32>,
-        /// Deliver to every subscription of the topic, not only to the one that failed
+        /// Deliver to every consumer of the topic, not only to the one that failed
         #[arg(long)]
         to_all: bool,
     },
@@ -234,7 +234,7 @@ impl DeadLetterQueue {
         node: &RetryingClient,
         max: Option<u64>,
         chosen: Option<Value>,
-        mut to_all: bool,
+        to_all: bool,
         format: Format,
     ) -> anyhow::Result<bool> {
         // A message that fails again is dead-lettered again, so stop at the initial count.
@@ -247,19 +247,23 @@ impl DeadLetterQueue {
         let mut outdated = 0;
         let mut has_unverified = false;
         let mut not_found = None;
+        let mut to = Some(if to_all { "all" } else { "failed" });
         while chosen.is_some() || (redriven < wanted && left > 0) {
             let oldest = || json!({ "max": (wanted - redriven).min(REDRIVE_MAX) });
             let mut body = chosen.clone().unwrap_or_else(oldest);
-            if !to_all {
-                body["to"] = json!("failed");
+            if let Some(to) = to {
+                body["to"] = json!(to);
             }
             let wait = if chosen.is_some() { MOVE_WAIT } else { Duration::ZERO };
             let response = node.request(Method::POST, &path, Some(&body), wait).await;
-            if !to_all && response.as_ref().is_err_and(lacks_recipients) {
-                output::warn(
-                    "the cluster is below feature level 10, so all subscriptions get these",
-                );
-                to_all = true;
+            if to.is_some() && response.as_ref().is_err_and(lacks_recipients) {
+                if to == Some("failed") {
+                    output::warn(
+                        "the cluster is below feature level 10, so all subscriptions get these",
+                    );
+                }
+                // A node that does not know the field refuses "all" too.
+                to = (to == Some("failed")).then_some("all");
                 continue;
             }
             let response = response.map_err(|why| {

@@ -109,6 +109,7 @@ fn redrive_restores_an_extended_message() {
     let headers = expected["header_list"].as_array_mut().expect("a list");
     headers.push(json!({"name": "Sprawl-Redriven-Subscription", "value": "s"}));
     headers.push(json!({"name": "Sprawl-Redriven-From", "value": "t/0/0"}));
+    headers.push(json!({"name": "Sprawl-Redriven-To", "value": "s"}));
     for (field, value) in expected.as_object().expect("an object") {
         assert_eq!(redriven.get(field), Some(value), "{field}");
     }

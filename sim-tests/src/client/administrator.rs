@@ -118,7 +118,7 @@ async fn redrive(
         expect_redriven(ctx, topic, letter);
     }
     let path = format!("/topics/{}/redrive", dead_letters_name(topic));
-    let response = http.post(&path, &json!({ "max": count }), REDRIVE_TIMEOUT).await;
+    let response = http.post(&path, &json!({ "max": count, "to": "all" }), REDRIVE_TIMEOUT).await;
     ctx.trace.log_client(&("redrive", topic, count, response.ok().is_some()));
     let redriven = response.ok().and_then(|body| body["redriven"].as_u64()).unwrap_or(0);
     ctx.history().count(history::REDRIVEN, redriven);

@@ -955,6 +955,9 @@ const STREAMS: &[Invariant] = &[
     // In a compacted topic, no redriven copy follows a newer message of its key. Checked: after a
     // redrive under `--connectors`.
     safety("RedriveIsNewest"),
+    // A copy that is redriven for one sink reaches no other. Checked: each write under
+    // `--connectors`.
+    safety("RedrivenToFailed"),
     // A source's topic has every logged row, and tombstones for exactly the rows that each
     // truncation or reload removed. The source stops if a failover loses a published row. Checked:
     // final check under `--connectors`.

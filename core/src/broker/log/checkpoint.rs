@@ -82,6 +82,10 @@ const ID_LISTS_PART: u32 = 28;
 /// The tag of the part that holds the tombstone horizon of the archive.
 const ARCHIVE_HORIZON_PART: u32 = 29;
 
+/// The tag of the part that holds the recipients of redriven copies. It is optional, and written
+/// from feature level 11 on.
+const ADDRESSED_PART: u32 = 33;
+
 /// The tag of the part that holds the transactions.
 const TRANSACTIONS_PART: u32 = 21;
 
@@ -307,6 +311,9 @@ impl State {
         {
             parts.insert(ARCHIVE_HORIZON_PART, wire::encode_state(horizon).into());
         }
+        if !self.addressed.is_empty() && self.may_write_addressed {
+            parts.insert(ADDRESSED_PART, wire::encode_state(&self.addressed).into());
+        }
         parts
     }
 
@@ -375,6 +382,8 @@ impl State {
             time_index: stored.blocks.with_exempt_bytes(take(&mut parts, CONSUMER_BYTES_PART)?),
             may_write_optional_parts: false,
             may_pack: false,
+            may_write_addressed: false,
+            addressed: take(&mut parts, ADDRESSED_PART)?.unwrap_or_default(),
             archive: if is_planted("manifest-not-rebuilt") {
                 RemoteLog::default()
             } else {
@@ -583,6 +592,7 @@ mod tests {
                 kind,
                 batch: None,
                 pack: None,
+                recipient: None,
                 slot_prefix: 0,
                 created: time,
             });

@@ -5,6 +5,7 @@ use super::draft::Envelope;
 use super::entry::{BadEntry, Body, Record, Timing};
 use super::message::WriterBatch;
 use super::pack::{Member, PackFrame};
+use crate::broker::origin_headers::recipient_in;
 use crate::ids::{EntryIndex, Epoch, IdHash, Offset, Sequence};
 use crate::time::WallTime;
 use crate::zoo::is_planted;
@@ -29,6 +30,8 @@ pub(crate) struct StateDelta {
     pub(crate) created: WallTime,
     /// Set for a pack, whose `kind` is that of a message without an id.
     pub(crate) pack: Option<Box<PackDelta>>,
+    /// The consumer of a redriven copy that is meant for only one.
+    pub(crate) recipient: Option<Box<str>>,
 }
 
 /// The number of messages in a pack, and those that have an id.
@@ -143,7 +146,8 @@ impl StateDelta {
             Body::Message(_) | Body::Note(_) => plain.time,
         };
         let slot_prefix = body_slot_prefix(plain.id(), body);
-        Self { batch: body.writer_batch(), slot_prefix, created, ..plain }
+        let recipient = recipient_in(body).map(Box::from);
+        Self { batch: body.writer_batch(), slot_prefix, created, recipient, ..plain }
     }
 
     pub(super) fn of_pack(record: &Record, frame: PackFrame) -> Self {
@@ -167,6 +171,7 @@ impl StateDelta {
             slot_prefix: 0,
             created: header.time,
             pack: None,
+            recipient: None,
         }
     }
 }

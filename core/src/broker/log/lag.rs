@@ -2,13 +2,14 @@
 
 use super::cursor::Cursor;
 use super::state::State;
-use crate::ids::Offset;
+use crate::ids::{Offset, SubscriptionId};
 use crate::time::WallTime;
 
 /// The most delayed messages that a count of the lag sorts, so that it does not hold up the shard.
 const SORTED_DELAYS_MAX: usize = 10_000;
 
-/// The unacknowledged messages of a cursor that are due, and whose transactions have committed.
+/// The unacknowledged messages of a cursor that are due and meant for it, and whose transactions
+/// have committed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Lag {
     pub(crate) messages: u64,
@@ -18,7 +19,13 @@ pub(crate) struct Lag {
 
 impl State {
     /// Counts the lag of a cursor at the cluster time `now`. A Kafka consumer `ignores_delays`.
-    pub(crate) fn lag_of(&self, cursor: &Cursor, now: WallTime, ignores_delays: bool) -> Lag {
+    pub(crate) fn lag_of(
+        &self,
+        id: &SubscriptionId,
+        cursor: &Cursor,
+        now: WallTime,
+        ignores_delays: bool,
+    ) -> Lag {
         let floor = cursor.floor();
         let end = self.stable_end();
         if floor >= end {
@@ -26,6 +33,7 @@ impl State {
         }
         let mut skipped = self.transactions.aborted().overlapping(floor, end);
         skipped.extend(cursor.ranges());
+        skipped.extend(self.addressed.for_others(id, floor));
         if ignores_delays {
             return count_outside(skipped, floor, end);
         }
@@ -42,6 +50,18 @@ impl State {
             self.delayed.range(not_due..).filter(|(_, at)| (floor..end).contains(at)).count();
         let messages = count_outside(skipped, floor, end).messages.saturating_sub(delayed as u64);
         Lag { messages, first: Offset(end.0 - messages) }
+    }
+
+    /// Counts the unacknowledged copies below `end` that are meant for other consumers (rule S7b).
+    pub(crate) fn copies_to_skip(&self, id: &SubscriptionId, cursor: &Cursor, end: Offset) -> u64 {
+        let floor = cursor.floor();
+        let mut skipped: Vec<_> = self.addressed.for_others(id, floor).collect();
+        if skipped.is_empty() {
+            return 0;
+        }
+        let unacked = count_outside(cursor.ranges().collect(), floor, end).messages;
+        skipped.extend(cursor.ranges());
+        unacked - count_outside(skipped, floor, end).messages
     }
 
     /// Returns the time at which a delayed message became due, unless that was long ago.

@@ -27,6 +27,7 @@
 //! changes reach the disk as a [`WriteBatch`].
 
 mod active_producers;
+mod addressed;
 mod append;
 mod archive_horizon;
 mod backfill;
@@ -585,6 +586,7 @@ impl Replica {
 
     pub(crate) fn set_feature_level(&mut self, level: u32) {
         self.state.may_write_optional_parts = level >= crate::level::REPAIR_LEVEL;
+        self.state.may_write_addressed = level >= crate::level::SAFE_DEFAULTS_LEVEL;
         self.state.may_pack = level >= crate::level::PACKS_LEVEL;
     }
 

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
+use super::addressed::AddressedCopies;
 use super::archive_horizon::ArchiveHorizon;
 use super::carried::{Carried, CarriedMessage};
 use super::checkpoint::Parts;
@@ -29,6 +30,7 @@ use super::producers::Producers;
 use super::range_set::RangeSet;
 use super::ranges::RangeState;
 use super::remote::{LocalLogStart, RemoteLog};
+use super::segment::Segment;
 use super::survivors::Survivors;
 use super::time_index::TimeIndex;
 use super::transactions::Transactions;
@@ -84,6 +86,8 @@ pub(crate) struct State {
     pub(crate) carried: Carried,
     /// Priorities other than normal, for messages that some cursor has yet to pass.
     pub(crate) priorities: BTreeMap<Offset, Priority>,
+    /// The redriven copies for one consumer whose originals compaction cannot have removed.
+    pub(crate) addressed: AddressedCopies,
     pub(crate) time_index: TimeIndex,
     pub(crate) archive: RemoteLog,
     /// Replicas may differ in this, because checkpoints may omit it. A missing or older horizon
@@ -95,6 +99,8 @@ pub(crate) struct State {
     pub(crate) needs_backfill: bool,
     /// Whether the feature level lets checkpoints have the optional parts of level 7.
     pub(crate) may_write_optional_parts: bool,
+    /// Whether the feature level lets checkpoints have `addressed`.
+    pub(crate) may_write_addressed: bool,
     /// Whether the feature level allows packs.
     pub(crate) may_pack: bool,
     /// Tagged state for features above the base feature level. Empty until the cluster enables such
@@ -148,6 +154,9 @@ impl State {
                 }
                 if let Some(index) = &mut self.create_times {
                     index.push(delta.offset, delta.created, delta.bytes.into());
+                }
+                if let Some(recipient) = &delta.recipient {
+                    self.addressed.push(delta.offset, recipient);
                 }
                 self.schedule(delta.offset, timing);
             }
@@ -288,9 +297,19 @@ impl State {
                 self.archive.advance_local_start(LocalLogStart { first, offset, time });
             }
             ControlRecord::Released { below } => self.archive.evict_below(*below),
-            ControlRecord::Compaction(record) => self.apply_compaction(record),
+            ControlRecord::Compaction(record) => {
+                // A round may remove the original of any earlier copy (rule S7b).
+                self.addressed.trim(self.end);
+                self.apply_compaction(record);
+            }
             ControlRecord::Forgotten { until } => self.archive.drop_retired(*until),
-            ControlRecord::Compacted { segments } => self.apply_compacted(segments),
+            ControlRecord::Compacted { segments } => {
+                // Small segments are also merged in a topic that keeps all messages.
+                if segments.iter().any(Segment::is_sparse) {
+                    self.addressed.trim(self.end);
+                }
+                self.apply_compacted(segments);
+            }
         }
     }
 
@@ -383,6 +402,8 @@ impl State {
 
     fn advance_start(&mut self, below: Offset) {
         if below > self.start {
+            // The leader has yet to count the messages that this trim removes unread.
+            self.addressed.trim(self.start);
             self.start = below;
             self.time_index.trim(below);
             self.ranges.trim(below);
@@ -494,7 +515,6 @@ pub(super) fn first_local(blocks: &TimeIndex, archive: &RemoteLog) -> Option<Ent
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker::log::Segment;
     use crate::ids::ChangeIndex;
 
     #[test]

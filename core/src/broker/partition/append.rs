@@ -20,6 +20,7 @@ use crate::broker::context::Context;
 use crate::broker::log::{
     DedupStatus, ExtendedMessage, Pack, Packing, PublishOptions, WriterBatch,
 };
+use crate::broker::origin_headers::is_copy_id;
 use crate::broker::redrive::Period;
 use crate::broker::request::{ReplyTo, Response};
 use crate::error::{AppendError, Refused};
@@ -104,7 +105,9 @@ impl Partition {
         }
         original?;
 
-        if let Some(expected) = &mut expected_offset
+        let is_copy = matches!(&messages[..], [message] if is_copy_id(message.id.as_ref()));
+        if is_copy
+            && let Some(expected) = &mut expected_offset
             && let [ExtendedMessage { key: Some(key), headers, .. }] = &mut messages[..]
             && let Some(target) = take_target(headers)
         {
@@ -115,15 +118,16 @@ impl Partition {
         let largest = if is_size_checked { 0 } else { sizes.clone().max().unwrap_or(0) };
         self.validate_publish(source, largest, &options, ctx)?;
         let bytes = pack.as_ref().map_or_else(|| sizes.sum(), Pack::payload_bytes);
-        if let [message] = &mut messages[..]
+        if is_copy
+            && let [message] = &mut messages[..]
             && let Some(period) = Period::take_header(&mut message.headers)
         {
             check_period(&period.unwrap_or_default(), ctx)?;
             ctx.resources.queue_counters.redriven += 1;
         }
 
-        // The messages of a pack expire together.
-        let may_pack = messages.iter().all(|one| one.ttl(writer.as_ref()).is_none());
+        // The messages of a pack expire together, and the state tracks a copy by its entry.
+        let may_pack = !is_copy && messages.iter().all(|one| one.ttl(writer.as_ref()).is_none());
         let mut messages = messages.into_iter().zip(ids).collect();
         let ttl = self.view.config.ttl;
         let pack = match pack {

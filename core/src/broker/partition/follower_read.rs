@@ -53,6 +53,7 @@ impl Partition {
             packs: KeptPacks::None,
             filters: None,
             donors: None,
+            is_kafka: false,
         };
         self.fetch_now(fetch, ctx);
     }

@@ -52,6 +52,7 @@ impl Partition {
             packs: if keeps_packs { KeptPacks::Kafka } else { KeptPacks::None },
             filters: None,
             donors: None,
+            is_kafka: true,
         };
         let Some(at) = created_since else { return self.fetch_now(fetch(from), ctx) };
         let state = &self.replica.state;

@@ -37,11 +37,20 @@ impl Partition {
         }
         all.sort_by(|one, other| one.subscription.cmp(&other.subscription));
         for backlog in &mut all {
-            if backlog.pending > 0 && self.has_no_position(&backlog.subscription, view) {
+            let id = &backlog.subscription;
+            if backlog.pending > 0 && self.has_no_position(id, view) {
                 backlog.pending = 0;
             }
+            backlog.pending = backlog.pending.saturating_sub(self.copies_to_skip(id, end));
         }
         all
+    }
+
+    /// Counts the redriven copies below `end` that a subscription has yet to skip.
+    pub(super) fn copies_to_skip(&self, id: &SubscriptionId, end: Offset) -> u64 {
+        let state = &self.replica.state;
+        let cursor = self.deliveries.settled_cursor(id).or_else(|| state.cursors.get(id));
+        cursor.map_or(0, |cursor| state.copies_to_skip(id, cursor, end))
     }
 
     /// Returns the lag of the selected subscriptions, if this replica leads. Reads no disk.
@@ -177,7 +186,7 @@ impl Partition {
             return Lag::default();
         }
         let is_kafka = view.is_kafka_group(id) && cursor.ownership().assignment.owner.is_none();
-        self.replica.state.lag_of(cursor, now, is_kafka)
+        self.replica.state.lag_of(id, cursor, now, is_kafka)
     }
 
     /// Returns the time at which a message was stored or became due, if that needs no read.

@@ -24,6 +24,7 @@ use crate::broker::log::{
     DELAYED_MAX, DedupStatus, Draft, Header, Original, Packing, PublishOptions, PublishRequest,
     Record, Run,
 };
+use crate::broker::origin_headers::is_copy_id;
 use crate::broker::redrive::Period;
 use crate::broker::replication::message::EntryId;
 use crate::broker::request::{ReplyTo, Response, slot};
@@ -205,9 +206,11 @@ impl Partition {
             }
             DedupStatus::New => {
                 let Accepted { packing, run, records, replies, payload_bytes } = accepted;
+                let is_copy = is_copy_id(Some(&draft.envelope.id));
                 // A redriven dead letter conflicts only with later messages of its own key, so its
                 // expected offset may pass over those of other keys.
-                if let Some(expected) = &mut options.expected
+                if is_copy
+                    && let Some(expected) = &mut options.expected
                     && let Some(key) = &draft.envelope.key
                     && let Some(target) = take_target(&mut draft.envelope.headers)
                 {
@@ -216,7 +219,7 @@ impl Partition {
                     self.pass_other_keys(target.as_bytes(), key.as_bytes(), expected)?;
                 }
                 self.validate_publish(source, draft.payload.len(), &options, ctx)?;
-                if let Some(period) = Period::take_header(&mut draft.envelope.headers) {
+                if is_copy && let Some(period) = Period::take_header(&mut draft.envelope.headers) {
                     check_period(period.as_bytes(), ctx)?;
                     ctx.resources.queue_counters.redriven += 1;
                 }

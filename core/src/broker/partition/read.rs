@@ -49,6 +49,7 @@ impl Partition {
                 packs: KeptPacks::None,
                 filters: None,
                 donors: None,
+                is_kafka: false,
             }
         };
         let plain = |from| fetch(from, count_max, None);
@@ -186,6 +187,7 @@ impl Partition {
         });
         let redriven = self.redriven(ctx);
         records.retain(|record| !redriven.covers(record));
+        self.address_copies(&mut records, fetch.is_kafka);
         fetch.from =
             if before > 1 && is_planted("last-read-again") { Offset(next.0 - 1) } else { next };
         if let Some(filters) = &fetch.filters {

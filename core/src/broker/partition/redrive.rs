@@ -4,17 +4,25 @@
 //! has searched the log below its expected offset. A busy log never ends there, so the leader
 //! searches the rest in its cache.
 //!
-//! # S7b. The partition decides who gets a redriven message
+//! # S7b. A redriven message reaches only the consumer that failed
 //!
-//! Fetches and pulls omit marked letters. A subscription acknowledges, without delivery, a copy
-//! whose header `Sprawl-Redriven-To` names another one, unless the topic is compacted.
+//! Fetches and pulls omit marked letters. The header `Sprawl-Redriven-To` of a copy names its
+//! subscription or connector. Other subscriptions acknowledge the copy without delivery, and it is
+//! not part of their lag. Jobs, queries, other sinks, MQTT sessions and Kafka consumers pass it.
 //!
-//! *Without it:* the redrive of a failed email also charges the customer again.
+//! A Kafka fetch names no group. If Kafka consumers have taken over the recipient's cursor, every
+//! Kafka consumer therefore gets the copy.
+//!
+//! Compaction removes the original in favour of the copy. Once that may have happened, the
+//! partition serves the copy to every reader, because one that skipped it could miss the key.
+//!
+//! *Without it:* the redrive of a failed email also charges the customer again, and doubles the
+//! order in a SQL sum.
 
 use super::Partition;
 use crate::broker::context::Context;
 use crate::broker::log::{CacheRead, Record};
-use crate::broker::origin_headers::is_for_other;
+use crate::broker::origin_headers::{is_for_other, recipient, without_recipient};
 use crate::broker::redrive::{Marks, Period};
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, EntryIndex, Offset, SubscriptionId};
@@ -67,13 +75,46 @@ impl Partition {
         id: &SubscriptionId,
         ctx: &Context<'_>,
     ) -> Vec<Offset> {
-        // Compaction keeps only the copy, so a subscription that skipped it could miss the key.
-        let has_recipients = !self.view.config.compaction;
+        let is_skipped = |one: &mut Record| {
+            is_for_other(one, Some(id.as_str())) && !self.may_replace_original(one)
+        };
+        let mut taken: Vec<Record> = records.extract_if(.., is_skipped).collect();
         let marks = self.redriven(ctx);
-        records
-            .extract_if(.., |one| marks.covers(one) || (has_recipients && is_for_other(one, id)))
-            .map(|one| one.header().offset)
-            .collect()
+        taken.extend(records.extract_if(.., |one| marks.covers(one)));
+        taken.iter().map(|one| one.header().offset).collect()
+    }
+
+    /// Prepares the copies among the records of a fetch. Any reader but a Kafka consumer passes
+    /// those for other consumers by itself.
+    pub(super) fn address_copies(&self, records: &mut Vec<Record>, is_kafka: bool) {
+        records.retain_mut(|record| {
+            let Some(name) = recipient(record) else { return true };
+            if self.may_replace_original(record) {
+                *record = without_recipient(record, self.view.id);
+                return true;
+            }
+            !is_kafka || self.is_read_by_kafka(&name)
+        });
+    }
+
+    /// Whether compaction may have removed the original of a copy.
+    fn may_replace_original(&self, copy: &Record) -> bool {
+        let state = &self.replica.state;
+        if state.addressed.contains(copy.header().offset) {
+            return false;
+        }
+        self.view.config.compaction
+            || state.survivors.end().is_some()
+            || state.archive.compacted() > EntryIndex(0)
+    }
+
+    /// Whether a Kafka consumer has committed a cursor's position, and no other member has it now.
+    fn is_read_by_kafka(&self, name: &str) -> bool {
+        let Ok(id) = name.parse::<SubscriptionId>() else { return false };
+        self.replica.state.cursors.get(&id).is_some_and(|cursor| {
+            cursor.ownership().assignment.owner.is_none()
+                && cursor.latest_commit().is_some_and(|latest| !latest.is_superseded)
+        })
     }
 
     /// Moves `expected` to the end of the log if no message from there on has `key`.

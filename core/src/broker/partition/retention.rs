@@ -414,13 +414,18 @@ impl Partition {
         }
         let before =
             (has_removed && !is_purge).then(|| self.deliveries.unacked_and_unfinished(state.end));
+        let copies: u64 = match before {
+            Some(_) => state.cursors.keys().map(|id| self.copies_to_skip(id, start)).sum(),
+            None => 0,
+        };
         self.deliveries.trim(state.first_deliverable());
         if !state.carried.is_empty() {
             self.deliveries.discard(&state.removed_since(self.retention.counted, dropped));
         }
         if let Some((unacked_before, unfinished_before)) = before {
             let (unacked, unfinished) = self.deliveries.unacked_and_unfinished(state.end);
-            ctx.resources.queue_counters.trimmed_unacked += unacked_before.saturating_sub(unacked);
+            ctx.resources.queue_counters.trimmed_unacked +=
+                unacked_before.saturating_sub(unacked + copies);
             if unfinished < unfinished_before {
                 self.retention.retry_lost_at = Some(ctx.now.since_start);
             }

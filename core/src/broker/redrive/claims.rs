@@ -12,7 +12,7 @@ use crate::wire;
 /// The most claims of a partition. Beyond it, the two oldest become one that covers both.
 const CLAIMS_MAX: usize = 8;
 /// The request header with the period of a copy. The leader does not store it.
-const PERIOD_HEADER: &str = "Sprawl-Redriven-During";
+pub(in crate::broker) const PERIOD_HEADER: &str = "Sprawl-Redriven-During";
 
 /// The cluster times at which leaders accept the copies of one redrive. This is a stored form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

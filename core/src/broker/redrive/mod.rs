@@ -22,6 +22,7 @@ use std::ops::Range;
 use crate::ids::{ChangeIndex, Offset};
 use crate::time::WallTime;
 use crate::zoo::is_planted;
+pub(super) use claims::PERIOD_HEADER;
 pub use claims::{Claims, Period};
 pub use marks::{Marks, RUNS_MAX};
 

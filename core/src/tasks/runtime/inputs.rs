@@ -10,6 +10,7 @@ use super::journal::{Journal, LimitExceeded};
 use super::port::{Outgoing, Purpose, Retry, TopicPartition};
 use super::table::Section;
 use crate::broker::log::Record;
+use crate::broker::origin_headers::is_for_other;
 use crate::broker::request::{FetchFrom, Response};
 use crate::cluster::metadata::{Partition, View};
 use crate::cluster::subscription::Filter;
@@ -78,6 +79,8 @@ struct Input {
     is_refetching: bool,
     /// The time from which a position that has only passed unwanted messages is stored.
     skip_store_at: Time,
+    /// Whether the stored position may precede a redriven copy that the task has passed.
+    has_passed_copy: bool,
 }
 
 /// The state of an input, for a task that reads in bulk.
@@ -342,11 +345,19 @@ impl Inputs {
         input.next = next;
         input.start = start;
         input.end = end;
+        let fetched = records.len();
         input.held = records.into();
+        input.held.retain(|record| !is_for_other(record, None));
+        input.has_passed_copy |= input.held.len() < fetched;
         input.fetched_at = Some(now);
         input.retry.on_success();
         if input.filtered_by.is_some() && input.is_empty() && input.skip_store_at <= now {
             input.skip_store_at = now + SKIP_STORE_INTERVAL;
+            input.store_position(name, next, journal);
+        }
+        // Otherwise, the next leader would take the trim of the copy for a loss of input.
+        if input.has_passed_copy && input.is_empty() && input.lost == 0 && !input.is_recreated {
+            input.has_passed_copy = false;
             input.store_position(name, next, journal);
         }
     }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::origin_headers::{REDRIVEN_FROM, is_copy_id};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::tasks::connectors::{OutboxMessage, RejectedCommit};
@@ -34,6 +35,10 @@ pub(super) fn dead_letter(
         headers.extend([topic, header("Partition", partition), header("Offset", offset)]);
     }
     message.headers.retain(|(name, _)| !name.starts_with(HEADER_PREFIX));
+    if !is_copy_id(message.id.as_ref()) {
+        // The letter has no id, so a redrive could not tell that a client has set this header.
+        message.headers.retain(|(name, _)| name != REDRIVEN_FROM);
+    }
     message.headers.extend_from_slice(&headers);
     let mut letter = OutboxMessage { topic, message };
     if let Err(RejectedCommit::MessageTooLarge(..)) = letter.check(view) {

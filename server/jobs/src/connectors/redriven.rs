@@ -29,8 +29,7 @@ use super::sink_input::InputBatch;
 use crate::Connectors;
 
 const UNKNOWN_RECENCY: &str = "the topic has gained partitions, or no longer has the messages that \
-    followed this one, so its row may be newer; to write it anyway, publish it without the header \
-    Sprawl-Redriven-From";
+    followed this one, so its row may be newer; to write it anyway, publish it again";
 
 /// The check of one batch.
 pub(super) struct RedriveCheck<'a> {

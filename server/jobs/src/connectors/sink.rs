@@ -25,6 +25,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use sprawl_connectors::{Connector, ConnectorConfig, REASON_BYTES_MAX};
 use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::origin_headers::connector_recipient;
 use sprawl_core::cluster::access::{Action, Traffic};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{ChangeIndex, Offset, TopicName};
@@ -280,7 +281,9 @@ impl<'a> Sink<'a> {
         let mut position = self.positions.partitions[number as usize];
         let is_exact = self.config.writes_columns();
         let positions = &self.positions;
-        let scope = ReadScope { end, batching, is_exact, order: &mut self.order, positions };
+        let recipient = &connector_recipient(self.definition.name());
+        let scope =
+            ReadScope { end, batching, recipient, is_exact, order: &mut self.order, positions };
         let read = match connectors.service.view().partition_number(topic, number) {
             Some(_) => connectors.read_sink_batch(topic, number, &mut position, scope).await,
             None => Err(ReadFailure::Lost(InputLoss::Deleted)),

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sprawl_connectors::{Batching, SinkBatch, SinkMessage};
 use sprawl_core::broker::log::{ExtendedMessage, Record};
+use sprawl_core::broker::origin_headers::is_for_other;
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
 use sprawl_core::key_order::KeyOrder;
@@ -55,6 +56,8 @@ pub(super) struct ReadScope<'a> {
     /// The end of a batch that is repeated.
     pub(super) end: Option<Offset>,
     pub(super) batching: Batching,
+    /// The name under which redrives address the sink.
+    pub(super) recipient: &'a str,
     pub(super) is_exact: bool,
     pub(super) order: &'a mut KeyOrder,
     /// The progress in all partitions.
@@ -133,7 +136,7 @@ impl Connectors {
         topic: &TopicName,
         number: u32,
         position: &mut Position,
-        ReadScope { end, batching, is_exact, order, positions }: ReadScope<'_>,
+        ReadScope { end, batching, recipient, is_exact, order, positions }: ReadScope<'_>,
     ) -> Result<InputBatch, ReadFailure> {
         let mut input = InputBatch::new(topic, number, is_exact);
         let mut cursor = *position;
@@ -168,7 +171,9 @@ impl Connectors {
                     cursor.next = offset;
                     break 'pages;
                 }
-                self.add_to_batch(&mut input, record).await?;
+                if !is_for_other(record, Some(recipient)) {
+                    self.add_to_batch(&mut input, record).await?;
+                }
             }
             cursor.next = page.next;
             if ends_at(&input, page.next) || page.records.is_empty() || page.next >= page.end {

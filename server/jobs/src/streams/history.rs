@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use sprawl_core::broker::origin_headers::is_for_other;
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{NUMBER_MAX, Offset, PartitionId, TopicName};
@@ -176,7 +177,9 @@ impl Jobs {
                 FetchRequest { topic, partition, from, partition_id, count_max, wait },
             )
         };
-        self.retry_read(topic, deadline, fetch).await
+        let mut page = self.retry_read(topic, deadline, fetch).await?;
+        page.records.retain(|record| !is_for_other(record, None));
+        Ok(page)
     }
 
     /// Repeats a read during a failover, and while a quota is used up.

@@ -1,6 +1,7 @@
 //! MQTT messages as they are read from the mapped topics.
 
 use sprawl_core::broker::log::Record;
+use sprawl_core::broker::origin_headers::is_for_other;
 use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::tasks::mqtt::{MqttMessage, RetainedMessage};
 use sprawl_core::time::WallTime;
@@ -21,8 +22,12 @@ pub(crate) struct StoredMessage {
 }
 
 impl StoredMessage {
-    /// Returns `None` unless the record's key is an MQTT topic that maps to `topic`.
+    /// Returns `None` unless the record's key is an MQTT topic that maps to `topic`, and for a
+    /// redriven copy that is meant for another consumer.
     pub(super) fn read(record: Record, topic: &TopicName, settings: &MqttSettings) -> Option<Self> {
+        if is_for_other(&record, None) {
+            return None;
+        }
         let message = MqttMessage::from_record(&record)?;
         let expires_at = message.expires_at(&record);
         let offset = record.header().offset;

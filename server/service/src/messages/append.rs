@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sprawl_core::broker::command::{AppendBatch, Appended, Command, PartitionCommand};
 use sprawl_core::broker::log::{ExtendedMessage, WriterSequence};
+use sprawl_core::broker::origin_headers::remove_redrive_headers;
 use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::access::Action;
 use sprawl_core::error::Refused;
@@ -43,10 +44,11 @@ impl Service {
         _permit: &Permit,
         batch: NewBatch,
     ) -> Result<Appended, ServiceError> {
-        let NewBatch { topic, partition, messages, writer, expected_offset } = batch;
+        let NewBatch { topic, partition, mut messages, writer, expected_offset } = batch;
         let topic = parse_topic(topic.as_str())?;
         self.authorize(caller, Need::Topics(Action::Publish, topic.as_str()))?;
-        for (at, message) in messages.iter().enumerate() {
+        for (at, message) in messages.iter_mut().enumerate() {
+            remove_redrive_headers(message.id.as_ref(), &mut message.headers);
             check_message(message)
                 .map_err(|error| ServiceError::invalid(&format!("messages[{at}]"), error))?;
         }

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::log::{Draft, Envelope, PublishOptions, PublishRequest};
+use sprawl_core::broker::origin_headers::remove_redrive_headers;
 use sprawl_core::broker::request::Request;
 use sprawl_core::broker::routing::BATCH_ITEMS_MAX;
 use sprawl_core::ids::{MessageId, NUMBER_MAX, Offset, Priority, Sequence, Source, TopicName};
@@ -132,13 +133,14 @@ impl Service {
     ) -> Result<PreparedMessage, ServiceError> {
         // The id exists before the first attempt, so a client can retry after an unknown outcome.
         let id = message.id.unwrap_or_else(|| self.generate_id());
-        let envelope = Envelope {
+        let mut envelope = Envelope {
             id: id.parse().map_err(|error| ServiceError::invalid("id", error))?,
             key: message.key,
             sequence: parse_sequence(message.producer.as_deref(), message.sequence)?,
             content_type: message.content_type,
             headers: message.headers,
         };
+        remove_redrive_headers(Some(&envelope.id), &mut envelope.headers);
 
         let expected = message.expected_offset.map(Offset::try_from).transpose();
         // Below that level, an expired retained message would not replace the older one.

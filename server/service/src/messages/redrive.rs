@@ -11,14 +11,16 @@ use sprawl_core::broker::log::{
 };
 use sprawl_core::broker::origin_headers::{
     ORIGIN_PARTITION, ORIGIN_TOPIC, ORIGIN_TTL, Origin, REDRIVEN_CONNECTOR, REDRIVEN_ID_PREFIX,
-    REDRIVEN_SUBSCRIPTION, REDRIVEN_TO, first_position, header, redriven_from, restore_headers,
+    REDRIVEN_SUBSCRIPTION, REDRIVEN_TO, connector_recipient, first_position, header, redriven_from,
+    restore_headers,
 };
 use sprawl_core::broker::redrive::{Marks, RedriveInput};
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::access::Action;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{IdHash, MessageId, Offset, Source, SubscriptionId, TopicName};
-use sprawl_core::level::QUEUES_LEVEL;
+use sprawl_core::level::{QUEUES_LEVEL, SAFE_DEFAULTS_LEVEL};
+use sprawl_core::tasks::connectors::connector_topic;
 use sprawl_server_formats::duration;
 
 use super::origin::{Recency, RecencySearch};
@@ -37,13 +39,12 @@ const CATCH_UPS_MAX: usize = 16;
 /// The number of offsets of a partition in which a redrive of the oldest looks for one to move.
 const PASSED_MAX: u64 = 100_000;
 
-/// The subscriptions that receive a redriven message.
-#[doc(hidden)]
+/// The consumers that receive a redriven message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recipients {
-    /// Every subscription of the original topic.
+    /// Every consumer of the original topic.
     All,
-    /// The subscription that the dead letter names; all, if it names none.
+    /// The subscription or connector that the dead letter names; all, if it names none.
     Failed,
 }
 
@@ -95,17 +96,6 @@ impl Service {
     /// Moves up to `max` of the oldest dead letters of `topic` back to their original topics.
     /// Those that are skipped stay in `topic`. After an error, some may have been moved.
     pub async fn redrive(
-        &self,
-        caller: &Caller,
-        topic: &TopicName,
-        max: usize,
-    ) -> Result<RedriveOutcome, ServiceError> {
-        self.redrive_to(caller, topic, max, Recipients::All).await
-    }
-
-    /// Like [`Self::redrive`], with a choice of recipients.
-    #[doc(hidden)]
-    pub async fn redrive_to(
         &self,
         caller: &Caller,
         topic: &TopicName,
@@ -293,7 +283,7 @@ impl Service {
                     search: None,
                 });
             }
-            if to == Recipients::Failed && !self.is_compacted(&target) {
+            if to == Recipients::Failed && self.keeps_recipients(&target) {
                 self.address_to_failed(&mut request, offset)?;
             }
             Ok::<_, ServiceError>(Step { offset, request, kept: None, search: None })
@@ -329,29 +319,50 @@ impl Service {
         }
     }
 
-    /// Limits a copy to the subscription that failed (rule S7b).
+    /// Whether the partitions of a topic can tell which readers have had a copy's original.
+    fn keeps_recipients(&self, topic: &TopicName) -> bool {
+        let view = self.view();
+        // After a key has moved, another partition's compaction decides about its original.
+        !self.is_compacted(topic)
+            || view.level >= SAFE_DEFAULTS_LEVEL && !view.has_moved_ranges(topic)
+    }
+
+    /// Limits a copy to the subscription or connector that failed (rule S7b).
     fn address_to_failed(
         &self,
         copy: &mut RepublishRequest,
         offset: Offset,
     ) -> Result<(), ServiceError> {
         let message = copy.message();
-        let Some(name) = header(&message, REDRIVEN_SUBSCRIPTION) else { return Ok(()) };
         let view = self.view();
-        if view.level < QUEUES_LEVEL {
-            return Err(Refused::FeatureLevel { needed: QUEUES_LEVEL, current: view.level }.into());
-        }
         let topic = copy.topic();
-        let id = name.parse::<SubscriptionId>().ok();
-        let subscription = id.and_then(|id| view.subscriptions.get(&id));
-        if !subscription.is_some_and(|it| it.matched.contains(topic)) {
-            // Every subscription would skip the copy, and the job would be lost.
-            return Err(ServiceError::Conflict(format!(
-                "the dead letter at offset {offset} failed in subscription '{name}', which no \
-                 longer reads '{topic}'; subscribe it again, or redrive to all subscriptions"
-            )));
-        }
-        copy.add_header(REDRIVEN_TO.to_owned(), name.to_owned());
+        // Every consumer would skip the copy for one that is gone, and the job would be lost.
+        let gone = |consumer: String| {
+            ServiceError::Conflict(format!(
+                "the dead letter at offset {offset} failed in {consumer}, which no longer reads \
+                 '{topic}'; create it again, or redrive to all consumers"
+            ))
+        };
+        let recipient = if let Some(name) = header(&message, REDRIVEN_SUBSCRIPTION) {
+            if view.level < QUEUES_LEVEL {
+                let refused = Refused::FeatureLevel { needed: QUEUES_LEVEL, current: view.level };
+                return Err(refused.into());
+            }
+            let id = name.parse::<SubscriptionId>().ok();
+            let subscription = id.and_then(|id| view.subscriptions.get(&id));
+            if !subscription.is_some_and(|it| it.matched.contains(topic)) {
+                return Err(gone(format!("subscription '{name}'")));
+            }
+            name.to_owned()
+        } else if let Some(name) = header(&message, REDRIVEN_CONNECTOR) {
+            if !connector_topic(name).is_ok_and(|log| view.topics.contains_key(&log)) {
+                return Err(gone(format!("connector '{name}'")));
+            }
+            connector_recipient(name)
+        } else {
+            return Ok(());
+        };
+        copy.add_header(REDRIVEN_TO.to_owned(), recipient);
         Ok(())
     }
 

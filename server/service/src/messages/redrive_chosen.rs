@@ -36,18 +36,6 @@ impl Service {
         topic: &TopicName,
         partition: u32,
         offsets: Vec<Offset>,
-    ) -> Result<RedriveOutcome, ServiceError> {
-        self.redrive_chosen_to(caller, topic, partition, offsets, Recipients::All).await
-    }
-
-    /// Like [`Self::redrive_chosen`], with a choice of recipients.
-    #[doc(hidden)]
-    pub async fn redrive_chosen_to(
-        &self,
-        caller: &Caller,
-        topic: &TopicName,
-        partition: u32,
-        offsets: Vec<Offset>,
         to: Recipients,
     ) -> Result<RedriveOutcome, ServiceError> {
         self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;

@@ -49,14 +49,14 @@ def test_only_the_failed_subscription_gets_a_redriven_letter(node: Node) -> None
     append(node, "orders", [(key, "job") for key in "abc"])
     nack(node, "mail", dead_letter=True)
     dead_letters(node, "orders", 3)
-    node.call("POST", redrive, {"offsets": [1], "to": "failed"})
+    node.call("POST", redrive, {"offsets": [1]})
     subscribe(node, "billing", "orders")
     subscribe(node, "review", "_dead.orders")
     for name, offsets in [("mail", [3]), ("billing", [0, 1, 2]), ("review", [0, 2])]:
         assert [message["offset"] for message in pull(node, name)] == offsets
     node.request("DELETE", "/subscriptions/mail")
-    assert node.request("POST", redrive, {"to": "failed"})[0] == 409
-    assert node.call("POST", redrive, {}) == {"redriven": 2, "left": 0}
+    assert node.request("POST", redrive, {})[0] == 409
+    assert node.call("POST", redrive, {"to": "all"}) == {"redriven": 2, "left": 0}
     assert len(pull(node, "billing")) == 2
 
 

@@ -591,6 +591,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     cluster("redrive-ignores-copies", "S7a", "RedrivenOnce", &["few-nodes", "connectors"]),
     // A redrive that has failed halfway leaves no claim.
     cluster("failed-redrive-drops-claim", "S7a", "RedrivenOnce", &["few-nodes", "connectors"]),
+    // Every reader takes a copy that was redriven for another consumer.
+    cluster("copy-reaches-every-consumer", "S7b", "RedrivenToFailed", &["few-nodes", "connectors"]),
     // A sink inserts the messages that its record lists again.
     cluster("sink-repeats-inserts", "F7d", "SinkInsertsOnce", &["few-nodes", "connectors"]),
     // A sink repeats only a part of a batch that it had parked.

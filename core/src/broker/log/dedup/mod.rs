@@ -330,6 +330,7 @@ mod tests {
             kind,
             batch: None,
             pack: None,
+            recipient: None,
             slot_prefix: 0,
             created: time,
         }

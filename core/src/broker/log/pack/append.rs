@@ -9,6 +9,7 @@ use crate::broker::log::{
     BatchPosition, Body, DeltaKind, Draft, ExtendedMessage, PublishOptions, Record, Replica,
     StateDelta, Timing, WriterBatch,
 };
+use crate::broker::origin_headers::recipient_in;
 use crate::cluster::metadata::{Partition, View};
 use crate::ids::{IdHash, Offset, Priority};
 use crate::level::PACKS_LEVEL;
@@ -123,7 +124,7 @@ impl Replica {
         // `stage` has already taken these offsets, and appending the entries takes them again.
         self.next.offset = Offset(self.next.offset.0 - count as u64);
         if let Some(compression) = packing.choose(count, bytes)
-            && is_plain(timing)
+            && is_plain(&run.messages, timing)
         {
             let pack = Pack::of_messages(&run.messages, compression);
             run.messages.clear();
@@ -170,7 +171,7 @@ impl Replica {
     ) -> Option<Record> {
         let bytes = messages.iter().map(|(body, _)| body.estimated_size()).sum();
         let compression = packing.choose(messages.len(), bytes)?;
-        if !is_plain(timing) {
+        if !is_plain(messages, timing) {
             return None;
         }
         Some(self.append_copied_pack(Pack::of_messages(messages, compression), timing, time))
@@ -197,7 +198,10 @@ impl Replica {
     }
 }
 
-/// Whether messages can share an entry: the state tracks delays and priorities by entry.
-fn is_plain(timing: Timing) -> bool {
-    timing.due == WallTime(0) && timing.priority == Priority::NORMAL
+/// Whether messages can share an entry: the state tracks delays, priorities and the recipients of
+/// redriven copies by entry.
+fn is_plain(messages: &[(Body, Option<IdHash>)], timing: Timing) -> bool {
+    timing.due == WallTime(0)
+        && timing.priority == Priority::NORMAL
+        && messages.iter().all(|(body, _)| recipient_in(body).is_none())
 }

@@ -29,8 +29,8 @@ pub(crate) struct Redrive {
     /// The partition of `offsets`. Defaults to 0.
     #[serde(default, deserialize_with = "integer::optional")]
     partition: Option<u32>,
-    /// The subscriptions that receive each message: `all` (the default), or only the one in which
-    /// it `failed`.
+    /// The consumers that receive each message: only the subscription or connector in which it
+    /// `failed` (the default), or `all`.
     #[schema(pattern = "^(all|failed)$")]
     to: Option<String>,
 }
@@ -63,7 +63,7 @@ pub(crate) struct Redriven {
 
 /// Republishes the oldest or the chosen dead letters to their original topics.
 ///
-/// Every subscription of the original topic receives them again, unless `to` is `failed`.
+/// Only the consumer that failed receives a message again, unless `to` is `all`.
 #[utoipa::path(
     post, path = "/topics/{topic}/redrive", tag = "topics",
     params(("topic" = inline(schema::Name), Path, description = "Name of the dead-letter topic")),
@@ -91,15 +91,15 @@ pub(crate) async fn redrive(
         false => decode::parse(&buffered.bytes)?,
     };
     let to = match params.to.as_deref() {
-        None | Some("all") => Recipients::All,
-        Some("failed") => Recipients::Failed,
+        Some("all") => Recipients::All,
+        None | Some("failed") => Recipients::Failed,
         Some(_) => return Err(ServiceError::invalid("to", "must be all or failed").into()),
     };
     let outcome = match (params.max, params.offsets, params.partition) {
-        (max, None, None) => service.redrive_to(&caller, &topic, max.unwrap_or(100), to).await,
+        (max, None, None) => service.redrive(&caller, &topic, max.unwrap_or(100), to).await,
         (None, Some(offsets), partition) => {
             let offsets = offsets.0.into_iter().map(|offset| Offset(offset.0)).collect();
-            service.redrive_chosen_to(&caller, &topic, partition.unwrap_or(0), offsets, to).await
+            service.redrive_chosen(&caller, &topic, partition.unwrap_or(0), offsets, to).await
         }
         (Some(_), Some(_), _) => Err(ServiceError::invalid("max", "cannot be used with offsets")),
         (_, None, Some(_)) => Err(ServiceError::invalid("partition", "needs offsets")),

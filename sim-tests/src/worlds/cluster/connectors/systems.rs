@@ -70,6 +70,21 @@ impl SystemClient {
         Ok(batch.messages.first().map(|first| change_of(first) % ROWS))
     }
 
+    /// Checks RedrivenToFailed. Only the table rejects messages.
+    fn check_recipients(&self, batch: &SinkBatch) {
+        let copy = batch.messages.iter().find(|message| is_redriven(message));
+        if let Some(copy) = copy
+            && self.name != TABLE_SINK
+        {
+            let detail = format!(
+                "the {} gets change {}, which was redriven for the table",
+                self.name,
+                change_of(copy)
+            );
+            self.shared.findings.violated("RedrivenToFailed", detail);
+        }
+    }
+
     fn write_ledger(&self, batch: &SinkBatch, ready: &[&SinkMessage]) {
         let mut state = self.shared.state();
         let record = batch.insert_record(0);
@@ -136,6 +151,7 @@ impl Connector for SystemClient {
             let sink = &self.name;
             let number = batch.partition;
             self.shared.observer.log_client(&format!("the {sink} gets {changes:?} of {number}"));
+            self.check_recipients(batch);
             let mut rejections = Vec::new();
             let waiting = if self.is_database() { self.begin(batch)? } else { None };
             let ready: Vec<_> =

@@ -1,0 +1,71 @@
+//! The offsets of redriven copies that are meant for one consumer (rule S7b).
+//!
+//! The index may lack a copy, and replicas may differ in it: checkpoints omit it below feature
+//! level 11, and it has a limit. A missing copy counts as lag until it is passed, and in a
+//! compacted topic every consumer gets it.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Offset, SubscriptionId};
+
+/// The most runs that a partition tracks; the newest are kept.
+const RUNS_MAX: usize = 4_096;
+
+/// The copies of one partition, in ascending runs. This is a stored form: add no fields.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct AddressedCopies(VecDeque<CopyRun>);
+
+/// Adjacent copies for the same consumer. This is a stored form: add no fields.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct CopyRun {
+    first: Offset,
+    end: Offset,
+    recipient: String,
+}
+
+impl AddressedCopies {
+    /// Adds the newest message of the log.
+    pub(super) fn push(&mut self, offset: Offset, recipient: &str) {
+        if let Some(last) = self.0.back_mut()
+            && last.end == offset
+            && last.recipient == recipient
+        {
+            last.end = offset.next();
+            return;
+        }
+        if self.0.len() >= RUNS_MAX {
+            self.0.pop_front();
+        }
+        let recipient = recipient.to_owned();
+        self.0.push_back(CopyRun { first: offset, end: offset.next(), recipient });
+    }
+
+    /// Drops the runs that end at or before `below`.
+    pub(super) fn trim(&mut self, below: Offset) {
+        while self.0.pop_front_if(|run| run.end <= below).is_some() {}
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn contains(&self, offset: Offset) -> bool {
+        self.runs_from(offset).next().is_some_and(|run| run.first <= offset)
+    }
+
+    /// The ranges of copies that are not meant for `id`, and that end after `from`.
+    pub(crate) fn for_others(
+        &self,
+        id: &SubscriptionId,
+        from: Offset,
+    ) -> impl Iterator<Item = (Offset, Offset)> {
+        let others = self.runs_from(from).filter(move |run| run.recipient != id.as_str());
+        others.map(|run| (run.first, run.end))
+    }
+
+    fn runs_from(&self, from: Offset) -> impl Iterator<Item = &CopyRun> {
+        self.0.range(self.0.partition_point(|run| run.end <= from)..)
+    }
+}
