@@ -50,7 +50,7 @@ pub enum GroupError {
     /// The group to create exists.
     #[error("consumer group '{0}' already exists; change it with PUT /consumer-groups/{0}")]
     Exists(SubscriptionId),
-    /// The group's members are Kafka clients, so others cannot join it.
-    #[error("consumer group '{0}' has Kafka members; stop them first, or choose another name")]
+    /// The group's members are Kafka clients, so others can neither join it nor change its offsets.
+    #[error("consumer group '{0}' has Kafka members; stop them first")]
     HasKafkaMembers(SubscriptionId),
 }

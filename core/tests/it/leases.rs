@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use sprawl_core::broker::request::{AckToken, Request, Settlement};
+use sprawl_core::broker::event::ShardInput;
+use sprawl_core::broker::request::{AckToken, LocalRequest, Request, Response, Settlement};
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::subscription::DeliveryPatch;
-use sprawl_core::ids::Offset;
+use sprawl_core::ids::{Offset, RequestId, ShardId};
 use sprawl_core::level::SETTINGS_LEVEL;
+use sprawl_core::state_machine::DiskSpace;
 
 use crate::delivery::{NACK, offsets, settle, subscribed, tokens};
-use crate::harness::{Node, subscription};
+use crate::harness::{Node, SHARDS, subscription};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -31,6 +33,50 @@ fn survives(node: &mut Node, seconds: u32) -> bool {
         node.sync();
     }
     node.view.subscriptions.contains_key(&subscription())
+}
+
+/// Settles tokens as a share group does.
+fn settle_shared(node: &mut Node, settlements: Vec<(AckToken, Settlement)>) -> RequestId {
+    let request = LocalRequest::Settle(settlements[0].0.partition, subscription(), settlements);
+    node.request(Request::Local(Box::new(request)))
+}
+
+#[test]
+fn share_group_settlement_is_confirmed_once_it_is_stored() {
+    let mut node = with_messages(DeliveryPatch::default(), 3);
+    let leased = tokens(&mut node);
+    let request = settle_shared(&mut node, vec![(leased[0], Settlement::Ack), (leased[1], NACK)]);
+    assert!(!node.responses.contains_key(&request), "the settlements are not durable yet");
+    node.sync();
+    let response = node.responses.remove(&request);
+    assert!(matches!(response, Some(Response::Settled { count: 2, .. })), "{response:?}");
+
+    let mut node = node.crash();
+    assert!(survives(&mut node, 1));
+    let attempts = Vec::from_iter(node.pull().iter().map(|one| (one.0, one.1)));
+    assert_eq!(attempts, [(1, 2), (2, 1)]);
+}
+
+#[test]
+fn share_group_renewal_is_confirmed_at_once() {
+    let mut node = with_messages(DeliveryPatch::default(), 1);
+    let leased = tokens(&mut node);
+    let request = settle_shared(&mut node, vec![(leased[0], Settlement::Extend { by: None })]);
+    let response = node.responses.remove(&request);
+    assert!(matches!(response, Some(Response::Settled { count: 1, .. })), "{response:?}");
+}
+
+#[test]
+fn share_group_acknowledgement_is_not_confirmed_on_a_full_disk() {
+    let mut node = with_messages(DeliveryPatch::default(), 1);
+    let leased = tokens(&mut node);
+    for shard in 0..SHARDS {
+        node.shard(ShardId(shard), ShardInput::DiskSpace(DiskSpace::Full));
+    }
+    let request = settle_shared(&mut node, vec![(leased[0], Settlement::Ack)]);
+    node.sync();
+    let response = node.responses.remove(&request);
+    assert!(matches!(response, Some(Response::Unknown)), "{response:?}");
 }
 
 #[test]

@@ -752,8 +752,8 @@ const KAFKA: &[Invariant] = &[
     // and one for each of two lock durations, since a node can fail to release surplus records.
     safety("UnacceptedRecordStays"),
     // No fetch returns a record whose acceptance or rejection was confirmed before the fetch was
-    // sent. Checked: kafka-4, each share fetch.
-    // Exempt: A change of the leader epoch. Acknowledgements are confirmed before they are stored.
+    // sent. Checked: kafka-4 and coordinator world, each share fetch.
+    // Exempt: A fetch from a deposed leader.
     safety("SettledRecordStaysAway"),
     // A record's delivery count is between one and five. Checked: kafka-4, each share fetch.
     safety("ShareDeliveriesAreLimited"),
@@ -792,6 +792,9 @@ const KAFKA: &[Invariant] = &[
     // A group that changes its protocol loses no member, and gives no partition to a member while
     // another may consume it. Checked: coordinator world, each call.
     safety("MixedGroupKeepsOwners"),
+    // The coordinator refuses the reset of a group exactly if the group has Kafka members. Checked:
+    // coordinator world, each call.
+    safety("ResetNeedsEmptyGroup"),
     // No record of a share group becomes a dead letter because its last delivery was in a fetch
     // with a record that crashes consumers. Checked: coordinator world, final check.
     safety("PoisonRecordFailsAlone"),

@@ -32,7 +32,7 @@ const CURSOR_WAIT: Duration = Duration::from_secs(3);
 /// The maximum cursor commands in progress per partition.
 const CURSOR_COMMANDS_MAX: usize = 4_096;
 
-/// The leader's cursor commands in progress, and the nacks of members that await their commit.
+/// The leader's cursor commands in progress, and the settle requests that await their commit.
 #[derive(Debug, Default)]
 pub(super) struct CursorRequests {
     /// Commands that wait for their cursor to be created or changed, each with its deadline, and
@@ -41,10 +41,10 @@ pub(super) struct CursorRequests {
     decided: VecDeque<DecidedCommand>,
     /// The last entry that a decided command waits for. It may not be appended yet.
     awaited: EntryIndex,
-    /// Settle requests with a member's nack, each with the entry that records it and its deadline.
-    nacks: VecDeque<(EntryIndex, Time, RequestId)>,
-    /// Whether the current settle request has written a member's nack.
-    pub(super) has_new_nack: bool,
+    /// Settle requests, each with the last entry that records it and its deadline.
+    settlements: VecDeque<(EntryIndex, Time, RequestId)>,
+    /// Whether the response to the current settle request must wait for the commit of its entries.
+    pub(super) settlement_needs_commit: bool,
     pub(super) oldest: OldestTimes,
 }
 
@@ -78,7 +78,8 @@ impl CursorRequests {
         while let Some(decided) = self.decided.pop_front_if(|one| one.deadline <= now) {
             decided.abandon(ctx);
         }
-        while let Some((.., request)) = self.nacks.pop_front_if(|(_, until, _)| *until <= now) {
+        let settlements = &mut self.settlements;
+        while let Some((.., request)) = settlements.pop_front_if(|(_, until, _)| *until <= now) {
             ctx.resources.settlements.push_back((request, false));
         }
     }
@@ -145,14 +146,14 @@ impl Partition {
 
     /// The next time at which `on_cursor_timer` has work to do.
     pub(super) fn cursor_wakeup(&self, now: Time, may_write: bool) -> Option<Time> {
-        let CursorRequests { queued, decided, awaited, nacks, .. } = &self.cursor_requests;
+        let CursorRequests { queued, decided, awaited, settlements, .. } = &self.cursor_requests;
         if *awaited > self.replica.last() || may_write && self.deliveries.next_drained().is_some() {
             return Some(now);
         }
         let deadlines = [
             queued.front().map(|&(deadline, ..)| deadline),
             decided.front().map(|one| one.deadline),
-            nacks.front().map(|&(_, deadline, _)| deadline),
+            settlements.front().map(|&(_, deadline, _)| deadline),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -183,15 +184,28 @@ impl Partition {
         }
     }
 
-    /// Defers the response to a settle request until the member's nack in it is committed (rule
-    /// N12). Returns `false` if the request has none.
-    pub(super) fn hold_nack(&mut self, request: RequestId, ctx: &Context<'_>) -> bool {
-        let has_nack = std::mem::take(&mut self.cursor_requests.has_new_nack);
-        if has_nack {
-            let deadline = ctx.now.since_start + CURSOR_WAIT;
-            self.cursor_requests.nacks.push_back((self.replica.last(), deadline, request));
+    /// Writes the acknowledgements of the current settle request, whose response must then wait for
+    /// the commit (rule Q18). Returns `false` if the disk has no space for them.
+    pub(in crate::broker) fn write_settlements(&mut self, ctx: &mut Context<'_>) -> bool {
+        if !ctx.may_record() {
+            return false;
         }
-        has_nack
+        self.write_acks(ctx);
+        self.cursor_requests.settlement_needs_commit = true;
+        true
+    }
+
+    /// Defers the response to a settle request until its entries are committed, if it has a
+    /// member's nack (rule N12) or comes from a share group (rule Q18). Returns whether it did.
+    pub(super) fn hold_until_committed(&mut self, request: RequestId, ctx: &Context<'_>) -> bool {
+        let needs_commit = std::mem::take(&mut self.cursor_requests.settlement_needs_commit);
+        let last = self.replica.last();
+        if !needs_commit || last <= self.replica.commit() {
+            return false;
+        }
+        let deadline = ctx.now.since_start + CURSOR_WAIT;
+        self.cursor_requests.settlements.push_back((last, deadline, request));
+        true
     }
 
     fn complete_cursor_requests(&mut self, ctx: &mut Context<'_>) {
@@ -209,8 +223,8 @@ impl Partition {
                 Err(refused) => ctx.refuse(done.reply, refused),
             }
         }
-        let nacks = &mut self.cursor_requests.nacks;
-        while let Some((.., request)) = nacks.pop_front_if(|(index, ..)| *index <= commit) {
+        let settlements = &mut self.cursor_requests.settlements;
+        while let Some((.., request)) = settlements.pop_front_if(|(index, ..)| *index <= commit) {
             ctx.resources.settlements.push_back((request, true));
         }
     }

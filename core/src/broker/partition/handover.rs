@@ -105,7 +105,7 @@ impl Partition {
     ) -> bool {
         self.write_delivery_state(ctx);
         let last = self.replica.last();
-        if self.hold_nack(request, ctx) {
+        if self.hold_until_committed(request, ctx) {
             if let Some(handover) = &mut self.handover {
                 handover.written = last;
             }

@@ -437,7 +437,7 @@ impl Partition {
         let (accepted, attempt) = self.deliveries.settle(consumer, token, settlement, end, now);
         let id = &consumer.subscription;
         if let Some(attempt) = attempt {
-            self.cursor_requests.has_new_nack |= consumer.member.is_some();
+            self.cursor_requests.settlement_needs_commit |= consumer.member.is_some();
             let mut records = attempt_records(id, &[attempt]);
             // The next leader must not mistake a rejection for an ordinary retry.
             if matches!(settlement, Settlement::Nack { dead_letter: true, .. })

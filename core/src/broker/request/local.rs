@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::ReplicaFetch;
+use super::{AckToken, ReplicaFetch, Settlement};
 use crate::broker::command::{APPEND_BATCH_BYTES_MAX, is_one_large_payload};
 use crate::broker::log::{ExtendedMessage, Isolation, PACK_MESSAGES_MAX, PAYLOAD_BYTES_MAX, Pack};
 use crate::error::AppendError;
@@ -54,6 +54,9 @@ pub enum LocalRequest {
     /// Lease up to this many messages of a subscription from one partition, without waiting. The
     /// response is that of a pull.
     Acquire(PartitionId, SubscriptionId, usize),
+    /// Settle leases of a subscription in one partition. The response is that of a settle request,
+    /// and follows the commit of the acknowledgements and nacks (rule Q18).
+    Settle(PartitionId, SubscriptionId, Vec<(AckToken, Settlement)>),
 }
 
 impl LocalRequest {
@@ -65,6 +68,7 @@ impl LocalRequest {
             | Self::ProducePack(partition, _)
             | Self::Resume(partition, _)
             | Self::Acquire(partition, ..)
+            | Self::Settle(partition, ..)
             | Self::Producers(partition)
             | Self::ReadPacks { partition, .. }
             | Self::Read(partition, _)

@@ -86,7 +86,8 @@ fn local_wait(request: &LocalRequest) -> Duration {
         | LocalRequest::ReadPacks { .. }
         | LocalRequest::Resume(..)
         | LocalRequest::Producers(_)
-        | LocalRequest::Acquire(..) => Duration::ZERO,
+        | LocalRequest::Acquire(..)
+        | LocalRequest::Settle(..) => Duration::ZERO,
     }
 }
 

@@ -126,6 +126,9 @@ impl Shard {
             LocalRequest::Acquire(id, subscription, count_max) => {
                 self.acquire(reply, id, ConsumerId::of(&subscription), count_max, ctx);
             }
+            LocalRequest::Settle(id, subscription, settlements) => {
+                self.settle_durably(reply, id, &subscription, settlements, ctx);
+            }
             LocalRequest::Read(id, read) => self.read_log(reply, id, read, false, false, ctx),
             LocalRequest::ReplicaRead(id, read) => self.read_log(reply, id, read, false, true, ctx),
             // The front end may see a new level a moment before the shard does.

@@ -1,4 +1,13 @@
 //! Settle requests: splits ack tokens by partition leader, and merges the responses.
+//!
+//! # Q18. A share group's acknowledgement is committed before it is confirmed
+//!
+//! The leader writes the acknowledgements at once, and responds when they and the nacks are
+//! committed. If it loses the leadership first, or has no space, the outcome is unknown. Renewals
+//! are not stored, as in Kafka.
+//!
+//! *Without it:* after a leader's crash, a record is delivered again although its acceptance was
+//! confirmed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +22,7 @@ use crate::error::Refused;
 use crate::ids::{DiskId, Epoch, PartitionId, RequestId, ShardId, SubscriptionId};
 use crate::level::OWNERS_LEVEL;
 use crate::small_limits::Limit;
+use crate::zoo::is_planted;
 
 /// The settle requests of a shard that have no response yet.
 #[derive(Debug, Default)]
@@ -62,8 +72,7 @@ impl Shard {
         settlement: Settlement,
         ctx: &mut InputContext<'_>,
     ) {
-        if self.settle_requests.is_full() {
-            let error = Refused::Overloaded("16384 acknowledgement requests are in progress");
+        if let Err(error) = self.settle_requests.check_room() {
             return self.reject(reply, error, ctx);
         }
         if matches!(reply, ReplyTo::Client(_)) {
@@ -87,6 +96,57 @@ impl Shard {
         self.settle_requests.insert(id, reply);
         let retry = self.retry_state(reply, ROUTE_WAIT, ctx.now.since_start);
         self.route_settlements(id, subscription, tokens, settlement, retry, ctx);
+    }
+
+    /// Settles tokens in a partition of this shard, and responds once that is committed.
+    pub(super) fn settle_durably(
+        &mut self,
+        reply: ReplyTo,
+        partition: PartitionId,
+        subscription: &SubscriptionId,
+        settlements: Vec<(AckToken, Settlement)>,
+        ctx: &mut InputContext<'_>,
+    ) {
+        let consumer = ConsumerId::of(subscription);
+        if let Err(error) = self.settle_requests.check_room().and(self.check_consumer(&consumer)) {
+            return self.reject(reply, error, ctx);
+        }
+        self.report_use(subscription, ctx);
+        let mut routed = RoutedTokens::default();
+        let mut needs_commit = false;
+        for (token, settlement) in settlements {
+            // The topic may have been created again since the delivery.
+            if token.partition != partition {
+                routed.expired.push(token);
+                continue;
+            }
+            let result = self.with_partition(partition, ctx, |partition, ctx| {
+                partition.settle(&consumer, token, settlement, ctx)
+            });
+            match result.unwrap_or(Err(Refused::NotReady)) {
+                Ok(true) => {
+                    routed.settled += 1;
+                    routed.settled_in.insert(partition);
+                    needs_commit |= matches!(settlement, Settlement::Ack | Settlement::Nack { .. });
+                }
+                Ok(false) => routed.expired.push(token),
+                Err(error) => routed.error = Some(error),
+            }
+        }
+
+        let id = self.request_ids.allocate();
+        self.settle_requests.insert(id, reply);
+        self.settle_requests.record_routed(id, &mut routed, false);
+        if needs_commit && !is_planted("share-ack-confirmed-early") {
+            let is_written = self
+                .with_partition(partition, ctx, |partition, ctx| partition.write_settlements(ctx));
+            if is_written != Some(true) {
+                self.settle_requests.mark_in_doubt(id);
+            }
+        }
+        self.hold_settlement(id, &routed.settled_in, ctx);
+        let completion = self.settle_requests.take_completed(id);
+        self.complete(completion, ctx);
     }
 
     /// Routes tokens to the leaders of their partitions, and responds if no part is outstanding.
@@ -233,8 +293,17 @@ impl SettleRequests {
         check_limit("settle requests", self.pending.len(), SETTLEMENTS_MAX)
     }
 
-    fn is_full(&self) -> bool {
-        Limit::PendingSettlements.is_reached(self.pending.len(), SETTLEMENTS_MAX)
+    fn check_room(&self) -> Result<(), Refused> {
+        if Limit::PendingSettlements.is_reached(self.pending.len(), SETTLEMENTS_MAX) {
+            return Err(Refused::Overloaded("16384 acknowledgement requests are in progress"));
+        }
+        Ok(())
+    }
+
+    fn mark_in_doubt(&mut self, id: RequestId) {
+        if let Some(request) = self.pending.get_mut(&id) {
+            request.in_doubt = true;
+        }
     }
 
     fn insert(&mut self, id: RequestId, reply: ReplyTo) {

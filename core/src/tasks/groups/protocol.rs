@@ -43,7 +43,9 @@ pub enum GroupAction {
     Heartbeat(MemberId),
     /// Removes a member, and replies with [`GroupReply::Done`]. A repeat finds no member.
     Leave(MemberId),
-    /// Replies with [`GroupReply::Done`] if the generation is current and the member exists.
+    /// Approves a change of the offsets that bypasses the coordinator. Replies with
+    /// [`GroupReply::Done`] if the generation is current, the member exists, and the group has no
+    /// Kafka members.
     Validate {
         /// The generation of a commit.
         generation: Option<Generation>,

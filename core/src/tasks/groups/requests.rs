@@ -1,4 +1,4 @@
-//! Executes the requests of members and of the service layer (rules N1, N2, N5).
+//! Executes the requests of members and of the service layer (rules N1, N2, N5, Q19).
 
 use std::time::Duration;
 
@@ -130,7 +130,7 @@ impl Groups {
         if self.sessions.ended(&(id.clone(), member)).is_some() {
             return Ok(Some(GroupError::NoMember(id.member(member))));
         }
-        if self.classic.has_members(id) || self.consumer.has_members(id) {
+        if self.has_kafka_members(id) {
             return Ok(Some(GroupError::HasKafkaMembers(id.clone())));
         }
         let group = self.by_id.get(id);
@@ -200,6 +200,9 @@ impl Groups {
         member: Option<MemberId>,
         ctx: &TaskContext<'_>,
     ) -> GroupReply {
+        if self.has_kafka_members(id) && !is_planted("move-ignores-kafka-members") {
+            return GroupReply::Refused(GroupError::HasKafkaMembers(id.clone()));
+        }
         let current = self.by_id.get(id).map_or(Generation(0), |group| group.generation);
         let is_accepted = |given: Generation| {
             given == current || given < current && is_planted("stale-generation-commits")

@@ -17,6 +17,7 @@ use crate::ids::{PartitionId, SubscriptionId, TopicName};
 use crate::state_machine::InvariantViolation;
 use crate::tasks::runtime::TaskContext;
 use crate::time::Time;
+use crate::zoo::is_planted;
 
 /// The state of a coordinator that serves.
 #[derive(Debug, Default)]
@@ -116,6 +117,11 @@ impl Groups {
         self.classic.has_members(id) || self.has_http_members(id)
     }
 
+    /// Whether a group has members of the classic, consumer or share protocol.
+    pub(super) fn has_kafka_members(&self, id: &SubscriptionId) -> bool {
+        self.classic.has_members(id) || self.consumer.has_members(id)
+    }
+
     /// Whether a group has members that joined through the HTTP API.
     pub(super) fn has_http_members(&self, id: &SubscriptionId) -> bool {
         self.by_id.get(id).is_some_and(|group| !group.members.is_empty())
@@ -142,9 +148,11 @@ impl Groups {
             }
             return self.classic.check_commit(group, &self.view, committer, is_transactional, now);
         }
-        let has_members =
-            self.has_classic_or_http_members(group) || self.consumer.has_members(group);
-        if has_members && !is_transactional { Err(ClassicError::UnknownMember) } else { Ok(()) }
+        let has_members = self.has_kafka_members(group) || self.has_http_members(group);
+        if has_members && !is_transactional && !is_planted("reset-ignores-kafka-members") {
+            return Err(ClassicError::UnknownMember);
+        }
+        Ok(())
     }
 
     /// Whether some member of a group subscribes to a topic, or is assigned one of its partitions.

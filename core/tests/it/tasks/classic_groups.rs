@@ -243,6 +243,17 @@ fn group_has_one_kind_of_member_at_a_time() {
 }
 
 #[test]
+fn cursors_may_be_moved_only_while_the_group_has_no_kafka_members() {
+    let mut fixture = Fixture::with_member(1, request("a", JoinKind::New));
+    let approval = GroupAction::Validate { generation: None, member: None };
+    let refused = GroupReply::Refused(GroupError::HasKafkaMembers(fixture.group.clone()));
+    assert_eq!(fixture.ask(approval.clone()), refused);
+    let leave = ClassicAction::Leave(vec![("a".to_owned(), None)]);
+    assert_eq!(fixture.classic(leave), ClassicReply::Left(vec![None]));
+    assert_eq!(fixture.ask(approval), GroupReply::Done);
+}
+
+#[test]
 fn recreated_group_starts_without_members() {
     let mut fixture = Fixture::with_member(1, request("a", JoinKind::New));
     let id = fixture.group.clone();

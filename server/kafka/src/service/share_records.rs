@@ -122,16 +122,28 @@ impl Kafka {
         }
     }
 
-    /// Settles leases, and returns whether all of them were current.
+    /// Settles leases, and waits until that is committed. Returns whether all were current.
     pub(crate) async fn settle_shared(
+        &self,
+        partition: &SharePartition,
+        settlements: Vec<(AckToken, Settlement)>,
+    ) -> Result<bool, ServiceError> {
+        let request =
+            LocalRequest::Settle(partition.id, partition.subscription.clone(), settlements);
+        let (_, expired) =
+            response::settled(self.service.submit_local(request, Duration::ZERO).await)?;
+        Ok(expired.is_empty())
+    }
+
+    /// Ends the leases of a closed session, at any leader. If that fails, they expire.
+    pub(crate) async fn end_shared_leases(
         &self,
         subscription: SubscriptionId,
         tokens: Vec<AckToken>,
         verdict: Settlement,
-    ) -> Result<bool, ServiceError> {
+    ) {
         let request = Request::Settle { subscription, tokens, verdict };
-        let (_, expired) = response::settled(self.service.request(request, Duration::ZERO).await)?;
-        Ok(expired.is_empty())
+        self.service.request(request, Duration::ZERO).await;
     }
 
     /// Lowers the limits by what it returns. The first record of a fetch may exceed them.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::share_acknowledge_response::{self, ShareAcknowledgeTopicResponse};
 use kafka_protocol::messages::share_fetch_response::{
@@ -13,7 +14,7 @@ use kafka_protocol::messages::{
     ShareFetchResponse,
 };
 use kafka_protocol::protocol::StrBytes;
-use sprawl_core::broker::request::Delivered;
+use sprawl_core::broker::request::{AckToken, Delivered, Settlement};
 use sprawl_server_service::ServiceError;
 
 use super::session::{Acknowledgement, FINAL_EPOCH, INITIAL_EPOCH, PartitionKey, ShareSession};
@@ -43,7 +44,7 @@ pub(crate) async fn share_fetch(
         Ok(session) => session,
         Err(error) => return response.with_error_code(error.code()),
     };
-    let mut results = Results::new();
+    let mut acknowledgements = Vec::new();
     for topic in request.topics {
         for one in topic.partitions {
             let key = (topic.topic_id, one.partition_index);
@@ -53,11 +54,14 @@ pub(crate) async fn share_fetch(
                     .into_iter()
                     .map(|it| (it.first_offset, it.last_offset, it.acknowledge_types)),
             );
-            let error = acknowledge(ctx, session, key, &batches).await.err();
-            results.entry(key).or_default().acknowledge_error_code =
-                error.map_or(0, |it| it.code());
+            acknowledgements.push((key, batches));
             session.partitions.insert(key);
         }
+    }
+    let mut results = Results::new();
+    let codes = acknowledge(ctx, session, &acknowledgements).await;
+    for ((key, _), code) in acknowledgements.into_iter().zip(codes) {
+        results.entry(key).or_default().acknowledge_error_code = code;
     }
     for topic in request.forgotten_topics_data {
         for index in topic.partitions {
@@ -98,6 +102,7 @@ pub(crate) async fn share_acknowledge(
         Ok(session) => session,
         Err(error) => return response.with_error_code(error.code()),
     };
+    let mut acknowledgements = Vec::new();
     for topic in request.topics {
         let mut own = ShareAcknowledgeTopicResponse::default().with_topic_id(topic.topic_id);
         for one in topic.partitions {
@@ -108,15 +113,19 @@ pub(crate) async fn share_acknowledge(
                     .into_iter()
                     .map(|it| (it.first_offset, it.last_offset, it.acknowledge_types)),
             );
+            acknowledgements.push((key, batches));
             let mut data =
                 share_acknowledge_response::PartitionData::default().with_partition_index(key.1);
-            data.error_code =
-                acknowledge(ctx, session, key, &batches).await.err().map_or(0, |it| it.code());
             data.current_leader.leader_id = -1;
             data.current_leader.leader_epoch = -1;
             own.partitions.push(data);
         }
         response.responses.push(own);
+    }
+    let codes = acknowledge(ctx, session, &acknowledgements).await;
+    let partitions = response.responses.iter_mut().flat_map(|topic| &mut topic.partitions);
+    for (data, code) in partitions.zip(codes) {
+        data.error_code = code;
     }
     if epoch == FINAL_EPOCH {
         close(ctx, slot).await;
@@ -149,24 +158,61 @@ async fn close(ctx: &RequestContext<'_>, slot: &mut Option<ShareSession>) {
     }
 }
 
+/// Stores the acknowledgements of each partition, and returns an error code for each. The
+/// partitions commit concurrently.
 async fn acknowledge(
+    ctx: &RequestContext<'_>,
+    session: &mut ShareSession,
+    acknowledgements: &[(PartitionKey, Vec<Acknowledgement>)],
+) -> Vec<i16> {
+    let mut codes = vec![0; acknowledgements.len()];
+    let mut places = Vec::new();
+    let mut commits = Vec::new();
+    for (place, (key, batches)) in acknowledgements.iter().enumerate() {
+        if batches.is_empty() {
+            continue;
+        }
+        match take_leases(ctx, session, *key, batches) {
+            Ok((partition, settlements)) => {
+                places.push(place);
+                commits.push(settle(ctx, partition, settlements));
+            }
+            Err(error) => codes[place] = error.code(),
+        }
+    }
+    for (place, settled) in places.into_iter().zip(join_all(commits).await) {
+        codes[place] = settled.err().map_or(0, |error| error.code());
+    }
+    codes
+}
+
+fn take_leases(
     ctx: &RequestContext<'_>,
     session: &mut ShareSession,
     key: PartitionKey,
     batches: &[Acknowledgement],
+) -> Result<(SharePartition, Vec<(AckToken, Settlement)>), ResponseError> {
+    let partition = find(ctx, session, key)?;
+    let mut settlements = Vec::new();
+    for (verdict, tokens) in session.take(key, batches)? {
+        settlements.extend(tokens.into_iter().map(|token| (token, verdict)));
+    }
+    Ok((partition, settlements))
+}
+
+async fn settle(
+    ctx: &RequestContext<'_>,
+    partition: SharePartition,
+    settlements: Vec<(AckToken, Settlement)>,
 ) -> Result<(), ResponseError> {
-    if batches.is_empty() {
+    if settlements.is_empty() {
         return Ok(());
     }
-    let subscription = find(ctx, session, key)?.subscription;
-    let mut is_current = true;
-    for (verdict, tokens) in session.take(key, batches)? {
-        if !tokens.is_empty() {
-            let settled = ctx.kafka.settle_shared(subscription.clone(), tokens, verdict).await;
-            is_current &= settled.map_err(|error| classify(&error, Scope::Read))?;
-        }
+    match ctx.kafka.settle_shared(&partition, settlements).await {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(ResponseError::InvalidRecordState),
+        Err(error) => Err(classify(&error, Scope::Read)),
     }
-    if is_current { Ok(()) } else { Err(ResponseError::InvalidRecordState) }
 }
 
 /// Adds records and errors to the results. Returns the shortest lock duration.

@@ -165,7 +165,7 @@ impl ShareSession {
             by_subscription.entry(lease.subscription).or_default().push(lease.token);
         }
         for (subscription, tokens) in by_subscription {
-            kafka.settle_shared(subscription, tokens, verdict).await.ok();
+            kafka.end_shared_leases(subscription, tokens, verdict).await;
         }
     }
 }

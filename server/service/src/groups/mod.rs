@@ -2,6 +2,7 @@
 //! their members, offsets and metrics.
 
 pub mod commands;
+mod kafka_members;
 pub mod members;
 pub mod metrics;
 pub mod offsets;
@@ -137,6 +138,7 @@ impl Service {
             settings.validate(&view, view.group(id).unwrap_or_default())?;
         let topics = topics.unwrap_or_else(|| current.topics.clone());
         self.authorize(caller, Need::Subscription(Action::Manage, id))?;
+        self.check_topics_removable(id, &topics).await?;
         let authorized = self.authorize_auto_creation(caller, &topics).await?;
         let created = self.implicit_topics(&topics);
         let request = ControlRequest::ConfigureGroup {
@@ -183,7 +185,7 @@ impl Service {
         Ok(infos)
     }
 
-    /// Deletes a group, with its offsets and members.
+    /// Deletes a group, with its offsets and members, unless those are Kafka clients.
     pub async fn delete_group(
         &self,
         caller: &Caller,
@@ -191,6 +193,7 @@ impl Service {
     ) -> Result<(), ServiceError> {
         self.authorize(caller, Need::on_group(Operation::Delete, id))?;
         self.find_group(id).await?;
+        self.check_offsets_removable(id).await?;
         for (_, share) in shares::shares_of(&self.view(), id) {
             self.change_metadata(ControlRequest::Unsubscribe { id: share }).await?;
         }

@@ -20,6 +20,7 @@ use sprawl_core::tasks::groups::{GroupAction, OffsetsAction, OffsetsRequest};
 use tokio::time::Instant;
 
 use super::commands::{CHANGE_WAIT, CONCURRENT_COMMANDS_MAX, REPORT_WAIT, bad_reply};
+use super::kafka_members::CursorMove;
 use crate::authorization::Need;
 use crate::messages::start_position::TIME_HINT;
 use crate::topics::find_topic;
@@ -93,6 +94,13 @@ pub struct ResetPosition {
     pub to: StartFrom,
 }
 
+/// The reset of one cursor.
+struct PlannedReset {
+    key: CursorKey,
+    current: CursorPosition,
+    target: CursorTarget,
+}
+
 /// Returns the age of the oldest unacknowledged message; zero without lag.
 pub fn lag_time(position: &CursorPosition) -> Duration {
     let oldest = position.oldest.unwrap_or(position.now);
@@ -136,12 +144,19 @@ impl Service {
         for key in self.select_cursors(caller, Some(Action::Consume), &filter).await? {
             let member = self.check_committer(&key.subscription.id, generation, &member).await?;
             let action = CursorAction::Commit { offset, generation, member };
-            self.run_on_cursor(&key, action, Instant::now() + CHANGE_WAIT).await?;
+            if member.is_some() {
+                self.run_on_cursor(&key, action, Instant::now() + CHANGE_WAIT).await?;
+            } else if !self.commit_kafka_offset(&key, offset).await? {
+                self.check_no_kafka_members(&key.subscription.id).await?;
+                self.run_on_cursor(&key, action, Instant::now() + CHANGE_WAIT).await?;
+                self.confirm_move(&key.subscription.id).await?;
+            }
         }
         Ok(())
     }
 
-    /// Restarts delivery at a position. After an unknown outcome, some partitions may be reset.
+    /// Restarts delivery at a position, unless the group has Kafka members (rule Q19). After an
+    /// unknown outcome, some partitions may be reset.
     pub async fn reset_offsets(
         &self,
         caller: &Caller,
@@ -153,10 +168,52 @@ impl Service {
             let reason = format!("more than {CURSORS_MAX} partitions; reset one topic at a time");
             return Err(ServiceError::invalid("topic", reason));
         }
+        let Some(id) = &filter.group else {
+            return Err(ServiceError::invalid("group", "a reset needs a group or a subscription"));
+        };
+        self.check_no_kafka_members(id).await?;
         let plan = self.plan_reset(keys, position).await?;
+        let moves: Vec<CursorMove<'_>> = plan.iter().map(PlannedReset::as_move).collect();
+        if self.move_kafka_offsets(id, &moves).await? {
+            let keys = plan.into_iter().map(|reset| reset.key).collect();
+            return Ok(self.read_cursors(keys, CursorAction::Report, REPORT_WAIT).await);
+        }
+        if self.view().is_kafka_group(id) {
+            // The coordinator may have refused the move because of a member that has just joined.
+            self.check_no_kafka_members(id).await?;
+        }
+        let reports = self.reset_cursors(plan).await?;
+        self.confirm_move(id).await?;
+        Ok(reports)
+    }
+
+    /// Commits an offset through the coordinator, if only Kafka clients have used the group.
+    /// Returns whether it did.
+    async fn commit_kafka_offset(
+        &self,
+        key: &CursorKey,
+        offset: Offset,
+    ) -> Result<bool, ServiceError> {
+        let id = &key.subscription.id;
+        if !self.view().is_kafka_group(id) {
+            return Ok(false);
+        }
         let deadline = Instant::now() + CHANGE_WAIT;
-        let resets = stream::iter(plan)
-            .map(|(key, target)| self.report_cursor(key, CursorAction::Reset(target), deadline));
+        let from = self.report_cursor(key.clone(), CursorAction::Read, deadline).await.position?;
+        if offset > from.end {
+            return Err(GroupError::OffsetBeyondEnd { offset, end: from.end }.into());
+        }
+        self.move_kafka_offsets(id, &[CursorMove { key, from: &from, to: offset }]).await
+    }
+
+    async fn reset_cursors(
+        &self,
+        plan: Vec<PlannedReset>,
+    ) -> Result<Vec<CursorReport>, ServiceError> {
+        let deadline = Instant::now() + CHANGE_WAIT;
+        let resets = stream::iter(plan).map(|PlannedReset { key, target, .. }| {
+            self.report_cursor(key, CursorAction::Reset(target), deadline)
+        });
         let reports: Vec<CursorReport> = resets.buffered(CONCURRENT_COMMANDS_MAX).collect().await;
         let failed = reports.iter().find_map(|one| Some((&one.key, one.position.as_ref().err()?)));
         let Some((key, error)) = failed else { return Ok(reports) };
@@ -193,13 +250,14 @@ impl Service {
         &self,
         keys: Vec<CursorKey>,
         ResetPosition { field, to }: ResetPosition,
-    ) -> Result<Vec<(CursorKey, CursorTarget)>, ServiceError> {
+    ) -> Result<Vec<PlannedReset>, ServiceError> {
         let mut keys_read = Vec::new();
         let mut highest_end = None;
         let reports = self.read_cursors(keys, CursorAction::Read, CHANGE_WAIT).await;
         for CursorReport { key, position } in reports {
-            highest_end = highest_end.max(Some(position?.end));
-            keys_read.push(key);
+            let position = position?;
+            highest_end = highest_end.max(Some(position.end));
+            keys_read.push((key, position));
         }
         if let (StartFrom::Offset(offset), Some(end)) = (to, highest_end)
             && offset > end
@@ -213,7 +271,8 @@ impl Service {
         if let StartFrom::Time(at) = to {
             self.await_cluster_time(field, at).await?;
         }
-        let targets = stream::iter(keys_read).map(|key| self.resolve_target(key, to));
+        let targets =
+            stream::iter(keys_read).map(|(key, current)| self.resolve_target(key, current, to));
         let commands_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
         targets.buffered(commands_max).try_collect().await
     }
@@ -221,8 +280,9 @@ impl Service {
     async fn resolve_target(
         &self,
         key: CursorKey,
+        current: CursorPosition,
         to: StartFrom,
-    ) -> Result<(CursorKey, CursorTarget), ServiceError> {
+    ) -> Result<PlannedReset, ServiceError> {
         let target = match to {
             StartFrom::Earliest => CursorTarget::Earliest,
             StartFrom::Latest => CursorTarget::Latest,
@@ -239,7 +299,7 @@ impl Service {
                 )
             }
         };
-        Ok((key, target))
+        Ok(PlannedReset { key, current, target })
     }
 
     /// Checks a commit's generation and member with the coordinator, which knows of rebalances that
@@ -388,6 +448,17 @@ impl Service {
             (Ok(_), Err(error)) => Err(crate::topics::topic_change::incomplete(&error)),
             (result, _) => result,
         }
+    }
+}
+
+impl PlannedReset {
+    fn as_move(&self) -> CursorMove<'_> {
+        let to = match self.target {
+            CursorTarget::Earliest => self.current.start,
+            CursorTarget::Latest => self.current.end,
+            CursorTarget::Offset(offset) => offset,
+        };
+        CursorMove { key: &self.key, from: &self.current, to }
     }
 }
 

@@ -196,6 +196,7 @@ impl Service {
         if id.split_member().is_some() {
             return self.leave_group(caller, id).await;
         }
+        self.check_offsets_removable(id).await?;
         self.change_metadata(ControlRequest::Unsubscribe { id: id.clone() }).await
     }
 }

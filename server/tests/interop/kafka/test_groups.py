@@ -141,6 +141,48 @@ def test_http_shows_the_lag_of_a_group_and_resets_its_offsets(node, name):
         assert values(receive(client, 8)) == numbered(8, first=2)
 
 
+@pytest.mark.parametrize("creator", ["kafka", "http"])
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_offsets_of_a_group_with_members_cannot_be_changed(
+    node: Node, name: str, creator: str, protocol: str
+) -> None:
+    topic = node.create_topic(name)
+    unused = node.create_topic(f"{name}-unused")
+    if creator == "http":
+        node.call("POST", "/consumer-groups", {"id": name, "topics": [topic], "from": "earliest"})
+    send(producer(node), topic, numbered(10))
+    commit = {"group_id": name, "topic": topic, "partition": 0, "offset": 3}
+    changes = [
+        ("POST", f"/subscriptions/{name}/seek", {"to": "earliest"}),
+        ("PUT", f"/offsets/{topic}/{name}", {"to": 2}),
+        ("POST", "/offsets", commit),
+        ("PUT", f"/consumer-groups/{name}", {"topics": [unused]}),
+        ("DELETE", f"/consumer-groups/{name}", None),
+        ("DELETE", f"/subscriptions/{name}", None),
+    ]
+    settings = {"group.protocol": protocol, "enable.auto.commit": False}
+    with consumer(node, name, settings) as client:
+        client.subscribe([topic])
+        client.commit(receive(client, 10)[5], asynchronous=False)
+        for change in changes:
+            status, text = node.request(*change)
+            assert status == 409 and "has Kafka members" in text, (change, status, text)
+        assert node.get(f"/offsets/{topic}/{name}")["partitions"][0]["offset"] == 6
+
+        # As in Kafka, a topic that no member consumes can lose its offsets.
+        node.call("PUT", f"/consumer-groups/{name}", {"topics": [topic, unused]})
+        node.call("PUT", f"/consumer-groups/{name}", {"topics": [topic]})
+
+    wait_for("an empty group", lambda: not node.get(f"/consumer-groups/{name}")["members"])
+    (moved,) = node.call("POST", f"/subscriptions/{name}/seek", {"to": "earliest"})["offsets"]
+    assert (moved["offset"], moved["lag"]) == (0, 10)
+    assert node.request("POST", "/offsets", commit | {"offset": 11})[0] == 422
+    node.call("POST", "/offsets", commit)
+    with consumer(node, name, settings) as client:
+        client.subscribe([topic])
+        assert values(receive(client, 7)) == numbered(7, first=3)
+
+
 def test_consumer_protocol_moves_only_the_partitions_of_the_new_member(node, topic):
     interval = ConfigEntry(
         "consumer.heartbeat.interval.ms", "200", incremental_operation=AlterConfigOpType.SET

@@ -39,8 +39,8 @@ struct RecordState {
     fetched: Duration,
     /// Whether an acceptance or a rejection was sent.
     may_be_settled: bool,
-    /// The epoch of the delivery for which one was confirmed, and the time of the confirmation.
-    settled: Option<(Epoch, Duration)>,
+    /// The time at which one was first confirmed.
+    settled: Option<Duration>,
 }
 
 /// What the members of a share group have sent and received.
@@ -75,8 +75,8 @@ impl ShareHistory {
             findings.violated("ShareDeliveriesAreLimited", detail);
         }
         let record = self.records.entry(at).or_default();
-        // A leader confirms an acknowledgement before it is stored, so the next one may lack it.
-        if record.settled.is_some_and(|(under, time)| epoch == Some(under) && time < sent) {
+        // A deposed leader does not know what its successor has confirmed.
+        if epoch.is_some() && record.settled.is_some_and(|time| time < sent) {
             let detail = format!("{} was accepted or rejected, but came again", topic_position(at));
             findings.violated("SettledRecordStaysAway", detail);
         }
@@ -91,11 +91,9 @@ impl ShareHistory {
         self.records.entry(at).or_default().may_be_settled = true;
     }
 
-    /// Records the confirmed acceptance or rejection of a delivery.
-    pub(crate) fn on_settled(&mut self, at: Position, delivery: ShareDelivery, now: Duration) {
-        if let Some(epoch) = delivery.epoch {
-            self.records.entry(at).or_default().settled = Some((epoch, now));
-        }
+    /// Records the confirmed acceptance or rejection of a record.
+    pub(crate) fn on_settled(&mut self, at: Position, now: Duration) {
+        self.records.entry(at).or_default().settled.get_or_insert(now);
     }
 
     /// Checks a committed record that the group's position has passed.
@@ -131,14 +129,15 @@ mod tests {
     }
 
     #[test]
-    fn settled_record_returns_only_in_an_earlier_fetch_or_another_epoch() {
+    fn settled_record_returns_only_in_an_earlier_fetch_or_from_a_deposed_leader() {
         let mut history = ShareHistory::default();
-        history.on_settled(AT, delivery(1, 0, Epoch(1)), Duration::from_secs(2));
+        history.on_settled(AT, Duration::from_secs(2));
         let mut deliver = |one| violations_of(|findings| history.on_delivered(AT, one, findings));
         assert_eq!(deliver(delivery(2, 1, Epoch(1))), HOLDS);
         assert_eq!(deliver(delivery(2, 3, Epoch(1))), ["SettledRecordStaysAway"]);
-        assert_eq!(deliver(delivery(5, 3, Epoch(2))), HOLDS);
-        assert_eq!(deliver(delivery(6, 4, Epoch(2))), ["ShareDeliveriesAreLimited"]);
+        assert_eq!(deliver(delivery(5, 3, Epoch(2))), ["SettledRecordStaysAway"]);
+        assert_eq!(deliver(ShareDelivery { epoch: None, ..delivery(5, 3, Epoch(1)) }), HOLDS);
+        assert_eq!(deliver(delivery(6, 1, Epoch(2))), ["ShareDeliveriesAreLimited"]);
     }
 
     #[test]

@@ -744,6 +744,12 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     coordinator("downgrade-not-stored", "Q16", "MixedGroupKeepsOwners", &["mixed-groups"]),
     // A share group makes a record's last delivery together with other records.
     coordinator("last-attempt-in-batch", "Q17", "PoisonRecordFailsAlone", &["share-fetches"]),
+    // A leader confirms a share group's acknowledgement before it has stored it.
+    coordinator("share-ack-confirmed-early", "Q18", "SettledRecordStaysAway", &["share-fetches"]),
+    // The coordinator stores a commit without a member although the group has members.
+    coordinator("reset-ignores-kafka-members", "Q19", "ResetNeedsEmptyGroup", &[]),
+    // The coordinator lets another client move the cursors of a group that has Kafka members.
+    coordinator("move-ignores-kafka-members", "Q19", "ResetNeedsEmptyGroup", &[]),
     // A partition starts an unknown producer with a batch that has overtaken a refused one.
     cluster("later-batch-resumes", "Q9", "ProducedOnceInOrder", &["few-nodes", "kafka-4"]),
     // A full transaction coordinator evicts an id whose transaction is open.

@@ -287,6 +287,7 @@ pub(super) async fn put_group(
     responses(
         (status = 200, description = "The group was deleted", body = Deleted),
         (status = 404, description = "The group does not exist", body = ProblemDocument),
+        (status = 409, description = "The group has Kafka members", body = ProblemDocument),
         (status = 503, description = "The group was not deleted; retry", body = ProblemDocument),
         (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
     )

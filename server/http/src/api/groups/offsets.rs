@@ -208,8 +208,8 @@ pub(crate) async fn list_offsets(
         (status = 200, description = "The offset is committed", body = CommittedOffset),
         (status = 404, description = "The group, topic or partition does not exist",
             body = ProblemDocument),
-        (status = 409, description = "The generation is not current, or the member does not own \
-             the partition",
+        (status = 409, description = "The generation is not current, the member does not own the \
+             partition, or the group has Kafka members",
             body = ProblemDocument),
         (status = "4XX", description = "Nothing was committed", body = ProblemDocument),
         (status = 503, description = "Nothing was committed; retry", body = ProblemDocument),
@@ -265,7 +265,8 @@ pub(crate) async fn get_offsets(
 
 /// Resets the offsets of a group or subscription in a topic.
 ///
-/// Members may keep running. The ack tokens of earlier deliveries expire.
+/// Members may keep running, unless they are Kafka clients. The ack tokens of earlier deliveries
+/// expire.
 #[utoipa::path(
     put, path = "/offsets/{topic}/{group}", tag = "groups", request_body = ResetOffsets,
     params(
@@ -274,6 +275,7 @@ pub(crate) async fn get_offsets(
     ),
     responses(
         (status = 200, description = "The offsets after the reset", body = TopicOffsets),
+        (status = 409, description = "The group has Kafka members", body = ProblemDocument),
         (status = "4XX", description = "Nothing was reset", body = ProblemDocument),
         (status = 503, description = "Nothing was reset; retry", body = ProblemDocument),
         (status = 504, description = "Some partitions may be reset; retry", body = ProblemDocument),
@@ -302,6 +304,7 @@ pub(crate) async fn reset_offsets(
     params(("id" = inline(schema::Name), Path, description = "Subscription or group id")),
     responses(
         (status = 200, description = "The offsets of the partitions that moved", body = Offsets),
+        (status = 409, description = "The group has Kafka members", body = ProblemDocument),
         (status = "4XX", description = "Nothing was moved", body = ProblemDocument),
         (status = 503, description = "Nothing was moved; retry", body = ProblemDocument),
         (status = 504, description = "Some partitions may be moved; retry", body = ProblemDocument),

@@ -203,7 +203,8 @@ pub(super) async fn update(
     responses(
         (status = 200, description = "The subscription was deleted", body = Deleted),
         (status = 404, description = "The subscription does not exist", body = ProblemDocument),
-        (status = 409, description = "The subscription was re-created during the request",
+        (status = 409, description = "The subscription was re-created during the request, or \
+             holds the offsets of Kafka members",
             body = ProblemDocument),
         (status = 503, description = "The subscription was not deleted; retry",
             body = ProblemDocument),

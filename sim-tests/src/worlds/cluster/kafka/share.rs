@@ -248,7 +248,7 @@ impl Client {
         if action == Action::Reopen {
             return request;
         }
-        for &(of, offset) in session.held.keys() {
+        for &(of, offset) in &session.held {
             let kind =
                 if action == Action::Drain { Some(ACCEPT) } else { self.draw_verdict(offset) };
             if let Some(kind) = kind {

@@ -54,7 +54,7 @@ pub(super) struct ShareSession {
     /// The partitions for which the latest fetch returned an error.
     pub(super) failed: BTreeSet<TopicPartition>,
     /// The unacknowledged records. Their locks may have expired.
-    pub(super) held: BTreeMap<(TopicPartition, i64), ShareDelivery>,
+    pub(super) held: BTreeSet<(TopicPartition, i64)>,
 }
 
 /// The content of a `ShareFetch` or a `ShareAcknowledge`.
@@ -107,7 +107,7 @@ impl Client {
             next_epoch: INITIAL_EPOCH,
             partitions: BTreeSet::new(),
             failed: BTreeSet::new(),
-            held: BTreeMap::new(),
+            held: BTreeSet::new(),
         })
     }
 
@@ -126,7 +126,7 @@ impl Client {
             return Some(session);
         }
         let settled = session.advance(request);
-        for at in settled.keys() {
+        for at in &settled {
             self.shared.state().shares.on_settlement_sent(*at);
         }
         let sent = elapsed();
@@ -139,9 +139,9 @@ impl Client {
         }
         let (mut session, response) = self.exchange_share(session, request).await?;
         self.check_session_code(request, response.code, 0)?;
-        for (at, delivery) in settled {
+        for at in settled {
             if response.partitions.get(&at.0).is_some_and(|it| it.acknowledge_error_code == 0) {
-                self.shared.state().shares.on_settled(at, delivery, elapsed());
+                self.shared.state().shares.on_settled(at, elapsed());
                 self.shared.count("share records settled", 1);
             }
         }
@@ -149,7 +149,7 @@ impl Client {
         for (&partition, data) in &response.partitions {
             if data.acknowledge_error_code != 0 {
                 // One expired lock would make the node refuse each later acknowledgement.
-                session.held.retain(|at, _| at.0 != partition);
+                session.held.retain(|at| at.0 != partition);
             }
             if !data.acquired_records.is_empty() && !fetched.contains_key(&partition) {
                 let detail = format!("{request} got records of {}", topic_partition(partition));
@@ -212,7 +212,7 @@ impl Client {
             self.shared.count("share redeliveries", usize::from(run.delivery_count > 1));
             for offset in offsets {
                 self.shared.state().shares.on_delivered((partition, offset), delivery, findings);
-                session.held.insert((partition, offset), delivery);
+                session.held.insert((partition, offset));
             }
         }
     }
@@ -275,17 +275,14 @@ impl ShareSession {
         is_wrong.then_some(ResponseError::InvalidShareSessionEpoch)
     }
 
-    /// Applies a request with a valid epoch. Returns the deliveries that it accepts or rejects.
-    fn advance(
-        &mut self,
-        request: &ShareRequest,
-    ) -> BTreeMap<(TopicPartition, i64), ShareDelivery> {
-        let mut settled = BTreeMap::new();
+    /// Applies a request with a valid epoch. Returns the records that it accepts or rejects.
+    fn advance(&mut self, request: &ShareRequest) -> BTreeSet<(TopicPartition, i64)> {
+        let mut settled = BTreeSet::new();
         for (&partition, acknowledgements) in &request.partitions {
             for &(offset, kind) in acknowledgements.iter().filter(|(_, kind)| *kind != RENEW) {
-                let delivery = self.held.remove(&(partition, offset)).expect("the record is held");
+                assert!(self.held.remove(&(partition, offset)), "the record is held");
                 if kind != RELEASE {
-                    settled.insert((partition, offset), delivery);
+                    settled.insert((partition, offset));
                 }
             }
         }

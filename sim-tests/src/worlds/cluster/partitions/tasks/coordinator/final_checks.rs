@@ -45,6 +45,9 @@ pub(super) async fn run(context: &ClientContext) {
         // Once a group is deleted, each coordinator drops it when its own view says so.
         let deleted_at = context.deleted.borrow().get(&group).copied();
         calls.retain(|call| deleted_at.is_none_or(|at| call.at < at));
+        if let Err(problem) = rules::check_resets(&calls, cluster) {
+            cluster.violated("ResetNeedsEmptyGroup", format!("group '{name}' {problem}"));
+        }
         if context.plan.rolling.is_empty() {
             if let Err(problem) = rules::check_classic(&calls, &context.plan, cluster) {
                 cluster

@@ -30,9 +30,10 @@ pub(crate) async fn administer(context: &ClientContext) {
                 GroupAction::Classic(ClassicAction::Leave(members.collect()))
             }
             3..=4 => context.offsets(OffsetsAction::Delete(partitions)),
-            5..=7 => {
+            5..=6 => {
                 context.offsets(OffsetsAction::Forget { partitions, has_moved: rng.percent(70) })
             }
+            7 => GroupAction::Validate { generation: None, member: None },
             8..=10 => context.commit(outsider(), None, &mut rng),
             11..=18 => context.commit(context.borrow_identity(&mut rng), None, &mut rng),
             19..=24 if !context.plan.producers.is_empty() => {

@@ -2,7 +2,7 @@
 //! consumer has processed any record of the fetch.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
@@ -13,7 +13,7 @@ use sprawl_core::broker::request::{
 use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::subscription::{Delivery, StartFrom};
 use sprawl_core::cluster::topic::dead_letters;
-use sprawl_core::ids::{Offset, Source, SubscriptionId, TopicName};
+use sprawl_core::ids::{Epoch, Offset, PartitionId, Source, SubscriptionId, TopicName};
 use sprawl_core::tasks::groups::redelivery_limit;
 
 use super::{ClientContext, ShareFetchPlan, topic};
@@ -35,6 +35,8 @@ struct ShareGroup<'a> {
     max_deliver: u32,
     published: RefCell<BTreeSet<String>>,
     processed: RefCell<BTreeSet<String>>,
+    /// The time at which the acceptance of each record was first confirmed.
+    accepted: RefCell<BTreeMap<(PartitionId, Offset), Duration>>,
     /// The healthy records whose last attempt was in a fetch with a poison record.
     bystanders: RefCell<BTreeSet<String>>,
 }
@@ -57,6 +59,7 @@ pub(crate) async fn fetch_shares(context: &ClientContext, plan: ShareFetchPlan) 
         max_deliver,
         published: RefCell::default(),
         processed: RefCell::default(),
+        accepted: RefCell::default(),
         bystanders: RefCell::default(),
     };
     join(group.publish(), join_all((0..plan.consumers).map(|_| group.consume()))).await;
@@ -137,7 +140,7 @@ impl ShareGroup<'_> {
         let payloads = Vec::from_iter(fetched.iter().map(|one| payload_of(&one.record)));
         if !payloads.iter().any(|payload| payload.starts_with(POISON)) {
             self.processed.borrow_mut().extend(payloads);
-            return self.settle(&fetched, Settlement::Ack).await;
+            return self.accept(&fetched).await;
         }
         for (one, payload) in fetched.iter().zip(payloads) {
             if one.token.attempt_number() >= self.max_deliver && !payload.starts_with(POISON) {
@@ -157,10 +160,16 @@ impl ShareGroup<'_> {
         let mut fetched = Vec::new();
         for id in rng.shuffled(partitions.map(|it| it.id)) {
             let request = LocalRequest::Acquire(id, subscription(), rng.pick(&[2, 20]));
+            let sent = self.context.cluster.now();
+            let epoch = self.leader_epoch(id);
             let Some(Response::Pulled(mut leased)) = self.context.ask_leader(id, request).await
             else {
                 continue;
             };
+            // A deposed leader does not know what its successor has confirmed.
+            if self.leader_epoch(id) == epoch {
+                self.check_unaccepted(&leased, sent);
+            }
             leased.sort_by_key(|one| one.token.offset);
             let attempts = Vec::from_iter(leased.iter().map(|one| one.token.attempt_number()));
             let limit = redelivery_limit(&attempts, self.max_deliver, fetched.is_empty());
@@ -172,6 +181,38 @@ impl ShareGroup<'_> {
             }
         }
         fetched
+    }
+
+    fn leader_epoch(&self, id: PartitionId) -> Option<Epoch> {
+        self.context.cluster.view().partitions.get(&id).map(|partition| partition.epoch)
+    }
+
+    /// Checks SettledRecordStaysAway for the records of a fetch that was sent at `sent`.
+    fn check_unaccepted(&self, records: &[Delivered], sent: Duration) {
+        for Delivered { token, record, .. } in records {
+            let accepted = self.accepted.borrow().get(&(token.partition, token.offset)).copied();
+            if accepted.is_some_and(|at| at < sent) {
+                let problem = format!("{} was accepted, but came again", payload_of(record));
+                self.context.cluster.violated("SettledRecordStaysAway", problem);
+            }
+        }
+    }
+
+    /// Accepts records at the leader of each partition, as the Kafka front end does.
+    async fn accept(&self, records: &[Delivered]) {
+        let cluster = &self.context.cluster;
+        for run in records.chunk_by(|one, next| one.token.partition == next.token.partition) {
+            let id = run[0].token.partition;
+            let settlements = run.iter().map(|one| (one.token, Settlement::Ack)).collect();
+            let request = LocalRequest::Settle(id, subscription(), settlements);
+            cluster.log(|| format!("share group: {request:?}"));
+            let response = self.context.ask_leader(id, request).await;
+            let Some(Response::Settled { expired, .. }) = response else { continue };
+            let mut accepted = self.accepted.borrow_mut();
+            for one in run.iter().filter(|one| !expired.contains(&one.token)) {
+                accepted.entry((id, one.token.offset)).or_insert(cluster.now());
+            }
+        }
     }
 
     async fn settle(&self, records: &[Delivered], verdict: Settlement) {

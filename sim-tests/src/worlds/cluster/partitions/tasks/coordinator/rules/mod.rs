@@ -10,6 +10,7 @@ mod markers;
 mod mixed;
 mod offsets;
 mod records;
+mod resets;
 mod targets;
 mod timer;
 mod transactions;
@@ -24,6 +25,7 @@ pub(super) use markers::check_markers;
 pub(super) use mixed::{check_mixed, owned_in, subscription_owning};
 pub(super) use offsets::{OffsetsModel, committed_offset};
 pub(super) use records::ProducedRecords;
+pub(super) use resets::check_resets;
 pub(super) use transactions::{check_transactions, forgets_idle_ids};
 
 use super::calls::{self, Call, GroupCall};
