@@ -26,7 +26,7 @@ LABEL org.opencontainers.image.title="Sprawl" \
 RUN groupadd --gid 10001 sprawl \
     && useradd --uid 10001 --gid 10001 --no-log-init --no-create-home \
         --home-dir /var/lib/sprawl --shell /usr/sbin/nologin sprawl \
-    && install -d -o 10001 -g 10001 -m 0750 /var/lib/sprawl
+    && install -d -o 10001 -g 10001 -m 0700 /var/lib/sprawl
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /out/sprawl /out/sprawlctl /usr/local/bin/
 COPY LICENSE /usr/share/doc/sprawl/copyright
@@ -34,7 +34,7 @@ COPY LICENSE /usr/share/doc/sprawl/copyright
 # Numeric, so that Kubernetes can verify runAsNonRoot.
 USER 10001:10001
 WORKDIR /var/lib/sprawl
-ENV SPRAWL_DATA_DIR=/var/lib/sprawl SPRAWL_HTTP_ADDR=0.0.0.0
+ENV SPRAWL_DATA_DIR=/var/lib/sprawl
 VOLUME /var/lib/sprawl
 EXPOSE 7946/tcp 7946/udp 1883 9070 9071 9090 9092
 ENTRYPOINT ["/usr/local/bin/sprawl"]

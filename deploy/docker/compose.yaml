@@ -5,6 +5,8 @@ name: sprawl
 
 x-environment: &environment
   SPRAWL_BIND_ADDR: 0.0.0.0
+  # Refuses other host names, under which a web page could reach the published ports.
+  SPRAWL_ALLOWED_HOSTS: node-1,node-2,node-3,host.docker.internal
   SPRAWL_CLUSTER_SEEDS: node-1:7946,node-2:7946,node-3:7946
   SPRAWL_CLUSTER_KEY: ${SPRAWL_CLUSTER_KEY:-cluster-key-for-development-only}
   SPRAWL_KAFKA_PORT: "9092"

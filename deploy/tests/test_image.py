@@ -75,6 +75,10 @@ def test_build_stage_has_the_rust_version_of_the_workspace():
     assert f"rust:{WORKSPACE['package']['rust-version']}-" in DOCKERFILE.read_text()
 
 
+def test_image_sets_no_listen_address() -> None:
+    assert "_ADDR" not in DOCKERFILE.read_text()
+
+
 def test_build_context_has_every_workspace_member():
     included = re.findall(r"^!(.*)", (REPOSITORY / ".dockerignore").read_text(), re.MULTILINE)
     for member in WORKSPACE["members"]:
@@ -124,7 +128,9 @@ def test_runtime_stage_runs_a_node_without_root(buildah, tmp_path):
         """)
         inside = f"chroot --userspec {image['User']} /mnt/image"
         environment = dict(variable.split("=", 1) for variable in image["Env"])
-        node = root.start(f"exec {inside} {image['Entrypoint'][0]}", environment)
+        assert "SPRAWL_HTTP_ADDR" not in environment, "the node listens on loopback by default"
+        exposed = environment | {"SPRAWL_HTTP_ADDR": "0.0.0.0"}
+        node = root.start(f"exec {inside} {image['Entrypoint'][0]}", exposed)
 
         def is_ready():
             assert node.poll() is None, "the node exited"

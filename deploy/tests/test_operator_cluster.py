@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 @pytest.fixture(scope="module")
 def shared_cluster(operator):
     with contextlib.closing(OperatedCluster(operator)) as created:
-        created.create()
+        created.create(authDisabled=True)
         yield created
 
 

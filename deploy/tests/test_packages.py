@@ -292,7 +292,7 @@ class TestDebianPackage:
         assert root.run("dpkg --verify sprawl") == ""
         assert int(root.run("id -u sprawl")) < 1000
         modes = root.run("stat -c '%U %a' /var/lib/sprawl /etc/sprawl/sprawl.env")
-        assert modes == "sprawl 750\nroot 600\n"
+        assert modes == "sprawl 700\nroot 600\n"
         node = start_service(root, UNIT)
         root.run(SELF_TEST)
         root.run("sprawl-sim verify --help")

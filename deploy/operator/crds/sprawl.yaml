@@ -64,6 +64,10 @@ spec:
                 nullable: true
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              authDisabled:
+                default: false
+                description: Lets everyone in, also from outside Kubernetes or after authentication.
+                type: boolean
               autoscaling:
                 description: The limits within which the cluster follows its own scaling advice.
                 nullable: true
@@ -673,6 +677,16 @@ spec:
               rule: "!has(self.kafka) || !has(self.kafka.listeners) || self.kafka.listeners.all(one, has(self.tls) || !has(one.tls) || one.tls != 'node')"
             - message: the auth of a Kafka listener needs adminTokenSecretRef
               rule: "!has(self.kafka) || !has(self.kafka.listeners) || self.kafka.listeners.all(one, has(self.adminTokenSecretRef) || !has(one.auth) || 'none' in one.auth)"
+            - message: authDisabled excludes adminTokenSecretRef
+              rule: "!has(self.adminTokenSecretRef) || !self.authDisabled"
+            - message: removing adminTokenSecretRef needs authDisabled
+              rule: "!has(oldSelf.adminTokenSecretRef) || has(self.adminTokenSecretRef) || self.authDisabled"
+            - message: ingress needs adminTokenSecretRef or authDisabled
+              rule: "!has(self.ingress) || has(self.adminTokenSecretRef) || self.authDisabled"
+            - message: this serviceType needs adminTokenSecretRef or authDisabled
+              rule: "!(self.serviceType in ['NodePort', 'LoadBalancer']) || has(self.adminTokenSecretRef) || self.authDisabled"
+            - message: podServices needs adminTokenSecretRef, clientCaSecretName or authDisabled
+              rule: "!has(self.kafka) || !has(self.kafka.listeners) || self.kafka.listeners.all(one, has(self.adminTokenSecretRef) || self.authDisabled || has(one.clientCaSecretName) || !has(one.podServices) || one.podServices.type == 'ClusterIP')"
           status:
             description: The observed state of a cluster.
             nullable: true

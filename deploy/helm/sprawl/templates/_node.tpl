@@ -19,7 +19,7 @@ data-dir: /var/lib/sprawl
 node-id: $(POD_NAME)
 bind-addr: {{ quote .Values.bindAddress }}
 {{- if ne .Values.bindAddress "0.0.0.0" }}
-# The image sets SPRAWL_HTTP_ADDR to 0.0.0.0, which would override the bind address.
+# Older images set SPRAWL_HTTP_ADDR to 0.0.0.0, which would override the bind address.
 http-addr: {{ quote .Values.bindAddress }}
 {{- end }}
 bind-port: "7946"
@@ -119,6 +119,11 @@ s3-{{ $field }}: {{ quote . }}
 {{- with $cpu }}
 - name: SPRAWL_CPU_ALLOWANCE
   value: {{ quote . }}
+{{- end }}
+{{- if .Values.auth.disabled }}
+# A variable, because an older image would reject the flag.
+- name: SPRAWL_NO_AUTHENTICATION
+  value: "true"
 {{- end }}
 {{- $s3 := .Values.s3 }}
 {{- if $s3.secretName }}

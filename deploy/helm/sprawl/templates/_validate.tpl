@@ -19,6 +19,7 @@
 {{- include "sprawl.validateSecurity" . }}
 {{- include "sprawl.validateKafka" .Values.kafka }}
 {{- include "sprawl.validateKafkaListeners" . }}
+{{- include "sprawl.validateExposure" . }}
 {{- include "sprawl.validateConfig" . }}
 {{- include "sprawl.validateScaling" . }}
 {{- include "sprawl.validateReadiness" . }}
@@ -26,6 +27,9 @@
 
 {{- define "sprawl.validateSecurity" -}}
 {{- $tls := .Values.tls }}
+{{- if and .Values.auth.secretName .Values.auth.disabled }}
+  {{- fail "auth.disabled excludes auth.secretName" }}
+{{- end }}
 {{- if and .Values.auth.secretName (not .Values.peerTls.secretName) }}
   {{- fail "auth.secretName needs peerTls.secretName, because nodes trust each other fully" }}
 {{- end }}
@@ -112,12 +116,44 @@
 {{- end }}
 {{- end }}
 
+{{/* Rejects a way in from outside Kubernetes that asks for no credential, unless it is meant. */}}
+{{- define "sprawl.validateExposure" -}}
+{{- if not (or .Values.auth.secretName .Values.auth.disabled) }}
+  {{- $tls := .Values.tls }}
+  {{- $needsCertificate := and $tls.clientCaSecretName (eq $tls.clientAuth "required") }}
+  {{- $exposed := list }}
+  {{- if not $needsCertificate }}
+    {{- if (.Values.ingress).host }}
+      {{- $exposed = append $exposed "ingress.host" }}
+    {{- end }}
+    {{- if ne .Values.service.type "ClusterIP" }}
+      {{- $exposed = append $exposed "service.type" }}
+    {{- end }}
+    {{- $services := .Values.kafka.podServices }}
+    {{- if and $services.enabled (ne $services.type "ClusterIP") }}
+      {{- $exposed = append $exposed "kafka.podServices" }}
+    {{- end }}
+  {{- end }}
+  {{- range .Values.kafka.listeners }}
+    {{- $hasNodeTls := and (ne (.tls | default "") "off") (not .tlsSecretName) }}
+    {{- $isGuarded := or .clientCaSecretName (and $hasNodeTls $needsCertificate) }}
+    {{- if and .podServices (ne (.podServices).type "ClusterIP") (not $isGuarded) }}
+      {{- $exposed = append $exposed (print "Kafka listener " .name) }}
+    {{- end }}
+  {{- end }}
+  {{- with $exposed }}
+    {{- $remedy := "set auth.secretName, or auth.disabled=true to let everyone in" }}
+    {{- fail (printf "%s would expose nodes without authentication; %s" (first .) $remedy) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
 {{- define "sprawl.validateConfig" -}}
 {{- $secret := "^(admin_token|cluster_key|s3_(access|secret)_key|ldap_bind_password)$" }}
 {{- $fixed := "config|data_dir|node_id|seeds|found|zone|(bind|advertise|http|health)_(addr|port)" }}
 {{- $files := "(peer_)?tls_.*|(cluster_key|admin_token|encryption_key)_file|connector_.*" }}
 {{- $listeners := "(kafka|mqtt|grpc)_port|kafka_(advertise_addr|listeners)" }}
-{{- $managed := printf "^(%s|%s|%s|s3_.*)$" $fixed $files $listeners }}
+{{- $managed := printf "^(%s|%s|%s|s3_.*|no_authentication)$" $fixed $files $listeners }}
 {{- range $key, $_ := .Values.config }}
   {{- if or (regexMatch $secret $key) (eq $key "advice_webhook") }}
     {{- fail (printf "config.%s is a secret; pass it in a Secret, not in the ConfigMap" $key) }}

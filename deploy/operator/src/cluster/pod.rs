@@ -248,7 +248,7 @@ impl Settings {
         self.arg("node-id", "$(POD_NAME)");
         self.arg("advertise-addr", "$(POD_IP)");
         self.arg("bind-addr", &cluster.spec.bind_address);
-        // The image sets SPRAWL_HTTP_ADDR to 0.0.0.0, which would override the bind address.
+        // Older images set SPRAWL_HTTP_ADDR to 0.0.0.0, which would override the bind address.
         self.arg("http-addr", &cluster.spec.bind_address);
         self.arg("bind-port", PEER_PORT);
         self.arg("http-port", HTTP_PORT);
@@ -267,6 +267,10 @@ impl Settings {
         if let Some(token) = &spec.admin_token_secret_ref {
             let folder = self.mount(ADMIN_TOKEN_VOLUME, &token.name, &[&token.key]);
             self.arg("admin-token-file", format!("{folder}/{}", token.key));
+        }
+        if spec.auth_disabled {
+            // A variable, because an older image would reject the flag.
+            self.env.push(json!({"name": "SPRAWL_NO_AUTHENTICATION", "value": "true"}));
         }
         if let Some(tls) = &spec.tls {
             let folder = self.mount(TLS_VOLUME, &tls.secret_name, &TLS_KEYS);

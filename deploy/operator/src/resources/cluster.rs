@@ -61,6 +61,9 @@ pub struct SprawlClusterSpec {
     pub peer_tls: Option<PeerTls>,
     /// The admin token. Turns authentication on, and needs tls and peerTls.
     pub admin_token_secret_ref: Option<SecretKeyRef>,
+    /// Lets everyone in, also from outside Kubernetes or after authentication.
+    #[serde(default)]
+    pub auth_disabled: bool,
     /// The cluster key file. By default, the operator generates a key.
     pub cluster_key_secret_ref: Option<SecretKeyRef>,
     /// Secret whose keys are the tokens that mirrors may name.
@@ -308,7 +311,7 @@ fn spec_rules() -> Vec<Value> {
              {spec}.peerTls.mode == 'prefer' ? 2 : 3)"
         )
     };
-    vec![
+    let mut rules = vec![
         rule(
             "!has(self.adminTokenSecretRef) || has(self.peerTls)",
             "adminTokenSecretRef needs peerTls, because authentication requires TLS between nodes",
@@ -333,6 +336,38 @@ fn spec_rules() -> Vec<Value> {
         kafka_listener::spec_rule(
             "has(self.adminTokenSecretRef) || !has(one.auth) || 'none' in one.auth",
             "the auth of a Kafka listener needs adminTokenSecretRef",
+        ),
+    ];
+    rules.extend(open_cluster_rules());
+    rules
+}
+
+/// Returns the rules that keep a cluster from opening, or from being exposed, by omission.
+fn open_cluster_rules() -> Vec<Value> {
+    let is_chosen = "has(self.adminTokenSecretRef) || self.authDisabled";
+    vec![
+        rule(
+            "!has(self.adminTokenSecretRef) || !self.authDisabled",
+            "authDisabled excludes adminTokenSecretRef",
+        ),
+        rule(
+            &format!("!has(oldSelf.adminTokenSecretRef) || {is_chosen}"),
+            "removing adminTokenSecretRef needs authDisabled",
+        ),
+        rule(
+            &format!("!has(self.ingress) || {is_chosen}"),
+            "ingress needs adminTokenSecretRef or authDisabled",
+        ),
+        rule(
+            &format!("!(self.serviceType in ['NodePort', 'LoadBalancer']) || {is_chosen}"),
+            "this serviceType needs adminTokenSecretRef or authDisabled",
+        ),
+        kafka_listener::spec_rule(
+            &format!(
+                "{is_chosen} || has(one.clientCaSecretName) || !has(one.podServices) || \
+                 one.podServices.type == 'ClusterIP'"
+            ),
+            "podServices needs adminTokenSecretRef, clientCaSecretName or authDisabled",
         ),
     ]
 }
