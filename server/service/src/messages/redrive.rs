@@ -126,7 +126,25 @@ impl Service {
                 self.authorize_origin(caller, topic, missing)?;
             }
         }
+        self.hide_origins(caller, topic, &mut total);
         Ok(total)
+    }
+
+    /// Removes the original topics whose names the caller has no other way to learn.
+    pub(super) fn hide_origins(
+        &self,
+        caller: &Caller,
+        topic: &TopicName,
+        outcome: &mut RedriveOutcome,
+    ) {
+        if !self.reads_letters(caller, topic) {
+            let is_visible = |name: &TopicName| self.permits(caller, Need::DescribeTopic(name.as_str()));
+            outcome.missing_topics.retain(is_visible);
+        }
+    }
+
+    fn reads_letters(&self, caller: &Caller, topic: &TopicName) -> bool {
+        self.permits(caller, Need::Topics(Action::Consume, topic.as_str()))
     }
 
     /// Handles the pages of a partition up to the first that has something to redrive.
@@ -284,7 +302,7 @@ impl Service {
                 });
             }
             if to == Recipients::Failed && self.keeps_recipients(&target) {
-                self.address_to_failed(&mut request, offset)?;
+                self.address_to_failed(&mut request, offset, self.reads_letters(caller, topic))?;
             }
             Ok::<_, ServiceError>(Step { offset, request, kept: None, search: None })
         };
@@ -327,17 +345,20 @@ impl Service {
             || view.level >= SAFE_DEFAULTS_LEVEL && !view.has_moved_ranges(topic)
     }
 
-    /// Limits a copy to the subscription or connector that failed (rule S7b).
+    /// Limits a copy to the subscription or connector that failed (rule S7b). An error names that
+    /// only if the caller `may_read` the dead letter.
     fn address_to_failed(
         &self,
         copy: &mut RepublishRequest,
         offset: Offset,
+        may_read: bool,
     ) -> Result<(), ServiceError> {
         let message = copy.message();
         let view = self.view();
         let topic = copy.topic();
         // Every consumer would skip the copy for one that is gone, and the job would be lost.
         let gone = |consumer: String| {
+            let consumer = if may_read { consumer.as_str() } else { "a consumer" };
             ServiceError::Conflict(format!(
                 "the dead letter at offset {offset} failed in {consumer}, which no longer reads \
                  '{topic}'; create it again, or redrive to all consumers"

@@ -75,6 +75,7 @@ impl Service {
             let page = peek(self, topic, number, FetchFrom::Offset(Offset(0))).await?;
             total.remaining += marks.remaining(page.start, page.end);
         }
+        self.hide_origins(caller, topic, &mut total);
         Ok(total)
     }
 
