@@ -138,7 +138,8 @@ impl Service {
         outcome: &mut RedriveOutcome,
     ) {
         if !self.reads_letters(caller, topic) {
-            let is_visible = |name: &TopicName| self.permits(caller, Need::DescribeTopic(name.as_str()));
+            let is_visible =
+                |name: &TopicName| self.permits(caller, Need::DescribeTopic(name.as_str()));
             outcome.missing_topics.retain(is_visible);
         }
     }

@@ -119,6 +119,11 @@ async fn update_cluster(node: NodeHandle, is_required: bool) {
                     tokio::time::sleep(RETRY_BACKOFF).await;
                     continue;
                 }
+                if is_required {
+                    tracing::info!("recorded that the cluster requires authentication");
+                } else {
+                    tracing::warn!("recorded that the cluster no longer requires authentication");
+                }
             }
             if !is_required {
                 return;

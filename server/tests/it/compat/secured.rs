@@ -37,6 +37,20 @@ fn check(node: &Node, recording: &Value, section: &str) {
 }
 
 #[test]
+fn secured_data_of_a_release_does_not_open_without_a_token() {
+    let _ports = lock_fixture_ports();
+    for path in fixtures("secured-") {
+        let fixture = Fixture::unpack(&path);
+        // The first start raises the feature level, after which only the record counts.
+        for _ in 0..2 {
+            let output = run(&mut fixture.command("node-1", "7101", &[]));
+            let error = String::from_utf8_lossy(&output.stderr);
+            assert!(!output.status.success() && error.contains("--no-authentication"), "{error}");
+        }
+    }
+}
+
+#[test]
 fn encrypted_data_and_credentials_reopen_and_restore() {
     let _ports = lock_fixture_ports();
     for path in fixtures("secured-") {

@@ -110,11 +110,17 @@ impl Fixture {
     }
 
     pub(super) fn launch_with(&self, name: &str, port: &str, flags: &[&str]) -> Node {
+        let log = self.folder.path().join(format!("{name}.log"));
+        Node::launch(self.command(name, port, flags), log)
+    }
+
+    /// Returns the command that starts a node with the recorded flags, and `flags`.
+    pub(super) fn command(&self, name: &str, port: &str, flags: &[&str]) -> std::process::Command {
         let mut command = binary("sprawl");
         command.args(flags);
         command.current_dir(&self.folder).args(list(&self.recording["flags"]).iter().map(text));
         command.args(["--data-dir", name, "--bind-port", port, "--http-port", "0"]);
-        Node::launch(command, self.folder.path().join(format!("{name}.log")))
+        command
     }
 }
 

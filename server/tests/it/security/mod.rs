@@ -12,6 +12,10 @@ pub(crate) mod encryption;
 
 mod external;
 
+mod files;
+
+mod host_names;
+
 mod https;
 
 mod peer;

@@ -2,6 +2,7 @@
 
 mod options;
 mod passwords;
+mod remembered;
 mod rotation;
 mod tokens;
 

@@ -215,3 +215,39 @@ fn documented_role_confines_each_principal_to_its_own_topics() {
     let member = client.subscribe(json!({"group": "billing", "topics": ["orders.>"]}));
     assert_eq!(client.pull(&member).len(), 1);
 }
+
+#[test]
+fn mqtt_rules_do_not_reveal_the_topics_of_others() {
+    let rules = "--mqtt-rules=red/#=red.devices,blue/#=blue.merger";
+    let node = SecureNode::start_with(&["--mqtt-port=0", rules]);
+    let admin = Client::admin(&node);
+    admin.publish("red.devices");
+    let grants = [grant("publish", "red.>", ">"), grant("consume", "red.>", ">")];
+    let red = Client::with_grants(&node, "red", &grants);
+    let reason = red.denied("GET /mqtt/retained/message?name=blue/x", Value::Null);
+    assert!(!reason.contains("merger"), "{reason}");
+
+    let headers = json!({"mqtt-retain": "1"});
+    let retained =
+        json!({"topic": "red.devices", "key": "blue/x", "payload": "on", "headers": headers});
+    for (client, is_named) in [(&red, false), (&admin, true)] {
+        let problem = client.expect(422, "POST /publish", retained.clone());
+        assert_eq!(problem.to_string().contains("merger"), is_named, "{problem}");
+    }
+}
+
+#[test]
+fn redrive_does_not_reveal_the_headers_of_letters_that_its_caller_cannot_read() {
+    let node = SecureNode::start();
+    let admin = Client::admin(&node);
+    admin.subscribe(json!({"id": "hidden", "topics": ["orders"]}));
+    admin.publish("orders");
+    dead_letter(&admin, &admin, "hidden", "_dead.orders");
+    admin.expect(200, "DELETE /subscriptions/hidden", Value::Null);
+    let grants = [grant("manage", "_dead.orders", "none"), grant("publish", "orders", "none")];
+    let operator = Client::with_grants(&node, "operator", &grants);
+    for (client, is_named) in [(&operator, false), (&admin, true)] {
+        let problem = client.expect(409, "POST /topics/_dead.orders/redrive", json!({}));
+        assert_eq!(problem.to_string().contains("hidden"), is_named, "{problem}");
+    }
+}

@@ -20,7 +20,8 @@ const { default: Provider } = await import(pathToFileURL(entry));
 
 // `published` lists key ids. A key's type is the start of its id, such as `p256` in `p256-new`.
 // `discovery` overrides fields of that document, and `outage` names a way to fail.
-const state = { published: ['rsa'], discovery: {}, outage: null, fetches: 0 };
+// The control server can stand in for single sign-on: its UserInfo is `userInfo`, or else fails.
+const state = { published: ['rsa'], discovery: {}, outage: null, fetches: 0, userInfo: null };
 const KEY_TYPES = {
   rsa: ['rsa', { modulusLength: 2048 }],
   p256: ['ec', { namedCurve: 'P-256' }],
@@ -119,6 +120,14 @@ function serve(request, response) {
 
 async function command(request, response) {
   if (request.url === '/sign') return response.end(JSON.stringify(sign(await json(request))));
+  if (request.url === '/exchange') {
+    const idToken = sign({ signer: 'rsa', claims: { aud: 'console', nonce: 'once' } });
+    return response.end(JSON.stringify({ id_token: idToken, access_token: 'opaque' }));
+  }
+  if (request.url === '/user-info') {
+    response.statusCode = state.userInfo ? 200 : 503;
+    return response.end(JSON.stringify(state.userInfo));
+  }
   if (request.url !== '/state') return callback(request, response);
   const changes = await json(request);
   Object.assign(state, changes);
