@@ -921,6 +921,12 @@ const STREAMS: &[Invariant] = &[
     // Any other row in it is late, and appears once. A table that is replaced reads its input
     // again, and reports a row once for each statement. Checked: streams, final check.
     safety("JobErrorsOnce"),
+    // An errors topic outside `_dead` has no payload, key or header of a row, and no text of its
+    // error. Checked: job world, final check.
+    safety("JobErrorsHideRows"),
+    // A job that is replaced after its input was trimmed still reflects all messages: it keeps its
+    // state, or the replacement is refused. Checked: job world, final check.
+    safety("JobKeepsState"),
     // A job whose unread input was trimmed fails with the partition and the exact number of missed
     // messages, and reads nothing until it is resumed. The other checks then leave those messages
     // out. Checked: job world, after a trim.

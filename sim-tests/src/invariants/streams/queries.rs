@@ -85,7 +85,9 @@ impl Query {
     }
 
     pub(crate) fn errors_topic(self) -> String {
-        format!("{}.errors", self.name())
+        // The results of hopping windows depend on the text of each late row's error.
+        let prefix = if self == Self::Hopping { "_dead." } else { "" };
+        format!("{prefix}{}.errors", self.name())
     }
 
     pub(crate) fn is_table(self) -> bool {

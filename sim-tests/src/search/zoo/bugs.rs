@@ -845,11 +845,11 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // A job passes trimmed messages without failing.
     job("job-skips-lost-input", "F2f", "JobReportsLoss"),
     // A task rebuilds its state at every replacement.
-    job("replaced-job-forgets-state", "F5c", "JobMatchesBatch"),
+    job("replaced-job-forgets-state", "F5c", "JobKeepsState"),
     // A table that keeps its groups also keeps the rows of its old columns.
     job("replaced-table-keeps-columns", "F5c", "JobMatchesBatch"),
     // A rebuild is allowed although some of its input was removed.
-    job("rebuild-lacks-input", "F5d", "JobMatchesBatch"),
+    job("rebuild-lacks-input", "F5d", "JobKeepsState"),
     // A window without the option `grace` closes at the first row after its end.
     job("window-without-grace", "–", "TimelyRowIsNotLate"),
     // A table of an older release drops the windows that are a day old.

@@ -66,6 +66,9 @@ impl Client {
             let grace_ms = self.shared.plan.grace_ms;
             options += &format!(", grace = '{grace_ms}ms', idle_timeout = '{IDLE_TIMEOUT}'");
         }
+        if query == Query::Hopping {
+            options += &format!(", errors_topic = '{}'", query.errors_topic());
+        }
         if query == Query::Keyed {
             options += ", key = 'customer'";
         }

@@ -63,6 +63,34 @@ impl JobPlan {
         Ok(late)
     }
 
+    /// Checks that an error shows nothing of its row, and adds the id of the message that it names.
+    pub(super) fn identify_hidden(
+        &self,
+        mut error: ExtendedMessage,
+        offsets: &BTreeMap<i64, Offset>,
+    ) -> Verdict<ExtendedMessage> {
+        let text = header(&error, "sprawl-error").unwrap_or_default();
+        if error.key.is_some()
+            || error.payload.as_ref().is_some_and(|payload| !payload.is_empty())
+            || error.headers.iter().any(|(name, _)| !name.starts_with("sprawl-"))
+            || !text.contains("left out")
+        {
+            return Err(("JobErrorsHideRows", format!("an error shows its row: {error:?}")));
+        }
+        let names = |message: &&Message| {
+            let (side, partition) = message.lane(self.partitions);
+            let has = |name, value: String| header(&error, name) == Some(value.as_str());
+            has("sprawl-source-topic", side.topic().to_owned())
+                && has("sprawl-source-partition", partition.to_string())
+                && has("sprawl-source-offset", offsets[&message.id].0.to_string())
+        };
+        let Some(id) = self.messages.iter().find(names).map(|message| message.id) else {
+            return Err(("JobErrorsOnce", format!("an error names no message: {error:?}")));
+        };
+        error.headers.push((ID_HEADER.to_owned(), Some(id.to_string().into())));
+        Ok(error)
+    }
+
     /// Returns the results that a reader of the output ends up with.
     pub(super) fn fold(&self, output: &[ExtendedMessage]) -> Verdict<Vec<Outcome>> {
         let query = &self.query;

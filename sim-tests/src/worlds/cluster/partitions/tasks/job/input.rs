@@ -7,8 +7,9 @@ use sprawl_core::broker::log::ExtendedMessage;
 use super::JobPlan;
 use crate::plan::SimRng;
 
-/// The event time of the last row of each partition, which closes all earlier windows.
-pub(super) const END_TIME: i64 = 1_000_000;
+/// The event time of the last row of each partition, which closes all earlier windows. It is
+/// more than two days after them, so that a table which keeps its windows for a day would lose all.
+pub(super) const END_TIME: i64 = 200_000_000;
 /// Event times are multiples of this, so that many fall on the bounds of windows and intervals.
 pub(super) const TIME_STEP: i64 = 100;
 /// The most by which a row's time is behind that of an earlier row of its partition.

@@ -8,6 +8,7 @@ mod expression;
 mod input;
 mod query;
 mod requests;
+mod restatement;
 mod run;
 mod sampling;
 mod statements;
@@ -24,6 +25,7 @@ use sprawl_core::tasks::jobs::JOB_PREFIX;
 
 use self::input::{Message, Side};
 use self::query::Query;
+use self::restatement::Restatement;
 use self::run::Run;
 use self::trim::Trim;
 use super::{Cluster, Workload};
@@ -47,6 +49,15 @@ pub(super) struct JobPlan {
     tasks: u32,
     /// The grace period, in milliseconds.
     grace: i64,
+    /// Whether the statement leaves `grace` to its default, which the field above then has.
+    #[serde(default)]
+    omits_grace: bool,
+    /// Whether the job is stored with the default retention of release 0.3.0.
+    #[serde(default)]
+    has_former_retention: bool,
+    /// Whether the errors topic is outside `_dead`, and so must not get the rows.
+    #[serde(default)]
+    hides_errors: bool,
     created_at_ms: u64,
     replaced_at_ms: Option<u64>,
     /// The side that reaches the job through another job.
@@ -56,6 +67,8 @@ pub(super) struct JobPlan {
     copy_paused_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     trim: Option<Trim>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    restatement: Option<Restatement>,
     ttl: Option<Ttl>,
     /// Whether all rows are deleted at the end.
     deletes_all: bool,
@@ -77,6 +90,20 @@ impl JobPlan {
     fn reads_input_once(&self) -> bool {
         self.tasks == 1 && self.copied.is_none() && self.replaced_at_ms.is_none()
     }
+
+    /// Whether the job reads its input directly, and nothing else trims that or replaces the job.
+    fn can_be_restated(&self) -> bool {
+        self.copied.is_none() && self.replaced_at_ms.is_none() && self.trim.is_none()
+    }
+
+    /// Whether the checks can do without the payload and the text of an error.
+    fn can_hide_errors(&self) -> bool {
+        self.copied.is_none() && !self.query.is_timed()
+    }
+
+    fn errors_topic(&self) -> &'static str {
+        if self.hides_errors { "errors" } else { "_dead.errors" }
+    }
 }
 
 impl Workload for JobPlan {
@@ -85,6 +112,8 @@ impl Workload for JobPlan {
         "deletion of all rows",
         "lookup during faults",
         "loss of unread input",
+        "refused rebuild",
+        "replacement that keeps the state",
         "run with late rows",
     ];
     const PARTS: ShrinkableParts = ShrinkableParts {
@@ -96,6 +125,7 @@ impl Workload for JobPlan {
             "/tasks/workload/job/replaced_at_ms",
             "/tasks/workload/job/copied",
             "/tasks/workload/job/trim",
+            "/tasks/workload/job/restatement",
             "/tasks/workload/job/query/filter",
             "/tasks/workload/job/query/trap",
         ],
@@ -120,6 +150,12 @@ impl Workload for JobPlan {
         }
         if self.trim.is_some() && !self.reads_input_once() {
             bail!("a plan with a trim takes one task, no copy and no replacement");
+        }
+        if self.restatement.is_some() && !self.can_be_restated() {
+            bail!("a plan with a restatement takes no copy, no replacement and no trim");
+        }
+        if self.hides_errors && !self.can_hide_errors() {
+            bail!("a plan that hides its errors takes no copy and no event time");
         }
         if self.trim.is_some_and(|trim| trim.partition >= self.partitions) {
             bail!("the trim is for a partition that does not exist");

@@ -171,7 +171,7 @@ impl Query {
         sql
     }
 
-    fn columns(&self) -> Vec<String> {
+    pub(super) fn columns(&self) -> Vec<String> {
         let mut all: Vec<String> = self.keys.iter().chain(&self.values).map(Expr::sql).collect();
         let trap = self.trap.map(|trap| match trap {
             Trap::Division => "NULLIF(l.v / l.v, 1)",

@@ -1,10 +1,11 @@
 //! The course of a run: publishing, creating and replacing the job, and reading its results.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::{join_all, join3};
+use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::Offset;
@@ -31,11 +32,13 @@ pub(super) struct Run {
     offsets: RefCell<BTreeMap<i64, Offset>>,
     /// The messages that were trimmed before the job read them. They are no longer in the plan.
     missed: Vec<Message>,
+    /// The revision of the job's newest statement.
+    revision: Cell<u64>,
 }
 
 impl Run {
     pub(super) fn new(plan: JobPlan, cluster: Cluster) -> Self {
-        Self { plan, cluster, offsets: RefCell::default(), missed: Vec::new() }
+        Self { plan, cluster, offsets: RefCell::default(), missed: Vec::new(), revision: Cell::new(0) }
     }
 
     pub(super) async fn check(mut self) -> Verdict {
@@ -118,6 +121,13 @@ impl Run {
             plan.resume_copy(cluster).await;
             self.sleep_until(at_ms).await;
             plan.install(plan.statement(query), 1, cluster).await?;
+            self.revision.set(1);
+            return Ok(Vec::new());
+        }
+        if let Some(restatement) = plan.restatement {
+            plan.install(restatement.first_statement(plan), 0, cluster).await?;
+            self.sleep_until(restatement.at_ms).await;
+            self.revision.set(restatement.run(plan, cluster).await?);
             return Ok(Vec::new());
         }
         plan.install(plan.statement(query), 0, cluster).await?;
@@ -187,8 +197,11 @@ impl Run {
         let mut state_bytes = 0;
         let mut rows = Vec::new();
         let mut stale = None;
+        let mut rows_in = 0;
         for task in 0..plan.tasks {
-            state_bytes = self.drain("results", task).await?.state_bytes.max(state_bytes);
+            let progress = self.drain("results", task).await?;
+            state_bytes = progress.state_bytes.max(state_bytes);
+            rows_in += progress.counters.rows_in;
             let mut next = Some(Vec::new());
             while let Some(from) = next {
                 let page = scan(cluster, task, from, 10).await;
@@ -197,7 +210,12 @@ impl Run {
                 next = page.next;
             }
         }
-        let late = plan.check_errors(&read(cluster, "errors", 0).await)?;
+        let messages = plan.messages.len() as u64;
+        if plan.restatement.is_some() && rows_in != messages {
+            let detail = format!("the replaced job reflects {rows_in} of {messages} messages");
+            return Err(("JobKeepsState", detail));
+        }
+        let late = plan.check_errors(&self.read_errors().await?)?;
         if !late.is_empty() {
             cluster.count("run with late rows");
         }
@@ -246,8 +264,18 @@ impl Run {
                 self.cluster.sleep(LOOKUP_INTERVAL).await;
             }
         }
-        self.plan.check_errors(&read(&self.cluster, "errors", 0).await)?;
+        self.plan.check_errors(&self.read_errors().await?)?;
         compare("after its time to live, the output", self.read_results().await?, Vec::new())
+    }
+
+    /// Returns the errors, each with the id of its message.
+    async fn read_errors(&self) -> Verdict<Vec<ExtendedMessage>> {
+        let errors = read(&self.cluster, self.plan.errors_topic(), 0).await;
+        if !self.plan.hides_errors {
+            return Ok(errors);
+        }
+        let offsets = self.offsets.borrow();
+        errors.into_iter().map(|error| self.plan.identify_hidden(error, &offsets)).collect()
     }
 
     async fn read_results(&self) -> Verdict<Vec<Outcome>> {
@@ -260,7 +288,7 @@ impl Run {
     async fn drain(&self, job: &str, task: u32) -> Verdict<JobProgress> {
         let Self { plan, cluster, .. } = self;
         let is_copy = job == "copy";
-        let revision = u64::from(!is_copy && plan.replaced_at_ms.is_some());
+        let revision = if is_copy { 0 } else { self.revision.get() };
         let watermark = (!is_copy && plan.query.is_timed()).then_some(END_TIME - plan.grace);
         let mut most_rows = 0;
         let mut deadline = cluster.now() + STALL_LIMIT;
@@ -268,6 +296,10 @@ impl Run {
             // The first report shows that the status belongs to the final statement.
             let mut is_done = self.has_delivered(job, task, revision).await;
             let progress = status(cluster, job, task).await;
+            if plan.omits_grace && progress.watermark > watermark {
+                let detail = format!("the default grace is too short {}", progress_text(&progress));
+                return Err(("TimelyRowIsNotLate", detail));
+            }
             is_done &= progress.watermark == watermark;
             for input in &progress.inputs {
                 is_done =

@@ -4,12 +4,15 @@ use super::aggregate::Aggregate;
 use super::expression::{Expr, Field, Function, Scope, Type};
 use super::input::{Body, DISORDER_MAX, Side, TIME_STEP, sample_messages};
 use super::query::{Query, Shape, Source, Trap, Window};
+use super::restatement::Restatement;
 use super::trim::Trim;
 use super::{JobPlan, Ttl};
 use crate::plan::SimRng;
 
 /// A grace period that keeps all windows open until the end of the input.
 const ENDLESS_GRACE: i64 = 60_000;
+/// The grace period that the manual gives as the default.
+const DEFAULT_GRACE: i64 = 5_000;
 
 pub(super) fn sample_plan(rng: &mut SimRng) -> JobPlan {
     let query = sample_query(rng);
@@ -42,11 +45,15 @@ pub(super) fn sample_plan(rng: &mut SimRng) -> JobPlan {
         output_partitions: rng.pick(&[1, 1, 1, 2]),
         tasks,
         grace,
+        omits_grace: false,
+        has_former_retention: false,
+        hides_errors: false,
         created_at_ms: rng.pick(&[0, 0, 0, 4_000]),
         replaced_at_ms,
         copied,
         copy_paused_ms: 0,
         trim: None,
+        restatement: None,
         ttl,
         deletes_all: query.left_changes && !has_window && ttl.is_none() && rng.percent(30),
         query,
@@ -64,6 +71,15 @@ pub(super) fn sample_plan(rng: &mut SimRng) -> JobPlan {
     if plan.reads_input_once() && rng.percent(30) {
         plan.trim = Some(Trim::sample(&plan, rng));
     }
+    if plan.can_be_restated() && ttl != Some(Ttl::Short) && rng.percent(35) {
+        plan.restatement = Some(Restatement::sample(&plan, rng));
+    }
+    if plan.query.is_timed() && grace != ENDLESS_GRACE && rng.percent(20) {
+        plan.omits_grace = true;
+        plan.grace = DEFAULT_GRACE;
+    }
+    plan.has_former_retention = rng.percent(70);
+    plan.hides_errors = plan.can_hide_errors() && rng.percent(50);
     plan
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sprawl_core::cluster::metadata::{CatalogChange, Change};
+use sprawl_core::cluster::metadata::{CatalogChange, Change, SettingUpdate};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::TopicName;
 use sprawl_core::tasks::jobs::{JobControl, JobDefinition, JobRevision, job_topic_config};
@@ -13,15 +13,22 @@ use super::query::{Query, Shape};
 use super::requests::set_control;
 use super::{Cluster, JobPlan, Ttl, Verdict, job_topic};
 
+/// The retention that release 0.3.0 stored for a statement without one.
+const FORMER_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
+
 impl JobPlan {
     /// Returns the statement of the job `results`.
     pub(super) fn statement(&self, query: &Query) -> String {
         // An idle partition would make the lateness of a row depend on the faults.
         let mut options = format!(
-            "errors_topic = 'errors', idle_timeout = '1h', grace = '{}ms', parallelism = {}, \
-             partitions = {}",
-            self.grace, self.tasks, self.output_partitions
+            "errors_topic = '{}', idle_timeout = '1h', parallelism = {}, partitions = {}",
+            self.errors_topic(),
+            self.tasks,
+            self.output_partitions
         );
+        if !self.omits_grace {
+            options += &format!(", grace = '{}ms'", self.grace);
+        }
         if query.shape == Shape::Keyed {
             options += &format!(", key = '{}'", query.key_names().join(", "));
         }
@@ -38,7 +45,8 @@ impl JobPlan {
     pub(super) fn copy_statement(&self, side: Side) -> String {
         let kind = if self.query.changes(side) { "TABLE" } else { "STREAM" };
         format!(
-            "CREATE {kind} copy WITH (errors_topic = 'errors') AS SELECT * FROM {}",
+            "CREATE {kind} copy WITH (errors_topic = '{}') AS SELECT * FROM {}",
+            self.errors_topic(),
             side.topic()
         )
     }
@@ -47,20 +55,11 @@ impl JobPlan {
         compile(sql, self).map_err(|error| ("JobsDrain", format!("{sql} is refused: {error}")))
     }
 
-    /// Creates a job, or with a revision above 0 replaces it.
-    pub(super) async fn install(&self, sql: String, number: u64, cluster: &Cluster) -> Verdict {
-        cluster.log(|| format!("runs {sql}"));
+    /// Returns the definition that a statement gives its job.
+    pub(super) fn define(&self, sql: String, cluster: &Cluster) -> Verdict<JobDefinition> {
         let Statement::Create(job) = self.compile(&sql)? else { panic!("not a job: {sql}") };
-        let topic = job_topic(&job.name);
         let options = job.options;
-        // The output is not compacted, so that the checker sees every result.
-        let partitions = options.partitions.unwrap_or(1);
-        let topics = vec![
-            (options.topic.clone(), TopicConfig { partitions, ..TopicConfig::default() }),
-            (options.errors_topic.clone(), TopicConfig::default()),
-            (topic.clone(), job_topic_config(options.parallelism)),
-        ];
-        let definition = JobDefinition {
+        Ok(JobDefinition {
             sql,
             explanation: job.explanation,
             plan: job.plan,
@@ -68,19 +67,47 @@ impl JobPlan {
             output: options.topic,
             errors: options.errors_topic,
             idle_timeout: options.idle_timeout,
-            retention: options.retention,
+            retention: if self.has_former_retention { FORMER_RETENTION } else { options.retention },
             starts: Vec::new(),
             created: cluster.wall(),
-        };
+        })
+    }
+
+    /// Creates a job, or with a revision above 0 replaces it and has it rebuild its state.
+    pub(super) async fn install(&self, sql: String, number: u64, cluster: &Cluster) -> Verdict {
+        self.install_with(sql, number, None, cluster).await
+    }
+
+    /// Like [`Self::install`], with the write that tells the tasks to keep their state.
+    pub(super) async fn install_with(
+        &self,
+        sql: String,
+        number: u64,
+        succession: Option<SettingUpdate>,
+        cluster: &Cluster,
+    ) -> Verdict {
+        cluster.log(|| format!("runs {sql}"));
+        let Statement::Create(job) = self.compile(&sql)? else { panic!("not a job: {sql}") };
+        let topic = job_topic(&job.name);
+        let options = job.options;
+        // The output is not compacted, so that the checker sees every result.
+        let partitions = options.partitions.unwrap_or(1);
+        let topics = vec![
+            (options.topic, TopicConfig { partitions, ..TopicConfig::default() }),
+            (options.errors_topic, TopicConfig::default()),
+            (topic.clone(), job_topic_config(options.parallelism)),
+        ];
+        let definition = self.define(sql, cluster)?;
         let mut revision = JobRevision::default();
         revision.number = number;
         let is_paused = (topic == job_topic("copy") && self.copy_paused_ms > 0)
             || self.trim.is_some_and(|trim| trim.starts_paused);
-        let updates = vec![
+        let mut updates = vec![
             definition.to_update(&topic),
             JobControl { is_paused, ..JobControl::default() }.to_update(&topic),
             revision.to_update(&topic),
         ];
+        updates.extend(succession);
         let basis = cluster.view().catalog_revision();
         let change = CatalogChange { updates, topics };
         cluster.commit(Change::Catalog { basis, change, asked: None }).await;
