@@ -60,7 +60,7 @@ pub(super) fn lost_snapshot(
     let topic =
         topics.find(|topic| is_trimmed(topic) && SourceTable::find(view, topic).is_some())?;
     Some(format!(
-        "topic '{topic}' has lost its oldest messages, so a job that is created or replaced after \
+        "topic '{topic}' has lost its oldest messages, so a job that is created or rebuilt after \
          that may lack rows; create the source again with a new topic, which keeps its snapshot"
     ))
 }

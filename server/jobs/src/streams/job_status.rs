@@ -312,8 +312,8 @@ fn summarize(
     };
     let missing_rows = reports.lacks_rows.then(|| {
         format!(
-            "the job {INCOMPLETE_CAUSE}; they are in topic '{}'; replace the job, or resume it \
-             while it runs to accept its results without them",
+            "the job {INCOMPLETE_CAUSE}; topic '{}' names them; correct the job's statement, or \
+             resume it while it runs to accept its results without them",
             job.definition.errors
         )
     });

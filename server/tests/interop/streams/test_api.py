@@ -421,7 +421,7 @@ def test_live_query_joins_closes_windows_and_ends_at_its_limit(api, name):
     api.topic(name, [{"id": 1, "ts": time} for time in (0, 500, 1000, 2000)])
     window = "TUMBLE(ts, INTERVAL '1' SECOND)"
     counts = f"SELECT COUNT(*) AS n FROM {name} GROUP BY {window} LIMIT 2 EMIT CHANGES"
-    with api.live(counts, **{"from": "earliest"}) as lines:
+    with api.live(f"{counts} WITH (grace = 0)", **{"from": "earliest"}) as lines:
         assert list(lines) == [{"row": {"n": 2}}, {"row": {"n": 1}}]
     join = f"SELECT r.who, l.ts FROM {name} l JOIN {name}_names r ON l.id = r.id"
     assert len(api.rows(join)) == 4

@@ -32,7 +32,7 @@ def test_slow_partition_holds_back_windows_behind_two_filters(node, name):
     run(node, f"CREATE STREAM {name}_a AS SELECT * FROM {source} WHERE ts >= 0")
     run(node, f"CREATE STREAM {name}_b AS SELECT ts + 1000 AS t FROM {name}_a WHERE ts >= 0")
     select = COUNTS.format(f"{name}_b", "t")
-    run(node, f"CREATE STREAM {name} WITH (idle_timeout = '1h') AS {select}")
+    run(node, f"CREATE STREAM {name} WITH (grace = 0, idle_timeout = '1h') AS {select}")
     assert wait_for_results(node, name, 1) == [{"window_start": 1000, "n": 11}]
     append(node, source, 1, range(2000, 5001, 1000))
     assert [row["n"] for row in wait_for_results(node, name, 5)] == [11] * 5
@@ -45,13 +45,13 @@ def test_row_that_a_filter_drops_closes_the_windows_behind_it(node, name):
     run(node, f"CREATE STREAM {name}_a AS SELECT * FROM {source} WHERE ts < 1000")
     run(node, f"CREATE STREAM {name} AS {COUNTS.format(f'{name}_a', 'ts')}")
     settle(node, name)
-    append(node, source, 0, [5000])
+    append(node, source, 0, [6000])
     assert wait_for_results(node, name, 1) == [{"window_start": 0, "n": 2}]
 
 
 def test_window_closes_with_the_windows_that_it_reads(node, name):
     source = node.create_topic(f"{name}_in")
-    append(node, source, 0, [0, 1500, 1600, 60_000])
+    append(node, source, 0, [0, 1500, 1600, 71_000])
     select = COUNTS.format(source, "ts").replace("window_start", "window_start AS t")
     run(node, f"CREATE STREAM {name}_s AS {select}")
     select = f"SELECT SUM(n) AS n FROM {name}_s GROUP BY TUMBLE(t, INTERVAL '1' MINUTE)"
@@ -118,7 +118,7 @@ def test_live_window_waits_for_the_slow_partition_of_a_job(node, name):
     append(node, source, 0, range(0, 5001, 100))
     append(node, source, 1, [0, 1000])
     run(node, f"CREATE STREAM {name} AS SELECT * FROM {source} WHERE ts >= 0")
-    select = f"{COUNTS.format(name, 'ts')} EMIT CHANGES"
+    select = f"{COUNTS.format(name, 'ts')} EMIT CHANGES WITH (grace = 0)"
     with Client(node).live(select, **{"from": "earliest"}) as lines:
         assert take(lines, 1) == [{"window_start": 0, "n": 11}]
         append(node, source, 1, range(2000, 5001, 1000))
@@ -142,7 +142,7 @@ def test_live_join_waits_for_a_paused_table(node, name):
 @pytest.mark.parametrize(("condition", "failed"), [("", 1), ("WHERE ts < 9999", 0)], ids="ab")
 def test_absurd_time_closes_no_window(node, name, condition, failed):
     source = node.create_topic(f"{name}_in")
-    append(node, source, 0, [1_800_000_000_000_000, 0, 500, 1000])
+    append(node, source, 0, [1_800_000_000_000_000, 0, 500, 6000])
     run(node, f"CREATE STREAM {name} AS {COUNTS.format(f'{source} {condition}', 'ts')}")
     assert wait_for_results(node, name, 1) == [{"window_start": 0, "n": 2}]
     assert settle(node, name)["rows_failed"] == failed
@@ -187,10 +187,11 @@ def test_replaced_stream_continues_and_keeps_its_open_windows(node, name):
     counts = COUNTS.format(source, "ts")
     plain = f"SELECT ts AS n FROM {source}"
     for job, select in [(name, counts), (f"{name}_p", plain)]:
-        run(node, f"CREATE OR REPLACE STREAM {job} AS {select}")
+        heading = f"CREATE OR REPLACE STREAM {job} WITH (grace = 0)"
+        run(node, f"{heading} AS {select}")
         settle(node, job)
         for _ in range(2):
-            run(node, f"CREATE OR REPLACE STREAM {job} AS {select.replace('AS n', '* 10 AS n')}")
+            run(node, f"{heading} AS {select.replace('AS n', '* 10 AS n')}")
         assert node.get(f"/jobs/{job}")["revision"] == 1
     append(node, source, 0, [2000])
     assert [row["n"] for row in wait_for_results(node, name, 2)] == [1, 20]
@@ -198,6 +199,54 @@ def test_replaced_stream_continues_and_keeps_its_open_windows(node, name):
     sql = f"CREATE OR REPLACE TABLE {name} WITH (topic = '{name}_t') AS {counts}"
     status, text = node.request("POST", "/sql", {"sql": sql})
     assert status == 409 and "it is a stream" in text
+
+
+def test_table_keeps_its_totals_after_its_input_is_gone_unless_the_loss_is_accepted(node, name):
+    def replace(columns, options=""):
+        select = f"SELECT k, {columns} FROM {source} GROUP BY k"
+        sql = f"CREATE OR REPLACE TABLE {name} {options} AS {select}"
+        return node.request("POST", "/sql", {"sql": sql})
+
+    def wait_for_rows(expected):
+        wait_for("the rows", lambda: node.get(f"/tables/{name}/rows")["rows"] == expected)
+
+    source = node.create_topic(f"{name}_in")
+    publish(node, source, [{"k": 1, "v": 1000}, {"k": 2, "v": 700}, {"k": 1, "v": 5}])
+    replace("SUM(v) AS s")
+    settle(node, name)
+    node.call("DELETE", f"/topics/{source}/messages?partition=0&before=2")
+
+    assert replace("sum(v)\n  AS s")[0] == 200
+    job = node.get(f"/jobs/{name}")
+    assert job["revision"] == 0 and "\n" in job["sql"]
+    assert replace("SUM(v) * 2 AS twice")[0] == 201
+    doubled = [{"k": 1, "twice": 2010}, {"k": 2, "twice": 1400}]
+    wait_for_rows(doubled)
+    wait_for("the new rows in the topic", lambda: results(node, name)[-2:] == doubled)
+
+    status, text = replace("MAX(v) AS top")
+    assert status == 409 and "accept_data_loss" in text
+    wait_for_rows(doubled)
+    assert replace("MAX(v) AS top", "WITH (accept_data_loss = true)")[0] == 201
+    wait_for_rows([{"k": 1, "top": 5}])
+    assert replace("MIN(v) AS low")[0] == 201
+    wait_for_rows([{"k": 1, "low": 5}])
+
+
+def test_stream_is_rebuilt_only_while_it_has_the_input_of_its_open_windows(node, name):
+    def replace(aggregate):
+        select = COUNTS.format(source, "ts").replace("COUNT(*)", aggregate)
+        sql = f"CREATE OR REPLACE STREAM {name} WITH (grace = 0) AS {select}"
+        return node.request("POST", "/sql", {"sql": sql})[0]
+
+    source = node.create_topic(f"{name}_in")
+    append(node, source, 0, [0, 1000, 1100])
+    replace("COUNT(*)")
+    settle(node, name)
+    node.call("DELETE", f"/topics/{source}/messages?partition=0&before=2")
+    assert replace("MAX(ts)") == 409
+    append(node, source, 0, [2000])
+    assert [row["n"] for row in wait_for_results(node, name, 2)] == [1, 2]
 
 
 def test_replaced_table_keeps_its_start_and_a_stream_over_it_is_not_replaced(node, name):

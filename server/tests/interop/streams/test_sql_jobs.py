@@ -18,10 +18,11 @@ def test_late_and_bad_rows_go_to_the_errors_topic(node, name):
     rows = [{"ts": 100}, {"ts": 1400}, {"ts": 900}, {"ts": 1500}, {"ts": 999}]
     rows += ["{broken", "[1]", {"ts": "yesterday"}, {"ts": "1970-01-01T00:00:09Z"}]
     publish(node, source, rows)
-    run(node, f"CREATE STREAM {name} WITH (grace = '500ms') AS {PER_SECOND.format(source, 'ts')}")
+    options = f"grace = '500ms', errors_topic = '_dead.sql.{name}'"
+    run(node, f"CREATE STREAM {name} WITH ({options}) AS {PER_SECOND.format(source, 'ts')}")
     status = settle(node, name)
     assert results(node, name) == [{"window_start": 0, "n": 2}, {"window_start": 1000, "n": 2}]
-    errors = messages(node, f"{name}.errors")
+    errors = messages(node, f"_dead.sql.{name}")
     headers = [one["headers"] for one in errors]
     found = [(one["sprawl-source-offset"], one["sprawl-error-reason"]) for one in headers]
     assert found == [("4", "late"), ("5", "undecodable"), ("6", "undecodable"), ("7", "failed")]
@@ -29,9 +30,34 @@ def test_late_and_bad_rows_go_to_the_errors_topic(node, name):
     assert (status["rows_late"], status["rows_failed"], status["watermark"]) == (1, 3, 8500)
 
 
+def test_errors_topic_outside_dead_shows_nothing_of_a_row(node, name):
+    source = node.create_topic(f"{name}_in")
+    publish(node, source, [{"id": "SECRET-1", "age": "SECRET-2", "iban": "SECRET-3"}], key="id")
+    select = f"SELECT age / 10 AS decade FROM {source}"
+    run(node, f"CREATE STREAM {name} AS {select}")
+    settle(node, name)
+    [error] = messages(node, f"{name}.errors")
+    assert "SECRET" not in json.dumps(error)
+    assert error["headers"]["sprawl-error-reason"] == "failed"
+    assert error["headers"]["sprawl-source-offset"] == "0"
+    sql = f"CREATE OR REPLACE STREAM {name} WITH (errors_topic = '_dead.{source}') AS {select}"
+    status, text = node.request("POST", "/sql", {"sql": sql})
+    assert status == 409 and "dead letters" in text
+
+
+def test_table_keeps_its_windows_unless_it_has_a_retention(node, name):
+    source = node.create_topic(f"{name}_in")
+    publish(node, source, [{"ts": day * 86_400_000} for day in range(11)])
+    select = PER_SECOND.format(source, "ts")
+    for options, days in [("", 10), ("WITH (retention = '2d')", 2)]:
+        run(node, f"CREATE OR REPLACE TABLE {name} {options} AS {select}")
+        settle(node, name)
+        assert len(node.get(f"/tables/{name}/rows")["rows"]) == days
+
+
 def test_idle_partition_stops_holding_back_windows(node, name):
     source = node.create_topic(f"{name}_in", partitions=2)
-    publish(node, source, [{"k": 1, "ts": 0}, {"k": 1, "ts": 5000}], key="k")
+    publish(node, source, [{"k": 1, "ts": 0}, {"k": 1, "ts": 6000}], key="k")
     select = PER_SECOND.format(source, "ts")
     run(node, f"CREATE STREAM {name} WITH (idle_timeout = '1s') AS {select}")
     assert wait_for("a window", lambda: results(node, name)) == [{"window_start": 0, "n": 1}]
@@ -41,7 +67,7 @@ def test_window_by_timestamp_closes_without_further_messages(node, name):
     source = node.create_topic(f"{name}_in")
     publish(node, source, [{}])
     select = PER_SECOND.format(source, "_timestamp")
-    run(node, f"CREATE STREAM {name} WITH (idle_timeout = '1s') AS {select}")
+    run(node, f"CREATE STREAM {name} WITH (grace = 0, idle_timeout = '1s') AS {select}")
     assert [row["n"] for row in wait_for("a window", lambda: results(node, name))] == [1]
 
 

@@ -109,7 +109,8 @@ def test_window_follows_changes_until_it_closes(node, name):
     in_time = [(1, {"ts": 1, "v": 9}), (2, {"ts": 2, "v": 8}), (1, {"ts": 1, "v": 3}), (2, None)]
     afterwards = [(3, {"ts": 50}), (1, {"ts": 1, "v": 3, "unused": 1}), (1, None)]
     change(node, source, in_time + afterwards)
-    run(node, f"CREATE STREAM {name} AS SELECT {TOTALS} FROM {source} GROUP BY TUMBLE(ts, 10)")
+    select = f"SELECT {TOTALS} FROM {source} GROUP BY TUMBLE(ts, 10)"
+    run(node, f"CREATE STREAM {name} WITH (grace = 0) AS {select}")
     assert settle(node, name)["rows_late"] == 1
     assert values(results(node, name)) == [(1, 3, 3, 3, 1)]
 
@@ -119,7 +120,7 @@ def test_late_row_enters_its_open_hopping_windows(node, name, counted):
     source = node.create_topic(f"{name}_in")
     publish(node, source, [{"ts": ts} for ts in (25, 10**15, 31, 29, 100)])
     select = f"SELECT window_end, COUNT({counted}) FROM {source} WHERE ts < 1000"
-    run(node, f"CREATE STREAM {name} AS {select} GROUP BY HOP(ts, 10, 30)")
+    run(node, f"CREATE STREAM {name} WITH (grace = 0) AS {select} GROUP BY HOP(ts, 10, 30)")
     assert settle(node, name)["rows_late"] == 1
     assert values(results(node, name)) == [(30, 1), (40, 3), (50, 3), (60, 1)]
 
@@ -196,7 +197,7 @@ def test_session_with_too_many_distinct_values_fails_its_job(node, name):
     source = node.create_topic(f"{name}_in")
     publish(node, source, session(0, 4000) + session(100, 1))
     select = f"SELECT COUNT(DISTINCT v) AS n FROM {source} GROUP BY SESSION(ts, 10)"
-    run(node, f"CREATE STREAM {name} AS {select}")
+    run(node, f"CREATE STREAM {name} WITH (grace = 0) AS {select}")
     wait_for("the first session", lambda: results(node, name))
     publish(node, source, session(100, 7000) + session(200, 1))
     wait_for("the failure", lambda: node.get(f"/jobs/{name}")["status"] == "failed", 60)

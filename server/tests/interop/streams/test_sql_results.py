@@ -43,8 +43,6 @@ class Inputs:
         options = f"parallelism = {parallelism}, partitions = {rng.choice([1, 2])}"
         if "INTERVAL" in query.streaming:
             options += f", grace = '{reference.DISORDER}ms', idle_timeout = '1h'"
-        if "INTERVAL" in query.streaming and query.kind == "TABLE":
-            options += ", retention = '20000d'"
         select = query.streaming.format(**self.topics)
         run(node, f"CREATE {query.kind} {job} WITH ({options}) AS {select}")
 

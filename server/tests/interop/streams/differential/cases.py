@@ -148,7 +148,8 @@ class Builder:
         if not is_join and self.rng.random() < 0.15:
             options.append("parallelism = 2")
         heading = f"CREATE {'TABLE' if is_table else 'STREAM'} {name}"
-        heading += f" WITH ({', '.join(options)})" if options else ""
+        options += ["grace = 0", f"errors_topic = '_dead.sql.{name}'"]
+        heading += f" WITH ({', '.join(options)})"
         case.statements = [f"{heading} AS {case.statements[0]}"]
         case.jobs = [name]
         case.is_keyed = is_table or source.is_changing

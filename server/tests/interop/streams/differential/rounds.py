@@ -135,7 +135,8 @@ class Round:
             if statuses[job]["rows_late"]:
                 return Verdict(case, Outcome.DIFFERENT, f"{job} calls rows late that are in order")
             if statuses[job]["rows_failed"]:
-                [first] = self.node.get(f"/topics/{job}.errors/messages?max=1&wait=10s")["messages"]
+                errors = statuses[job]["errors_topic"]
+                [first] = self.node.get(f"/topics/{errors}/messages?max=1&wait=10s")["messages"]
                 reason = first["headers"]["sprawl-error"]
                 return judge(case, expected, Verdict(case, Outcome.ERROR_ROWS, reason))
         job = case.jobs[-1]

@@ -38,7 +38,13 @@ pub(super) struct Run {
 
 impl Run {
     pub(super) fn new(plan: JobPlan, cluster: Cluster) -> Self {
-        Self { plan, cluster, offsets: RefCell::default(), missed: Vec::new(), revision: Cell::new(0) }
+        Self {
+            plan,
+            cluster,
+            offsets: RefCell::default(),
+            missed: Vec::new(),
+            revision: Cell::new(0),
+        }
     }
 
     pub(super) async fn check(mut self) -> Verdict {
