@@ -88,7 +88,10 @@ impl KeyOrder {
             FetchFrom::Offset(offset) => (offset, false, None),
             FetchFrom::Packs(offset) => (offset, true, None),
             FetchFrom::Matching(offset, filters) => (offset, false, Some(filters)),
-            FetchFrom::Time(_) | FetchFrom::Id(_) | FetchFrom::Ordered { .. } => return from,
+            FetchFrom::Time(_)
+            | FetchFrom::Id(_)
+            | FetchFrom::Ordered { .. }
+            | FetchFrom::Delayed(_) => return from,
         };
         let donors = match view.topics.get(topic) {
             Some(found) if view.has_moved_ranges(topic) => found.partitions.len() as u32,

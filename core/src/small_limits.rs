@@ -432,6 +432,8 @@ pub enum Limit {
     /// Messages that a leader searches for the key of a redriven one.
     #[doc(hidden)]
     RedriveSearch,
+    /// Spans of delayed messages in the checkpoint of a sink.
+    SinkDelaySpans,
     /// Uncommitted bytes below which a partition may use its shard's reserve.
     #[doc(hidden)]
     SmallBacklogBytes,

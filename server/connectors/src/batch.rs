@@ -36,6 +36,9 @@ pub struct SinkBatch {
     pub first_offset: u64,
     /// The end of the committed offset range, inclusive. Compaction may leave gaps in the range.
     pub last_offset: u64,
+    /// For a batch of delayed messages, the time by which they were due, in milliseconds since the
+    /// Unix epoch. The range of such a batch overlaps those of others.
+    pub due_ms: Option<u64>,
     /// The messages.
     pub messages: Vec<SinkMessage>,
 }
@@ -45,7 +48,14 @@ impl SinkBatch {
     #[must_use]
     pub fn insert_record(&self, connector: u64) -> InsertRecord {
         let messages = self.messages.iter().map(|one| (one.offset, one.timestamp_ms));
-        InsertRecord::new(connector, self.partition, messages)
+        InsertRecord::new(connector, self.series(), messages)
+    }
+
+    /// Identifies the series of batches to which this one belongs. Only the latest batch of a
+    /// series is ever repeated. Each partition has a second series for its delayed messages.
+    #[must_use]
+    pub fn series(&self) -> u32 {
+        if self.due_ms.is_some() { !self.partition } else { self.partition }
     }
 }
 

@@ -115,7 +115,7 @@ pub(crate) struct WebhookSink {
 /// The progress within an unfinished batch, which a repeated `write` continues.
 #[derive(Default)]
 struct Progress {
-    /// The batch's partition and offset range.
+    /// The batch's series and offset range.
     batch: Option<(u32, u64, u64)>,
     lanes: Vec<Lane>,
 }
@@ -180,7 +180,7 @@ impl WebhookSink {
         let client = self.client().await?;
         let key = self.config.signing_key(&self.environment.secrets).await?;
         let headers = self.config.headers().read(&self.environment.secrets).await?;
-        let range = Some((batch.partition, batch.first_offset, batch.last_offset));
+        let range = Some((batch.series(), batch.first_offset, batch.last_offset));
         if self.progress.batch != range {
             self.progress = Progress { batch: range, lanes: lanes(batch, &self.config) };
         }

@@ -967,6 +967,8 @@ const STREAMS: &[Invariant] = &[
     // A copy that is redriven for one sink reaches no other. Checked: each write under
     // `--connectors`.
     safety("RedrivenToFailed"),
+    // A sink writes no delayed message before it is due. Checked: each write under `--connectors`.
+    safety("SinkWaitsUntilDue"),
     // A source's topic has every logged row, and tombstones for exactly the rows that each
     // truncation or reload removed. The source stops if a failover loses a published row. Checked:
     // final check under `--connectors`.

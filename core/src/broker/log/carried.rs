@@ -124,6 +124,11 @@ impl Carried {
         self.messages.keys().next().copied()
     }
 
+    /// The first carried message at or above `from`.
+    pub(crate) fn first_from(&self, from: Offset) -> Option<Offset> {
+        self.messages.range(from..).next().map(|(offset, _)| *offset)
+    }
+
     /// The messages that were stored after `time`.
     pub(crate) fn stored_after(&self, time: WallTime) -> Vec<Offset> {
         self.messages().filter(|message| message.time > time).map(CarriedMessage::offset).collect()

@@ -55,6 +55,7 @@ impl Partition {
         let plain = |from| fetch(from, count_max, None);
         match from {
             FetchFrom::Offset(from) => self.fetch_now(plain(from), ctx),
+            FetchFrom::Delayed(from) => self.fetch_delayed(plain(from), ctx),
             FetchFrom::Packs(from) => {
                 self.fetch_now(Fetch { packs: KeptPacks::All, ..plain(from) }, ctx);
             }
@@ -92,6 +93,21 @@ impl Partition {
                 }
             }
         }
+    }
+
+    /// Responds with the next carried messages, or reads the log if there are none.
+    fn fetch_delayed(&mut self, mut fetch: Fetch, ctx: &mut Context<'_>) {
+        if self.replica.serving()
+            && let Some(first) = self.replica.state.carried.first_from(fetch.from)
+            && let CacheRead::Hit(mut records) =
+                self.replica.read(first, fetch.count_max, fetch.bytes_max)
+        {
+            fetch.from = records.last().map_or(first, Record::end);
+            let now = ctx.ttl_time();
+            records.retain(|record| !record.header().timing.is_over(now));
+            return self.respond_to_fetch(&fetch, records, ctx);
+        }
+        self.fetch_now(fetch, ctx);
     }
 
     pub(super) fn not_serving(&self) -> Refused {

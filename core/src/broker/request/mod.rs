@@ -194,6 +194,9 @@ pub enum FetchFrom {
         /// The filters, to read as `Matching` does.
         filters: Option<Arc<[Filter]>>,
     },
+    /// Like `Offset`, but also returns the delayed messages that retention has carried out of the
+    /// log (rule T5). A page may be empty although it has advanced. Needs feature level 11.
+    Delayed(Offset),
 }
 
 /// A consumer's decision about a delivered message.

@@ -1,7 +1,8 @@
 //! The record by which a sink inserts each message once (rule F7d).
 //!
 //! The destination stores the record in the transaction of the rows. A sink repeats only the latest
-//! batch of a partition, and never shortens it, so one record per partition is enough.
+//! batch of a partition, and never shortens it, so one record per partition is enough. The batches
+//! of delayed messages (rule F7f) count as another partition.
 //!
 //! # F7d. Inserts commit together with their record
 //!

@@ -4,6 +4,7 @@
 //! The task does no I/O. A worker outside the core talks to the external system, and commits its
 //! position here, together with the messages that it has read. `protocol` defines these calls.
 
+mod delays;
 mod insert_record;
 mod log_position;
 mod protocol;
@@ -12,6 +13,7 @@ mod source_table;
 mod sweep;
 mod task;
 
+pub use delays::{Deferral, DelayedLoss, Release, SinkDelays};
 pub use insert_record::InsertRecord;
 pub use log_position::{FailoverError, LogPosition, PartialTransaction, Timeline};
 pub use protocol::{

@@ -127,7 +127,7 @@ pub(crate) struct PostgresSink {
     session: Option<Session>,
     /// The progress in the database, in mode `insert`.
     inserted: Option<InsertProgress>,
-    /// The unfinished batch of each partition.
+    /// The unfinished batch of each series.
     settled: BTreeMap<u32, SettledMessages>,
     /// The number of messages that the latest `write` wrote, if others wait for further rows.
     partial_write: Option<usize>,
@@ -207,7 +207,8 @@ impl PostgresSink {
     async fn write_batch(&mut self, batch: &SinkBatch) -> Result<Vec<Rejection>, ConnectorError> {
         let session = self.take_session()?;
         let SinkBatch { partition, first_offset, .. } = *batch;
-        let known = self.settled.get(&partition).filter(|one| one.first_offset == first_offset);
+        let known =
+            self.settled.get(&batch.series()).filter(|one| one.first_offset == first_offset);
         let mut settled = SettledMessages { first_offset, ..known.cloned().unwrap_or_default() };
         if let Some(inserted) = &self.inserted {
             settled.written = inserted.read(&session, batch).await?;
@@ -216,7 +217,7 @@ impl PostgresSink {
         let obstacle = loop {
             let before = settled.written.len();
             let obstacle = self.attempt(&session, batch, &mut settled).await?;
-            self.settled.insert(partition, settled.clone());
+            self.settled.insert(batch.series(), settled.clone());
             // A row that was just written may be what another one waits for.
             if obstacle.is_none() || settled.written.len() == before {
                 break obstacle;
@@ -228,7 +229,7 @@ impl PostgresSink {
             let reason = format!("offset {offset} of partition {partition} waits: {reason}");
             return Err(ConnectorError::retryable(reason));
         }
-        self.settled.remove(&partition);
+        self.settled.remove(&batch.series());
         let mut rejections = settled.rejections;
         rejections.sort_by_key(|rejection| rejection.offset);
         Ok(rejections)

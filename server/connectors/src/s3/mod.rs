@@ -272,7 +272,10 @@ impl S3Sink {
         let SinkBatch { topic, partition, first_offset, last_offset, .. } = batch;
         let S3SinkConfig { bucket, prefix, .. } = &self.config;
         // The id keeps a topic that was created again from overwriting the objects of the old one.
-        let range = format!("{first_offset:020}-{last_offset:020}-{:016x}", self.connector_id);
+        let mut range = format!("{first_offset:020}-{last_offset:020}-{:016x}", self.connector_id);
+        if let Some(due_ms) = batch.due_ms {
+            range = format!("{range}-{due_ms}");
+        }
         let (extension, content_type) = match self.config.is_parquet() {
             true => ("parquet", "application/vnd.apache.parquet"),
             false => ("ndjson", "application/x-ndjson"),

@@ -51,6 +51,7 @@ pub(crate) fn batch(payloads: &[&[u8]]) -> SinkBatch {
         partition: 2,
         first_offset: 10,
         last_offset: 9 + payloads.len() as u64,
+        due_ms: None,
         messages: messages.collect(),
     }
 }

@@ -17,6 +17,7 @@ mod redriven;
 mod restoration;
 mod sink;
 mod sink_input;
+mod sink_release;
 mod source;
 mod source_sweep;
 mod source_topics;

@@ -22,6 +22,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
+use sprawl_core::tasks::connectors::SinkDelays;
 use sprawl_core::wire::{self, BadFrame};
 use sprawl_server_service::Page;
 
@@ -42,13 +43,19 @@ pub(super) struct SinkPositions {
     /// The ends of the partly written batches that wait for other rows, by partition (rule F7e).
     #[serde(skip)]
     pub(super) parked: BTreeMap<u32, Offset>,
+    /// The delayed messages below the positions that are not written yet (rule F7f).
+    #[serde(skip)]
+    pub(super) delays: SinkDelays,
+    /// Whether `pending` is a release of such messages, and does not start at the position.
+    #[serde(skip)]
+    pub(super) is_releasing: bool,
 }
 
 /// The progress of a sink in one partition. This is a stored form: add no fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Position {
     pub(super) id: PartitionId,
-    /// The offset below which every message is written or dead-lettered.
+    /// The offset below which every message is written, dead-lettered or known as delayed.
     pub(super) next: Offset,
     /// Whether the next read may skip messages that retention has removed.
     pub(super) may_skip: bool,
@@ -75,6 +82,8 @@ pub(super) enum InputLoss {
     Removed { first: Offset, last: u64 },
     #[error("ends at offset {end}, before the position {position}")]
     Truncated { end: Offset, position: Offset },
+    #[error("no longer has {count} of its delayed messages, which were not written")]
+    Delayed { count: u64 },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -82,6 +91,13 @@ enum StoredPositions {
     V1(SinkPositions),
     /// With parked batches. It needs feature level 9.
     V2(SinkPositions, BTreeMap<u32, Offset>),
+    /// With delayed messages. It needs feature level 11.
+    V3 {
+        positions: SinkPositions,
+        parked: BTreeMap<u32, Offset>,
+        delays: SinkDelays,
+        is_releasing: bool,
+    },
 }
 
 impl SinkPositions {
@@ -106,13 +122,22 @@ impl SinkPositions {
         wire::decode(checkpoint).map(|stored| match stored {
             StoredPositions::V1(positions) => positions,
             StoredPositions::V2(positions, parked) => Self { parked, ..positions },
+            StoredPositions::V3 { positions, parked, delays, is_releasing } => {
+                Self { parked, delays, is_releasing, ..positions }
+            }
         })
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        let stored = match self.parked.is_empty() {
-            true => StoredPositions::V1(self.clone()),
-            false => StoredPositions::V2(self.clone(), self.parked.clone()),
+        let positions = self.clone();
+        let parked = self.parked.clone();
+        let stored = if !self.delays.is_empty() {
+            let delays = self.delays.clone();
+            StoredPositions::V3 { positions, parked, delays, is_releasing: self.is_releasing }
+        } else if !parked.is_empty() {
+            StoredPositions::V2(positions, parked)
+        } else {
+            StoredPositions::V1(positions)
         };
         wire::encode(&stored).into()
     }
@@ -166,10 +191,13 @@ impl SinkPositions {
             }
             has_restarted |= current.id != position.id;
             *position = Position { id: current.id, may_skip: true, ..*position };
+            self.delays.truncate(number, position.next);
         }
+        self.delays.accept_loss(count as u32);
         self.admitted = self.admitted.min(count as u32);
         self.generation += u64::from(has_restarted);
         self.pending = None;
+        self.is_releasing = false;
         self.has_lost_input = false;
     }
 
@@ -286,6 +314,14 @@ mod tests {
         sink.parked.insert(0, Offset(8));
         let decoded = SinkPositions::decode(&sink.encode());
         assert_eq!(decoded, Ok(sink));
+    }
+
+    #[test]
+    fn checkpoint_keeps_delayed_messages() {
+        let mut sink = SinkPositions { is_releasing: true, ..sink_at(5) };
+        sink.parked.insert(0, Offset(8));
+        sink.delays.complete_batch(0, &[(Offset(3), sprawl_core::time::WallTime(9_000))]);
+        assert_eq!(SinkPositions::decode(&sink.encode()), Ok(sink));
     }
 
     #[test]

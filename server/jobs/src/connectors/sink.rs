@@ -12,6 +12,9 @@
 //! missing rows may also be later in the same partition, so further attempts read more, up to
 //! `GROWTH_MAX` times the usual size.
 //!
+//! A batch leaves out the messages that are not due. They follow in batches of their own, called
+//! releases (rule F7f), which are committed and parked in the same way.
+//!
 //! # F7e. A parked batch only grows
 //!
 //! *Without it:* a shorter repeat restores older rows, or drops inserts from the record.
@@ -30,11 +33,12 @@ use sprawl_core::cluster::access::{Action, Traffic};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{ChangeIndex, Offset, TopicName};
 use sprawl_core::key_order::KeyOrder;
-use sprawl_core::level::CONNECTOR_OPTIONS_LEVEL;
+use sprawl_core::level::{CONNECTOR_OPTIONS_LEVEL, SAFE_DEFAULTS_LEVEL};
 use sprawl_core::tasks::connectors::{COMMIT_BYTES_MAX, COMMIT_MESSAGES_MAX};
 use sprawl_core::zoo::is_planted;
 use sprawl_server_service::ServiceError;
 use sprawl_server_service::memory::CONNECTORS;
+use tokio::time::sleep;
 
 use super::checkpoint::{CheckpointStore, Output};
 use super::dead_letter::dead_letter;
@@ -84,6 +88,19 @@ pub(super) struct Sink<'a> {
     keys_version: Option<ChangeIndex>,
     /// The partitions of which the connector has seen samples of keys.
     sampled: BTreeSet<u32>,
+    /// Whether the latest batch was a release, so that the positions have their turn now.
+    has_released: bool,
+    /// The partition whose due messages are next in turn.
+    next_release: u32,
+}
+
+/// The source of a sink's next batch.
+#[derive(Clone, Copy)]
+enum Turn {
+    /// The messages at the position in this partition.
+    Position(u32),
+    /// The due messages that the sink has passed in this partition.
+    Release(u32),
 }
 
 impl<'a> Sink<'a> {
@@ -132,6 +149,8 @@ impl<'a> Sink<'a> {
             has_written: false,
             keys_version: None,
             sampled: BTreeSet::new(),
+            has_released: false,
+            next_release: 0,
         })
     }
 
@@ -145,8 +164,8 @@ impl<'a> Sink<'a> {
         }
         let (number, end) = match self.positions.pending {
             Some(pending) => (pending.partition, Some(pending.end)),
-            None => match self.next_partition(&view).await? {
-                Some(number) => (number, None),
+            None => match self.next_turn(&view).await? {
+                Some(turn) => (self.begin(turn, &view), None),
                 None => return Ok(()),
             },
         };
@@ -156,11 +175,18 @@ impl<'a> Sink<'a> {
         };
         self.held.extend(input.is_held.then_some(number));
         if input.originals.is_empty() && end.is_none() {
-            return self.skip_to(number, input.end, store).await;
+            // The offsets hold no message for now: they are delayed, expired, aborted, compacted
+            // or meant for another consumer.
+            self.positions = input.completed(&self.positions);
+            return store.commit(self.positions.encode(), Output::default()).await;
         }
         let start = PendingBatch { partition: number, end: input.end, dead_below: Offset(0) };
         let pending = *self.positions.pending.get_or_insert(start);
-        self.positions.parked.entry(number).and_modify(|end| *end = pending.end);
+        if !self.positions.is_releasing {
+            self.positions.parked.entry(number).and_modify(|end| *end = pending.end);
+        } else if self.positions.delays.is_parked(number) {
+            self.positions.delays.park(number, pending.end);
+        }
         let result = self.deliver(&mut input, pending, store).await;
         let partial = self.connector.take_partial_write();
         self.has_written = result.is_ok() || partial.is_some_and(|count| count > 0);
@@ -175,7 +201,7 @@ impl<'a> Sink<'a> {
 
     /// Whether a batch waits for rows of other batches.
     pub(super) fn has_parked(&self) -> bool {
-        !self.positions.parked.is_empty()
+        !self.positions.parked.is_empty() || self.positions.delays.has_parked()
     }
 
     pub(super) fn has_written(&self) -> bool {
@@ -186,7 +212,11 @@ impl<'a> Sink<'a> {
     /// next commit stores this, and precedes the next write.
     fn park(&mut self, batch: PendingBatch) {
         self.growth = if self.has_parked() { (self.growth * 2).min(GROWTH_MAX) } else { 2 };
-        self.positions.parked.insert(batch.partition, batch.end);
+        if std::mem::take(&mut self.positions.is_releasing) {
+            self.positions.delays.park(batch.partition, batch.end);
+        } else {
+            self.positions.parked.insert(batch.partition, batch.end);
+        }
         self.positions.pending = None;
     }
 
@@ -194,11 +224,45 @@ impl<'a> Sink<'a> {
         &self.definition.settings.topic
     }
 
-    /// Returns a partition that has a batch, or `None` if a wait ends or the view changes first.
-    async fn next_partition(&mut self, view: &View) -> Result<Option<u32>, Interruption> {
+    /// Sets the time by which the messages of a new batch must be due. Returns its partition.
+    fn begin(&mut self, turn: Turn, view: &View) -> u32 {
+        let now = self.connectors.service.cluster_time();
+        let SinkPositions { partitions, parked, delays, is_releasing, .. } = &mut self.positions;
+        let (Turn::Position(number) | Turn::Release(number)) = turn;
+        // After a loss, a read at the position first finds out what the log still has.
+        let must_release = delays.must_release(number) && !partitions[number as usize].may_skip;
+        *is_releasing = must_release || matches!(turn, Turn::Release(_));
+        self.has_released = *is_releasing;
+        // A batch that was parked before the upgrade has all its messages, and only grows.
+        let may_defer = delays.due_by(number).is_some() || !parked.contains_key(&number);
+        if *is_releasing {
+            delays.begin_release(number, now);
+            self.next_release = number + 1;
+        } else if view.level >= SAFE_DEFAULTS_LEVEL && may_defer {
+            delays.begin_batch(number, now);
+        }
+        number
+    }
+
+    /// Returns the partition whose delayed messages are written next, and the time until then.
+    fn upcoming_release(&self) -> Option<(u32, Duration)> {
+        let now = self.connectors.service.cluster_time();
+        let linger = self.config.batching().linger;
+        let SinkPositions { partitions, delays, .. } = &self.positions;
+        let waits = delays.earliest().filter(|(number, _)| !partitions[*number as usize].may_skip);
+        let waits = waits.map(|(number, due)| {
+            let age = Duration::from_millis(now.0.saturating_sub(due.0));
+            let until_due = Duration::from_millis(due.0.saturating_sub(now.0));
+            (number, until_due + linger.saturating_sub(age))
+        });
+        waits.min_by_key(|(number, wait)| (*wait, *number < self.next_release))
+    }
+
+    /// Returns the source of a batch, or `None` if a wait ends or the view changes first.
+    async fn next_turn(&mut self, view: &View) -> Result<Option<Turn>, Interruption> {
         let mut known = self.positions.partitions.iter();
         if let Some(number) = known.position(|position| view.has_deleted(position.id)) {
-            return Ok(Some(number as u32));
+            return Ok(Some(Turn::Position(number as u32)));
         }
         self.admit_partitions(view).await?;
         // A failed read may have left questions open, on which held partitions depend.
@@ -208,9 +272,18 @@ impl<'a> Sink<'a> {
             self.order.limit(number, done_below) <= done_below(number)
         });
         (0..self.positions.admitted).for_each(|number| self.await_partition(number, FETCH_WAIT));
+        let release = self.upcoming_release();
+        let due = release.filter(|(_, wait)| wait.is_zero());
+        let due = due.map(|(number, _)| Turn::Release(number));
+        if due.is_some() && !self.has_released {
+            return Ok(due);
+        }
+        // The clock may be corrected during a long wait.
+        let wait = release.map_or(FETCH_WAIT, |(_, wait)| wait.min(FETCH_WAIT));
         let (number, result) = tokio::select! {
             biased;
             Some(ended) = self.waits.next() => ended,
+            () = sleep(wait), if release.is_some() => return Ok(due),
             _ = self.connectors.service.node().view_after(view.version) => return Ok(None),
         };
         self.awaited.remove(&number);
@@ -218,7 +291,7 @@ impl<'a> Sink<'a> {
             // Without a wait, so that the recovery of an idle partition shows at once.
             self.await_partition(number, Duration::ZERO);
         }
-        Ok(result?.then_some(number))
+        Ok(result?.then_some(Turn::Position(number)))
     }
 
     /// Starts to wait for a partition's next batch, unless that is in progress or held.
@@ -269,7 +342,12 @@ impl<'a> Sink<'a> {
         let allowed =
             connectors.service.admit_actor(&actor).map_err(|_| Interruption::Suspended)?.read;
         let grant = CONNECTORS.grant(batching.bytes_max);
-        if self.positions.parked.contains_key(&number) {
+        let is_releasing = self.positions.is_releasing;
+        let is_parked = match is_releasing {
+            true => self.positions.delays.is_parked(number),
+            false => self.positions.parked.contains_key(&number),
+        };
+        if is_parked {
             // The grant does not apply: a parked batch may need later messages to succeed.
             batching.messages_max *= self.growth;
             batching.bytes_max *= self.growth;
@@ -285,10 +363,12 @@ impl<'a> Sink<'a> {
         let scope =
             ReadScope { end, batching, recipient, is_exact, order: &mut self.order, positions };
         let read = match connectors.service.view().partition_number(topic, number) {
+            Some(_) if is_releasing => connectors.read_release(topic, number, scope).await,
             Some(_) => connectors.read_sink_batch(topic, number, &mut position, scope).await,
             None => Err(ReadFailure::Lost(InputLoss::Deleted)),
         };
         self.positions.partitions[number as usize] = position;
+        self.positions.delays.truncate(number, position.next);
         match read {
             Ok(input) => {
                 let used = Traffic::of(input.originals.values().map(ExtendedMessage::bytes));
@@ -301,17 +381,6 @@ impl<'a> Sink<'a> {
                 Err(self.stop_for_loss(&loss, store).await)
             }
         }
-    }
-
-    /// Passes offsets that hold no message, because they expired or were aborted or compacted.
-    async fn skip_to(
-        &mut self,
-        number: u32,
-        end: Offset,
-        store: &mut CheckpointStore,
-    ) -> Result<(), Interruption> {
-        self.positions.complete(number, end);
-        store.commit(self.positions.encode(), Output::default()).await
     }
 
     /// Writes the pending batch unless that is done, and commits its completion.
@@ -355,8 +424,7 @@ impl<'a> Sink<'a> {
         }
         let handled = input.batch.messages.len() + input.rejected.len();
         output.transferred = handled.saturating_sub(rejections.len()) as u64;
-        let mut next = SinkPositions { pending: None, ..self.positions.clone() };
-        next.complete(pending.partition, pending.end);
+        let next = input.completed(&self.positions);
         store.commit(next.encode(), output).await?;
         let outdated = (input.originals.len() - handled) as u64;
         self.connectors.state.counters.outdated.fetch_add(outdated, Relaxed);

@@ -14,6 +14,7 @@ use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
 use sprawl_core::key_order::KeyOrder;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::streams::Value;
+use sprawl_core::tasks::connectors::{Deferral, Release};
 use sprawl_core::zoo::is_planted;
 use sprawl_server_service::groups::commands::CONCURRENT_COMMANDS_MAX;
 use sprawl_server_service::memory::{CONNECTORS, Charge};
@@ -29,6 +30,8 @@ use crate::Connectors;
 /// The interval at which a sink that lingers checks whether its batch is full, and at which it
 /// reads a partition that fails.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The number of messages that are not due at which a batch ends.
+pub(super) const DEFERRED_MAX: usize = 10_000;
 
 /// A batch for the destination, with the stored messages from which it was decoded.
 pub(super) struct InputBatch {
@@ -39,6 +42,10 @@ pub(super) struct InputBatch {
     pub(super) originals: BTreeMap<u64, ExtendedMessage>,
     /// The reasons why messages are dead letters and not in `batch`, by offset.
     pub(super) rejected: BTreeMap<u64, String>,
+    /// The messages below `end` that are not due, and so not in `batch`.
+    deferred: Vec<Deferral>,
+    /// Set if the batch has delayed messages that the sink had passed, instead of its next ones.
+    pub(super) release: Option<Release>,
     /// Whether outdated redriven messages have been removed from `batch`.
     pub(super) is_checked: bool,
     /// Whether the batch ends at messages that must wait for another partition.
@@ -48,7 +55,7 @@ pub(super) struct InputBatch {
     /// The size of the messages.
     charge: Charge,
     /// Whether the view is known to have the schemas of all messages that were read so far.
-    has_schemas: bool,
+    pub(super) has_schemas: bool,
 }
 
 /// The parameters that determine the content of a batch.
@@ -144,6 +151,7 @@ impl Connectors {
         let parked = if is_planted("sink-shortens-parked-batch") { None } else { parked };
         // The destination may have seen the messages below this offset (rules F7 and F7e).
         let end_min = end.or(parked).unwrap_or_default();
+        let due_by = positions.delays.due_by(number).filter(|_| !is_planted("sink-ignores-delay"));
         let ends_at = |input: &InputBatch, offset: Offset| {
             offset >= end_min && (end.is_some() || input.is_full(batching))
         };
@@ -171,7 +179,10 @@ impl Connectors {
                     cursor.next = offset;
                     break 'pages;
                 }
-                if !is_for_other(record, Some(recipient)) {
+                let due = record.header().timing.due;
+                if due_by.is_some_and(|time| due > time) {
+                    input.deferred.push((offset, due));
+                } else if !is_for_other(record, Some(recipient)) {
                     self.add_to_batch(&mut input, record).await?;
                 }
             }
@@ -302,11 +313,14 @@ impl InputBatch {
                 partition,
                 first_offset: 0,
                 last_offset: 0,
+                due_ms: None,
                 messages: Vec::new(),
             },
             end: Offset(0),
             originals: BTreeMap::new(),
             rejected: BTreeMap::new(),
+            deferred: Vec::new(),
+            release: None,
             is_checked: false,
             is_held: false,
             is_exact,
@@ -315,12 +329,27 @@ impl InputBatch {
         }
     }
 
+    /// Returns the positions that a sink has once it is done with this batch.
+    pub(super) fn completed(&self, positions: &SinkPositions) -> SinkPositions {
+        let mut next = SinkPositions { pending: None, is_releasing: false, ..positions.clone() };
+        match &self.release {
+            Some(release) => next.delays.complete_release(release),
+            None => {
+                next.complete(self.batch.partition, self.end);
+                next.delays.complete_batch(self.batch.partition, &self.deferred);
+            }
+        }
+        next
+    }
+
     fn grow(&mut self, bytes: usize) {
         let total = self.charge.bytes() + bytes;
         self.charge.set(total);
     }
 
-    fn is_full(&self, batching: Batching) -> bool {
-        self.originals.len() >= batching.messages_max || self.charge.bytes() >= batching.bytes_max
+    pub(super) fn is_full(&self, batching: Batching) -> bool {
+        self.originals.len() >= batching.messages_max
+            || self.charge.bytes() >= batching.bytes_max
+            || self.deferred.len() >= DEFERRED_MAX
     }
 }

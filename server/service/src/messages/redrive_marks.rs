@@ -85,6 +85,7 @@ impl Service {
             match &mut from {
                 FetchFrom::Offset(offset)
                 | FetchFrom::Packs(offset)
+                | FetchFrom::Delayed(offset)
                 | FetchFrom::Matching(offset, _)
                 | FetchFrom::Ordered { offset, .. } => *offset = page.next,
                 FetchFrom::Time(_) => from = FetchFrom::Offset(page.next),

@@ -593,6 +593,10 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     cluster("failed-redrive-drops-claim", "S7a", "RedrivenOnce", &["few-nodes", "connectors"]),
     // Every reader takes a copy that was redriven for another consumer.
     cluster("copy-reaches-every-consumer", "S7b", "RedrivenToFailed", &["few-nodes", "connectors"]),
+    // A sink writes a delayed message at once.
+    cluster("sink-ignores-delay", "F7f", "SinkWaitsUntilDue", &["few-nodes", "connectors"]),
+    // A sink passes a delayed message, and keeps no note of it.
+    cluster("sink-forgets-delayed", "F7f", "ConnectorsDrain", &["few-nodes", "connectors"]),
     // A sink inserts the messages that its record lists again.
     cluster("sink-repeats-inserts", "F7d", "SinkInsertsOnce", &["few-nodes", "connectors"]),
     // A sink repeats only a part of a batch that it had parked.

@@ -21,6 +21,9 @@ pub(crate) struct ConnectorsPlan {
     /// Whether the run ends with redrives of chosen dead letters, under faults of their own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) chosen_redrives: bool,
+    /// Whether a client publishes delayed messages, which two further sinks write.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) reminders: bool,
 }
 
 impl ClusterPlan {
@@ -32,6 +35,7 @@ impl ClusterPlan {
             failure_percent: rng.pick(&[10, 30]),
             aimed_percent: rng.pick(&[0, 5, 10]) * u64::from(!self.faults.is_empty()),
             chosen_redrives: false,
+            reminders: true,
         });
         self
     }

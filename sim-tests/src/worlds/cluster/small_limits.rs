@@ -195,6 +195,7 @@ const CHOICES: &[(Limit, &[u64])] = &[
     // Only BoundsHold uses it: a subscription has at most one watcher from each shard.
     (SubscriptionWatchers, &[16, 32]),
     (RedriveSearch, &[1, 4]),
+    (SinkDelaySpans, &[1, 3]),
     (SmallBacklogBytes, &[1_000, 4_000]),
     (ReadAheadBytes, &[2_000, 8_000]),
     (Substitutes, &[1, 3]),

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::level::{
     AGEING_LEVEL, BASE_LEVEL, CHAINS_LEVEL, GROUPS_LEVEL, LARGE_TABLES_LEVEL, OWNERS_LEVEL,
-    PACKS_LEVEL, Versioned,
+    PACKS_LEVEL, SAFE_DEFAULTS_LEVEL, Versioned,
 };
 
 impl Versioned for PeerRequest {
@@ -18,6 +18,7 @@ impl Versioned for PeerRequest {
                 verdict: WireSettlement::Probe(_) | WireSettlement::Disconnect(_),
                 ..
             } => OWNERS_LEVEL,
+            RequestHead::Fetch { from: WireFetchFrom::Delayed(_), .. } => SAFE_DEFAULTS_LEVEL,
             RequestHead::Fetch { from: WireFetchFrom::Packs(_), .. } => PACKS_LEVEL,
             RequestHead::Fetch { from: WireFetchFrom::Matching(..), .. } => LARGE_TABLES_LEVEL,
             RequestHead::Fetch { from: WireFetchFrom::Ordered(..), .. } => CHAINS_LEVEL,

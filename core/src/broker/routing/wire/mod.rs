@@ -103,6 +103,7 @@ enum WireFetchFrom {
     Packs(Offset),
     Matching(Offset, Vec<Filter>),
     Ordered(Offset, u32, bool, Option<Vec<Filter>>),
+    Delayed(Offset),
 }
 
 impl WireFetchFrom {
@@ -112,6 +113,7 @@ impl WireFetchFrom {
             FetchFrom::Packs(offset) => Self::Packs(*offset),
             FetchFrom::Matching(offset, all) => Self::Matching(*offset, all.to_vec()),
             FetchFrom::Time(at) => Self::Time(*at),
+            FetchFrom::Delayed(offset) => Self::Delayed(*offset),
             FetchFrom::Id(id) => Self::Id(id.clone()),
             FetchFrom::Ordered { offset, donors, keeps_packs, filters } => {
                 Self::Ordered(*offset, *donors, *keeps_packs, filters.as_deref().map(Vec::from))
@@ -125,6 +127,7 @@ impl WireFetchFrom {
             Self::Packs(offset) => FetchFrom::Packs(offset),
             Self::Matching(offset, all) => FetchFrom::Matching(offset, all.into()),
             Self::Time(at) => FetchFrom::Time(at),
+            Self::Delayed(offset) => FetchFrom::Delayed(offset),
             Self::Id(id) => FetchFrom::Id(id),
             Self::Ordered(offset, donors, keeps_packs, filters) => {
                 FetchFrom::Ordered { offset, donors, keeps_packs, filters: filters.map(Into::into) }

@@ -7,6 +7,7 @@ mod operator;
 mod redrive_chosen;
 mod redrive_race;
 mod redrive_repeat;
+mod reminders;
 mod systems;
 
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use database::{Database, DatabaseClient, SWEPT};
 use madsim::runtime::{Handle, NodeHandle};
 use madsim::task::JoinHandle;
 use operator::Operator;
+use reminders::Reminders;
 use sprawl_connectors::{Connector, ConnectorIdentity, set_outside_systems};
 use systems::SystemClient;
 
@@ -75,6 +77,7 @@ struct WorkloadState {
     written_below: BTreeMap<(String, u32), u64>,
     database: Database,
     destinations: Destinations,
+    reminders: Reminders,
     counts: BTreeMap<&'static str, u64>,
 }
 
@@ -99,6 +102,7 @@ impl ConnectorsWorkload {
             written_below: BTreeMap::new(),
             database: Database::default(),
             destinations: Destinations::default(),
+            reminders: Reminders::default(),
             counts: COUNTED.into_iter().map(|event| (event, 0)).collect(),
         }));
         let plan = Arc::new(plan.clone());
@@ -120,6 +124,9 @@ impl ConnectorsWorkload {
         self.clients.spawn(Operator::new(self, FIRST_STREAM + 2).change_source());
         self.clients.spawn(Operator::new(self, FIRST_STREAM + 9).operate_database());
         self.clients.spawn(redrive_race::race_redrives(self.clone(), FIRST_STREAM + 20));
+        if self.plan.reminders {
+            self.clients.spawn(Operator::new(self, FIRST_STREAM + 40).publish_reminders());
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, WorkloadState> {
@@ -144,13 +151,14 @@ impl ConnectorsWorkload {
 
     /// Returns a number that grows only if a sink gets further in a partition than ever.
     pub(super) fn progress(&self) -> u64 {
-        self.state().written_below.values().sum()
+        let state = self.state();
+        state.written_below.values().sum::<u64>() + state.reminders.progress()
     }
 
     /// Describes a change that a destination lacks.
     pub(super) fn missing(&self) -> Option<String> {
         let state = self.state();
-        state.destinations.missing(state.changes)
+        state.destinations.missing(state.changes).or_else(|| state.reminders.missing())
     }
 
     /// Returns whether the source of the database that is truncated has passed its checks.

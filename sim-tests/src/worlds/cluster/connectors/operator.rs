@@ -8,6 +8,7 @@ use sprawl_core::tasks::connectors::connector_topic;
 use sprawl_io::handle::NodeHandle;
 use tokio::time::sleep;
 
+use super::reminders::REMINDER_SINKS;
 use super::{ConnectorsWorkload, LEDGER_SINK, TABLE_SINK};
 use crate::client::HttpResult;
 use crate::invariants::connectors::ROWS;
@@ -98,6 +99,11 @@ impl Operator {
         super::redrive_repeat::repeat_failed_redrive(&mut self).await;
         for (name, _) in CONNECTORS {
             self.insist("DELETE", &format!("/connectors/{name}"), &Value::Null).await;
+        }
+        if self.shared.plan.reminders {
+            for name in REMINDER_SINKS {
+                self.insist("DELETE", &format!("/connectors/{name}"), &Value::Null).await;
+            }
         }
     }
 

@@ -8,6 +8,7 @@ use sprawl_connectors::{
 };
 use tokio::time::sleep;
 
+use super::reminders::{REMINDER_LEDGER, REMINDER_SINKS};
 use super::{ConnectorsWorkload, LEDGER_SINK, TABLE_SINK};
 use crate::invariants::connectors::ROWS;
 
@@ -53,7 +54,7 @@ impl SystemClient {
     }
 
     fn is_database(&self) -> bool {
-        [TABLE_SINK, LEDGER_SINK].contains(&self.name.as_str())
+        [TABLE_SINK, LEDGER_SINK, REMINDER_LEDGER].contains(&self.name.as_str())
     }
 
     /// Checks the session of a transaction. Returns the row that lacks its parent, if one does.
@@ -159,6 +160,10 @@ impl Connector for SystemClient {
             match self.name.as_str() {
                 TABLE_SINK => rejections = self.write_table(&ready),
                 LEDGER_SINK => self.write_ledger(batch, &ready),
+                name if REMINDER_SINKS.contains(&name) => {
+                    let findings = &self.shared.findings;
+                    self.shared.state().reminders.write(name, batch, &ready, findings);
+                }
                 _ => self.write_object(batch),
             }
             self.on_written(batch);
@@ -210,7 +215,7 @@ fn position(checkpoint: &[u8]) -> u64 {
     checkpoint.try_into().map_or(0, u64::from_be_bytes)
 }
 
-fn change_of(message: &SinkMessage) -> u64 {
+pub(super) fn change_of(message: &SinkMessage) -> u64 {
     let payload = message.payload.as_deref().unwrap_or_default();
     serde_json::from_slice(payload).expect("the payload is the number of a change")
 }
