@@ -36,6 +36,7 @@ mod replication;
 mod resize;
 mod retention;
 mod retry_retention;
+mod safe_defaults;
 mod settings_changes;
 mod single_node;
 mod subscribe_races;

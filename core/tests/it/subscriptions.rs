@@ -86,7 +86,7 @@ fn unused_subscription_expires() {
 
 #[test]
 fn unused_subscription_expires_despite_daily_restarts() {
-    let expires = Some(7 * 86_400 * SECOND);
+    let expires = Some(7 * 86_400 * SECOND + SECOND);
     let mut node = subscribed(DeliveryPatch { expires, ..DeliveryPatch::default() });
     for day in 0..15 {
         assert!(day > 7 || node.view.subscriptions.contains_key(&subscription()), "day {day}");

@@ -181,7 +181,7 @@ fn compaction_after_a_split_is_refused_until_the_topic_is_purged() {
 }
 
 #[test]
-fn auto_split_is_kept_by_patch_and_a_restart_and_reset_by_put() {
+fn auto_split_is_kept_until_it_is_reset() {
     let (folder, node) = start();
     let at = &node.address;
     let body = r#"{"partitions":3,"auto_split":{"split_bytes_per_second":"1MiB","sustain":"1m"}}"#;
@@ -199,6 +199,7 @@ fn auto_split_is_kept_by_patch_and_a_restart_and_reset_by_put() {
     assert_eq!(describe(at)["auto_split"], expected);
     let defaults = send(at, "PATCH", "/topics/t", r#"{"auto_split":true}"#)["auto_split"].take();
     assert_eq!(json!([defaults["min_partitions"], defaults["sustain"]]), json!([3, 30.0]));
-    let reset = send(at, "PUT", "/topics/t", "{}");
+    assert_eq!(send(at, "PUT", "/topics/t", "{}")["auto_split"], defaults);
+    let reset = send(at, "PUT", "/topics/t", r#"{"reset":["auto_split"]}"#);
     assert_eq!(json!([reset["partitions"], reset["auto_split"]]), json!([4, false]));
 }

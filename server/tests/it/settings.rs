@@ -70,6 +70,72 @@ fn patch_removes_a_filter_and_an_expiry() {
 }
 
 #[test]
+fn put_keeps_what_it_omits_and_resets_what_it_names() {
+    let (node, _folder) = start(&[]);
+    let path = "/topics/ledger";
+    let settings = json!({"retention": null, "ttl": "1h", "compression": "lz4", "tier": "disk"});
+    let mut expected = ok(&node, "PUT", path, settings);
+    expected["partitions"] = json!(2);
+    assert_eq!(ok(&node, "PUT", path, json!({"partitions": 2})), expected);
+
+    expected["retention"] = json!(604_800.0);
+    expected["compression"] = json!("producer");
+    expected["ttl"] = json!(60.0);
+    let reset = json!({"reset": ["retention", "compression", "ttl"], "ttl": "1m"});
+    assert_eq!(ok(&node, "PUT", path, reset), expected);
+    assert_rejected(&node, "PUT", path, json!({"reset": ["partitions"]}), (422, "reset: "));
+
+    let output =
+        run(ctl(&node.address).args(["topics", "update", "ledger", "--reset", "ttl,tier"]));
+    assert!(output.status.success(), "{output:?}");
+    let config = get(&node.address, path).json()["config"].take();
+    assert_eq!((&config["ttl"], &config["tier"]), (&Value::Null, &Value::Null));
+}
+
+#[test]
+fn compaction_lifts_only_a_default_retention() {
+    let (node, _folder) = start(&[]);
+    let retention = |topic: &str, body: Value| {
+        ok(&node, "PUT", &format!("/topics/{topic}"), body)["retention"].as_f64()
+    };
+    let compact = json!({"compaction": true});
+    let week = Some(604_800.0);
+    assert_eq!(retention("new", compact.clone()), None);
+    assert_eq!(retention("later", json!({})), week);
+    assert_eq!(retention("later", compact.clone()), None);
+    assert_eq!(retention("stated", json!({"retention": "7d"})), week);
+    assert_eq!(retention("stated", compact.clone()), week);
+    assert_eq!(retention("stated", json!({"reset": ["retention"]})), None);
+    assert_eq!(retention("stated", json!({"reset": ["retention", "compaction"]})), week);
+    assert_eq!(retention("stated", compact), None);
+}
+
+#[test]
+fn only_a_subscription_with_a_generated_id_expires_by_default() {
+    let (node, _folder) = start(&[]);
+    ok(&node, "PATCH", "/cluster/defaults", json!({"group_expires": "1d"}));
+    let expires = |id: &str| {
+        ok(&node, "PATCH", &format!("/subscriptions/{id}"), json!({}))["expires"].as_f64()
+    };
+    ok(&node, "POST", "/subscribe", json!({"id": "named", "topics": ["t"]}));
+    ok(&node, "POST", "/subscribe", json!({"group": "group", "topics": ["t"]}));
+    let generated = ok(&node, "POST", "/subscribe", json!({"topics": ["t"]}));
+    let generated = generated["id"].as_str().expect("an id");
+    assert_eq!(["named", "group", generated].map(expires), [None, None, Some(604_800.0)]);
+}
+
+#[test]
+fn backup_schedule_keeps_what_a_put_omits() {
+    let (node, folder) = start(&[]);
+    let location = folder.path().join("backups");
+    std::fs::create_dir(&location).expect("create the folder");
+    let path = "/backup-schedules/daily";
+    let first = ok(&node, "PUT", path, json!({"every": "1d", "keep": 90, "location": location}));
+    let second = ok(&node, "PUT", path, json!({"every": "2d"}));
+    assert_eq!((&second["keep"], &second["location"]), (&json!(90), &first["location"]));
+}
+
+#[test]
 fn start_position_in_the_future_is_rejected() {
     let (node, _folder) = start(&[]);
     ok(&node, "POST", "/publish", json!({"topic": "t", "payload": "x"}));

@@ -257,6 +257,10 @@ const CONSUMERS: &[Invariant] = &[
     // In a calm cluster, a subscription outlives its `expires` while it is used, and is deleted
     // soon after it has been idle for that long. Checked: final check under `--lifecycle`.
     safety("SubscriptionKeepsTime"),
+    // A named subscription, a compacted topic and the topic of a source lose nothing with age
+    // unless a client has stated a limit, also before and after an upgrade. Checked: ageing world,
+    // at the end.
+    safety("NothingExpiresByDefault"),
     // A deleted topic is in no later view. A new topic or group of the same name has none of the
     // old one's messages, settings or members. Checked: lifecycle, each creation, deletion and
     // read.

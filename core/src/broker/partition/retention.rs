@@ -1,6 +1,7 @@
 //! Retention: trims the oldest messages by age, by size or at a client's request. A trim is a log
 //! entry, so every replica removes the same messages.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
@@ -12,9 +13,10 @@ use crate::broker::context::Context;
 use crate::broker::log::{CarriedMessage, ControlRecord, State, WINDOW_MILLIS_MAX};
 use crate::broker::request::{ReplyTo, Response};
 use crate::cluster::metadata::{DeletionRule, WriteMode};
+use crate::cluster::topic::TopicConfig;
 use crate::error::Refused;
 use crate::ids::{EntryIndex, Offset};
-use crate::level::{AGEING_LEVEL, SETTINGS_LEVEL};
+use crate::level::{AGEING_LEVEL, SAFE_DEFAULTS_LEVEL, SETTINGS_LEVEL};
 use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};
 use crate::zoo::is_planted;
@@ -90,13 +92,12 @@ impl Partition {
     /// Schedules the next retention check. Cheap enough to call after every input.
     pub(super) fn plan_retention(&mut self, ctx: &Context<'_>) {
         let state = &self.replica.state;
-        let config = &self.view.config;
         self.retention.check_at = None;
         if !self.replica.serving() {
             return;
         }
         let has_messages = state.start.max(self.retention.trimming) < state.end;
-        let age = if has_messages { config.retention } else { None };
+        let age = if has_messages { self.enforced_config(ctx).retention } else { None };
         let by_age = age.and_then(|age| {
             let until = state.time_index.next_expiry(age.as_millis() as u64)?;
             let by_creation = self.create_time_expiry(age, until, ctx);
@@ -120,6 +121,15 @@ impl Partition {
         let times = [by_age, by_size, reclaim_at, expiry, thin_at, idle_at, purged_at];
         let check_at = times.into_iter().flatten().min();
         self.retention.check_at = check_at.map(|at| at.max(self.retention.not_before));
+    }
+
+    /// The topic's settings, without the limits that the migration has yet to remove (rule T8).
+    fn enforced_config(&self, ctx: &Context<'_>) -> Cow<'_, TopicConfig> {
+        let view = &ctx.resources.view;
+        if view.level >= SAFE_DEFAULTS_LEVEL || is_planted("trim-before-migration") {
+            return Cow::Borrowed(&*self.view.config);
+        }
+        Cow::Owned(view.migrated_config(&self.view.topic, &self.view.config))
     }
 
     /// The earliest time for another trim by age (rule P6).
@@ -255,12 +265,7 @@ impl Partition {
     /// Trims the log as far as the topic's limits, its delayed messages and its retries allow.
     fn start_trim(&mut self, ctx: &mut Context<'_>) {
         let state = &self.replica.state;
-        // A limit that the migration has yet to remove deletes nothing (rule U3).
-        let config = if is_planted("trim-before-migration") {
-            (*self.view.config).clone()
-        } else {
-            ctx.resources.view.migrated_config(&self.view.topic, &self.view.config)
-        };
+        let config = self.enforced_config(ctx);
         let time =
             if is_planted("retention-by-the-wall-clock") { ctx.now.wall } else { ctx.cluster_time };
         let age =

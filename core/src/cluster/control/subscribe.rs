@@ -94,7 +94,7 @@ impl PendingSubscribe {
 
     fn changes_delivery(&self, found: &Delivery) -> bool {
         let mut wanted = self.delivery.over(found);
-        // The migration took a stated week for the old default (rule U3). The client that stated
+        // The migration took a stated week for the old default (rule T8). The client that stated
         // it must still be able to subscribe.
         if wanted.expires == EXPIRES_TEMPORARY && found.lifetime().is_none() {
             wanted.expires = found.expires;

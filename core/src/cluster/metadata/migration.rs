@@ -1,4 +1,4 @@
-//! Removes the defaults that earlier releases stored, and that delete data (rule U3).
+//! Removes the defaults that earlier releases stored, and that delete data (rule T8).
 //!
 //! Below [`SAFE_DEFAULTS_LEVEL`], every consumer got an expiry and every topic a retention. Those
 //! releases did not record what a client had stated, so a value that equals a default counts as
@@ -7,8 +7,8 @@
 //! The migration runs when the level rises, and when metadata of a lower level is restored. Until
 //! then, this version enforces none of the values that it will remove.
 //!
-//! *Without it:* a node that was down for a week deletes its subscriptions and the rows of its
-//! tables in the moment between its start and the rise of the level.
+//! *Without it:* a node that was down for a week deletes the rows of its tables
+//! in the moment between its start and the rise of the level.
 
 use super::inheritance::mark;
 use super::retention::{LIMITS, limit_key, removal_of};

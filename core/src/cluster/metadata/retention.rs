@@ -92,7 +92,10 @@ impl View {
     pub(super) fn adopt_for_rows(&mut self, name: &TopicName) {
         let Some(topic) = self.topics.get(name) else { return };
         // A mirror has the settings of its source.
-        if self.level >= SAFE_DEFAULTS_LEVEL && self.write_mode(name) == WriteMode::Writable {
+        if self.level >= SAFE_DEFAULTS_LEVEL
+            && self.write_mode(name) == WriteMode::Writable
+            && !is_planted("source-keeps-default-retention")
+        {
             let patch = self.lifting(name, &topic.config);
             self.configure_topic(name, &patch, false);
         }

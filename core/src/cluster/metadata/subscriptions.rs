@@ -172,7 +172,7 @@ impl View {
         unused_since: Option<WallTime>,
     ) {
         let is_target = |existing: &Arc<Subscription>| {
-            // The expiry may have been proposed before the migration (rule U3).
+            // The expiry may have been proposed before the migration (rule T8).
             let can_expire =
                 self.level < SAFE_DEFAULTS_LEVEL || existing.delivery.lifetime().is_some();
             existing.created == created

@@ -6,7 +6,7 @@ from sprawl.v1 import topic_pb2
 from sprawl.v1.subscription_pb2 import DeliverySettings
 
 
-def test_topic_settings_are_replaced_updated_and_cleared(node, client):
+def test_topic_settings_are_kept_updated_reset_and_cleared(node, client):
     settings = topic_pb2.TopicSettings(
         partitions=2,
         replication=1,
@@ -28,7 +28,10 @@ def test_topic_settings_are_replaced_updated_and_cleared(node, client):
     settings.partitions = 3
     settings.ClearField("ttl")
     assert updated.settings == client.GetTopic(topic="orders").topic.settings == settings
-    assert not client.PutTopic(topic="orders").settings.HasField("max_message_bytes")
+    assert client.PutTopic(topic="orders").settings == settings
+    settings.ClearField("max_message_bytes")
+    reset = client.PutTopic(topic="orders", reset_settings=["max_message_bytes"])
+    assert reset.settings == settings
 
     with fails(Code.INVALID_ARGUMENT, "clear"):
         client.UpdateTopic(topic="orders", clear=["partitions"])
@@ -86,7 +89,7 @@ def test_seek_moves_offsets_back(client, topic):
         client.Seek(subscription=name)
 
 
-def test_group_is_created_replaced_and_deleted(client, topic):
+def test_group_is_created_changed_and_deleted(client, topic):
     settings = {"topics": [topic], "start": EARLIEST, "metadata": {"team": "billing"}}
     assert client.CreateGroup(group=topic, settings=settings).group.settings.metadata == {
         "team": "billing"
@@ -94,6 +97,8 @@ def test_group_is_created_replaced_and_deleted(client, topic):
     with fails(Code.FAILED_PRECONDITION):
         client.CreateGroup(group=topic, settings=settings)
     changed = client.PutGroup(group=topic, settings={"session_timeout": seconds(77)}).group.settings
+    assert changed.metadata == {"team": "billing"}
+    changed = client.PutGroup(group=topic, clear=["metadata"]).group.settings
     assert (changed.topics, changed.session_timeout.seconds, changed.metadata) == ([topic], 77, {})
 
     member = client.JoinGroup(group=topic, instance_id="a").member

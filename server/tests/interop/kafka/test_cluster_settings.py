@@ -70,14 +70,15 @@ def test_kafka_topics_follow_the_default_retention(node: Node) -> None:
     assert retention(node, "own") is None
 
 
-def test_new_topics_and_groups_take_the_defaults(node: Node) -> None:
+def test_new_topics_take_the_defaults_but_no_group_of_sprawl_does(node: Node) -> None:
     command = [BINARIES / "sprawlctl", "--nodes", node.url, "--output", "json", "cluster"]
     command += ["defaults", "--partitions", "3", "--group-expires", "30d"]
     assert json.loads(subprocess.check_output(command, timeout=30))["partitions"] == 3
     node.call("POST", "/publish", {"topic": "published", "payload": "x"})
     node.call("POST", "/consumer-groups", {"id": "team", "topics": ["subscribed"]})
     assert [len(node.partitions(topic)) for topic in ("published", "subscribed")] == [3, 3]
-    assert node.get("/consumer-groups/team")["expires"] == 30 * DAY
+    assert node.get("/cluster/defaults")["group_expires"] == 30 * DAY
+    assert node.get("/consumer-groups/team")["expires"] is None
     assert node.call("PATCH", "/cluster/defaults", {"reset": ["partitions"]})["partitions"] == 1
 
 

@@ -42,12 +42,13 @@ def framed(schema_id, body):
     return base64.b64encode(b"\0" + schema_id.to_bytes(4, "big") + body.encode()).decode()
 
 
-def test_setting_survives_a_patch_and_is_reset_by_a_put(node, topic):
+def test_setting_survives_a_patch_and_a_put_until_it_is_reset(node, topic):
     message = {"topic": topic, "payload": INVALID}
     assert node.call("PATCH", f"/topics/{topic}", {})["schema"] == {"subject": f"{topic}-value"}
     status, text = node.request("POST", "/publish", message)
     assert (status, json.loads(text)["stored"]) == (422, "no") and "amount" in text
-    assert node.call("PUT", f"/topics/{topic}", {})["schema"] is None
+    assert node.call("PUT", f"/topics/{topic}", {})["schema"] == {"subject": f"{topic}-value"}
+    assert node.call("PUT", f"/topics/{topic}", {"reset": ["schema"]})["schema"] is None
     assert node.call("POST", "/publish", message)["offset"] == 0
 
 

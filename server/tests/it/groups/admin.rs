@@ -9,7 +9,7 @@ use crate::process::{Node, eventually};
 use crate::tiering::{archive_flags, create_store_dir};
 
 #[test]
-fn group_is_created_listed_replaced_and_deleted() {
+fn group_is_created_listed_changed_and_deleted() {
     let (_folder, node) = start(1);
     let at = &node.address;
     assert_eq!(get(at, "/consumer-groups").json(), json!({"count": 0, "groups": []}));
@@ -29,9 +29,14 @@ fn group_is_created_listed_replaced_and_deleted() {
     let member = Member::join(at, &json!({"max_deliver": 9}));
     assert_eq!(member.joined["session_timeout"], 45.0);
     assert_eq!(settled_group(at, &[&member])["max_deliver"], 2, "a join changes no setting");
-    let replaced = expect_ok(&send(at, "PUT", "/consumer-groups/g", &json!({"topics": ["u"]})));
-    let shown = fields(&replaced, &["topics", "members", "metadata", "max_deliver"]);
-    assert_eq!(shown, json!([["u"], [member.id], {}, 5]));
+    let change = |body| {
+        let changed = expect_ok(&send(at, "PUT", "/consumer-groups/g", &body));
+        fields(&changed, &["topics", "members", "metadata", "max_deliver", "session_timeout"])
+    };
+    let kept = change(json!({"topics": ["u"]}));
+    assert_eq!(kept, json!([["u"], [member.id], {"team": "a"}, 2, 45.0]));
+    let reset = change(json!({"metadata": null, "max_deliver": null, "session_timeout": null}));
+    assert_eq!(reset, json!([["u"], [member.id], {}, 5, 30.0]));
     // The new topic's start does not depend on timing, so the response need not await it (rule S1).
     let lag = eventually("a known lag", || get(at, "/consumer-groups/g").json()["lag"].as_u64());
     assert_eq!(lag, 0);

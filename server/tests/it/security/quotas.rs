@@ -105,6 +105,8 @@ fn definitions_are_validated_and_survive_a_restart() {
     quota["max_topics"] = json!(0);
     quota["max_connections"] = Value::Null;
     assert_eq!(node.ok("PUT", "/quotas/q", &quota), quota);
+    quota["shared"] = json!(true);
+    assert_eq!(node.ok("PUT", "/quotas/q", &json!({"shared": true})), quota, "omitted limits stay");
 
     let OpenNode { node, folder } = node;
     node.kill();

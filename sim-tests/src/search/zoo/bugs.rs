@@ -795,6 +795,20 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     ageing("empty-log-never-trimmed", "P6", "StorageFollowsLiveData"),
     // The controller never deletes an expired subscription.
     ageing("idle-subscriptions-stay", "S8", "MetadataFollowsLiveData"),
+    // A subscription with default settings expires after a week.
+    ageing("named-subscription-expires", "T7", "NothingExpiresByDefault"),
+    // A change of one setting of a topic resets the others.
+    ageing("omitted-settings-reset", "T7", "NothingExpiresByDefault"),
+    // A topic keeps its default retention when compaction is turned on.
+    ageing("compaction-keeps-default-retention", "T7", "NothingExpiresByDefault"),
+    // A topic keeps its default retention when a source chooses it.
+    ageing("source-keeps-default-retention", "T7", "NothingExpiresByDefault"),
+    // The rise of the feature level leaves the defaults of earlier releases in place.
+    ageing("old-defaults-stay", "T8", "NothingExpiresByDefault"),
+    // The controller enforces an old default expiry until the feature level rises.
+    ageing("expiry-before-migration", "T8", "NothingExpiresByDefault"),
+    // A leader enforces the old default retention of a table until the feature level rises.
+    ageing("trim-before-migration", "T8", "NothingExpiresByDefault"),
     // Archive compaction counts the retention of a tombstone from when it was written.
     ageing("tombstone-removed-with-value", "O7", "TombstoneIsRetained"),
     // The small segments of a slow topic are never merged.

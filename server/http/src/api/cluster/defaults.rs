@@ -90,8 +90,8 @@ pub(crate) async fn get_defaults(
 
 /// Changes the defaults for topics and consumer groups.
 ///
-/// New topics and Kafka groups take them. Existing topics with `modulo` routing and the groups of Kafka
-/// clients follow too, unless they have their own value. A lower retention deletes their messages.
+/// New topics take them. The topics and groups that Kafka clients have created follow too, unless
+/// they have their own value. A lower retention deletes their messages.
 #[utoipa::path(
     patch, path = "/cluster/defaults", tag = "cluster",
     request_body = DefaultsChange,

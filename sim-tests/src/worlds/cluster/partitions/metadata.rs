@@ -50,7 +50,8 @@ impl MetadataLog {
         for node in nodes {
             log.append(Change::Register(node.registration(Boot(1))));
         }
-        let raise = Change::Raise { level: FEATURE_LEVEL };
+        let level = nodes.iter().map(|node| node.level).min().unwrap_or(FEATURE_LEVEL);
+        let raise = Change::Raise { level };
         log.append(raise.clone());
         let effects = [ControlEffect::Decide(raise), ControlEffect::Show(log.view())];
         FeatureLevels::on_control_effects(&effects, findings);

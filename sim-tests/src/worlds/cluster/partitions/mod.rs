@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use sprawl_core::broker::request::Response;
+use sprawl_core::cluster::metadata::FEATURE_LEVEL;
 use sprawl_core::ids::RequestId;
 use tokio::sync::oneshot;
 
@@ -61,7 +62,8 @@ pub(crate) fn run(plan: &PartitionsPlan, options: RunOptions) -> Outcome {
     plan.limits.install();
     let (event_log, findings) = options.observers();
     let observer = ClusterObserver::new(findings.clone(), event_log, options.timeline);
-    let mut world = World::new(plan.clone(), findings.clone(), observer, options.until);
+    let mut world =
+        World::new(plan.clone(), findings.clone(), observer, options.until, FEATURE_LEVEL);
     crate::panics::catch(&findings, || world.run());
     world.into_outcome()
 }
@@ -128,9 +130,10 @@ impl World {
         findings: Findings,
         observer: ClusterObserver,
         until: StopCondition,
+        level: u32,
     ) -> Self {
-        let nodes: Vec<Node> =
-            (0..plan.nodes).map(|machine| Node::new(machine, plan.seed, &findings)).collect();
+        let node = |machine| Node::new(machine, level, plan.seed, &findings);
+        let nodes: Vec<Node> = (0..plan.nodes).map(node).collect();
         Self {
             rng: SimRng::new(plan.seed, RUN_STREAM),
             now: Duration::ZERO,

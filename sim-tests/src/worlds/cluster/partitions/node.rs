@@ -15,7 +15,7 @@ use sprawl_core::cluster::consensus::RaftStatus;
 use sprawl_core::cluster::control::ControlInit;
 use sprawl_core::cluster::event::{ControlEffect, ControlInput, Halt};
 use sprawl_core::cluster::liveness::{Liveness, LivenessMap};
-use sprawl_core::cluster::metadata::{CAPACITY_NORMAL, FEATURE_LEVEL, Registration, View};
+use sprawl_core::cluster::metadata::{CAPACITY_NORMAL, Registration, View};
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{Boot, DiskId, EntryIndex, PartitionId, ReadId, RequestId, ShardId};
 use sprawl_core::state_machine::Machine;
@@ -46,6 +46,8 @@ const RESTART_DELAY: Duration = Duration::from_millis(500);
 pub(super) struct Node {
     pub(super) machine: usize,
     pub(super) id: DiskId,
+    /// The feature level that the next process registers.
+    pub(super) level: u32,
     pub(super) disk: SimDisk,
     /// The number of processes so far, which is also the boot of the latest one.
     starts: u64,
@@ -124,7 +126,7 @@ pub(super) enum Ending {
 }
 
 impl Node {
-    pub(super) fn new(machine: usize, seed: u64, findings: &Findings) -> Self {
+    pub(super) fn new(machine: usize, level: u32, seed: u64, findings: &Findings) -> Self {
         // The event queue supplies the latency.
         let latency = DiskLatency { sync_us_min: 0, sync_us_max: 0, read_us_max: 0 };
         let rng = SimRng::new(seed, DISK_STREAM + machine as u64);
@@ -132,6 +134,7 @@ impl Node {
             machine,
             id: DiskId(machine as u128 + 1),
             disk: SimDisk::new(latency, rng, findings.clone()).replicated(),
+            level,
             starts: 0,
             is_clean: true,
             applied: 0,
@@ -153,7 +156,7 @@ impl Node {
             http: address,
             zone: String::new(),
             capacity: CAPACITY_NORMAL,
-            level: FEATURE_LEVEL,
+            level: self.level,
             clean: self.is_clean,
         }
     }

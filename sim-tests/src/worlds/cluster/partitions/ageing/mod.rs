@@ -5,6 +5,7 @@
 //! its response. A function that returns `None` has ended the run.
 
 mod budgets;
+mod dormant;
 mod meter;
 mod plan;
 mod probes;
@@ -53,7 +54,8 @@ pub(crate) fn run(plan: &AgeingPlan, options: RunOptions) -> (Outcome, Peaks) {
     set_elapsed(Duration::ZERO);
     let (event_log, findings) = options.observers();
     let observer = ClusterObserver::new(findings.clone(), event_log, options.timeline);
-    let mut world = World::new(plan.cluster(), findings.clone(), observer, options.until);
+    let mut world =
+        World::new(plan.cluster(), findings.clone(), observer, options.until, plan.first_level());
     world.meter = Some(Meter::default());
     // That checker compares whole manifests at each upload, which would take most of the run.
     findings.lock().tiers = None;
@@ -83,6 +85,7 @@ impl AgeingWorld {
         self.world.start(MACHINE);
         self.await_start()?;
         self.create_topics()?;
+        self.create_dormant_data()?;
         self.prepare_for_visitors()?;
         for day in 1..=self.plan.days {
             for round in (day - 1) * ROUNDS_PER_DAY..day * ROUNDS_PER_DAY {
@@ -92,11 +95,15 @@ impl AgeingWorld {
                 self.world.advance(next_round.saturating_sub(self.world.now))?;
             }
             self.check_budgets(day);
-            if self.plan.restart_days.is_some_and(|days| day.is_multiple_of(days)) {
+            if self.plan.upgrade_day == Some(day) {
+                self.upgrade()?;
+            } else if self.plan.restart_days.is_some_and(|days| day.is_multiple_of(days)) {
                 self.restart()?;
             }
         }
         self.costs.check_growth(&self.world.findings);
+        self.upgrade()?;
+        self.check_dormant_data()?;
         self.read_back()?;
         self.check_tombstones()?;
         self.run_probes()

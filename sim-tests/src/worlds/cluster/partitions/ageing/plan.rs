@@ -3,6 +3,8 @@
 use anyhow::bail;
 use serde::{Deserialize, Serialize};
 use sprawl_core::broker::{ArchiveOptions, ShardOptions};
+use sprawl_core::cluster::metadata::FEATURE_LEVEL;
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 
 use crate::plan::{ShrinkableParts, SimRng, check_version};
 use crate::worlds::cluster::partitions::plan::{ArchivePlan, PartitionsPlan};
@@ -15,6 +17,8 @@ const SHORT_DAYS: u64 = 21;
 const DAYS_MAX: u64 = 10 * FULL_DAYS;
 /// With a shorter retention time, a day has more trims than the budget for writes allows.
 const RETENTION_DAYS_MIN: u64 = 2;
+/// By this day, the default retention and expiry of an earlier release have passed.
+const UPGRADE_DAY: u64 = 11;
 const PROBE_ROUNDS: u64 = 24;
 const PROBE_ROUNDS_MAX: u64 = 1_000;
 
@@ -31,6 +35,9 @@ pub(crate) struct AgeingPlan {
     /// The days between two restarts. A restart hides a leak of memory, so some runs have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) restart_days: Option<u64>,
+    /// The day until which the cluster stays below feature level 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) upgrade_day: Option<u64>,
     /// The rounds after the last day, in which the node is compared with an exact model.
     #[serde(default)]
     pub(super) probe_rounds: u64,
@@ -47,7 +54,7 @@ impl AgeingPlan {
     };
 
     /// Returns the plan of a seed. Any four consecutive seeds have all combinations of an object
-    /// store and restarts. `calm` leaves the restarts out.
+    /// store and restarts. Every third has an upgrade. `calm` leaves out restarts and upgrades.
     pub(crate) fn of_seed(seed: u64, short: bool, calm: bool) -> Self {
         let mut rng = SimRng::new(seed, 0);
         let restarts = seed % 4 < 2 && !calm;
@@ -58,6 +65,7 @@ impl AgeingPlan {
             retention_days: rng.range(RETENTION_DAYS_MIN, 7),
             has_object_store: seed.is_multiple_of(2),
             restart_days: restarts.then(|| rng.range(7, 20)),
+            upgrade_day: (seed.is_multiple_of(3) && !calm).then_some(UPGRADE_DAY),
             probe_rounds: PROBE_ROUNDS,
         }
     }
@@ -78,6 +86,11 @@ impl AgeingPlan {
             bail!("probe_rounds must be at most {PROBE_ROUNDS_MAX}");
         }
         Ok(())
+    }
+
+    /// Returns the feature level at which the cluster starts.
+    pub(super) fn first_level(&self) -> u32 {
+        if self.upgrade_day.is_some() { SAFE_DEFAULTS_LEVEL - 1 } else { FEATURE_LEVEL }
     }
 
     /// Returns the plan of the node, which has the limits and timers of production.
