@@ -33,6 +33,7 @@ pub mod records;
 mod rng;
 pub mod small_limits;
 pub mod state_machine;
+pub mod stray_keys;
 pub mod streams;
 pub mod tasks;
 pub mod testing;

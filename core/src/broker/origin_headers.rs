@@ -8,6 +8,7 @@ use super::log::{Body, ExtendedMessage, Record};
 use super::partition::REDRIVEN_INTO;
 use super::redrive::PERIOD_HEADER;
 use crate::ids::{MessageId, NUMBER_MAX, Offset, PartitionId, TopicName};
+use crate::stray_keys::is_redundant_copy;
 use crate::zoo::is_planted;
 
 /// The header with `TOPIC/PARTITION/OFFSET` of the message that was first dead-lettered.
@@ -110,6 +111,10 @@ pub fn connector_recipient(name: &str) -> String {
 /// no dead letters, such as a job, has no name.
 #[must_use]
 pub fn is_for_other(record: &Record, reader: Option<&str>) -> bool {
+    // The redundant copy of a tombstone is for no such reader (rule V13).
+    if is_redundant_copy(record) {
+        return true;
+    }
     recipient(record).is_some_and(|recipient| Some(recipient.as_str()) != reader)
         && !is_planted("copy-reaches-every-consumer")
 }

@@ -7,8 +7,9 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
+use super::growth::{Growth, modulo_hash, receivers, remainder};
 use super::topic::{RangeMove, Topic};
-use crate::ids::{ChangeIndex, PartitionId, TopicName};
+use crate::ids::{ChangeIndex, IdHash, PartitionId, TopicName};
 
 /// The routing of a topic that uses modulo routing or has been resized. Other topics have the even
 /// ranges that they were created with, and store no layout.
@@ -20,6 +21,8 @@ pub enum Layout {
     Modulo,
     /// A key's partition is the owner of its slot.
     Ranges(RangeTable),
+    /// Modulo routing in a topic whose keys have moved or are moving, because it has grown.
+    Grown(Growth),
 }
 
 /// The owner of every slot, and the moves that will change owners.
@@ -53,8 +56,87 @@ pub struct Transfer {
     pub pending: PendingMove,
     /// The partition that gives up the range.
     pub donor: PartitionId,
-    /// The partition that takes it over.
+    /// The partition that takes it over. With modulo routing, the last of several.
     pub receiver: PartitionId,
+}
+
+/// The keys that one move takes from its donor.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum MovedKeys {
+    /// The keys with these slots.
+    Slots(RangeInclusive<u64>),
+    /// The keys that `donor` has among `before` partitions, but not among `count`.
+    Remainder { donor: u32, before: u32, count: u32 },
+}
+
+/// An assignment of all keys to partitions, without the moves that will change it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum KeyOwners {
+    /// Range routing.
+    Ranges(RangeTable),
+    /// Modulo routing over this number of partitions.
+    Modulo(u32),
+}
+
+impl MovedKeys {
+    /// Returns whether a message with this key and slot is among them.
+    pub(crate) fn contains(&self, key: Option<&[u8]>, slot: u64) -> bool {
+        match self {
+            Self::Slots(slots) => slots.contains(&slot),
+            Self::Remainder { donor, before, count } => {
+                let hash = modulo_hash(key, || slot);
+                remainder(hash, *before) == *donor && remainder(hash, *count) != *donor
+            }
+        }
+    }
+
+    /// Returns whether a key can be in both sets.
+    pub(crate) fn may_overlap(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Slots(one), Self::Slots(other)) => {
+                one.start() <= other.end() && other.start() <= one.end()
+            }
+            (Self::Remainder { before, .. }, Self::Remainder { before: other_before, .. }) => {
+                self == other || before != other_before
+            }
+            (Self::Slots(_), Self::Remainder { .. }) | (Self::Remainder { .. }, Self::Slots(_)) => {
+                true
+            }
+        }
+    }
+}
+
+impl KeyOwners {
+    /// Returns the number of a key's partition.
+    pub(crate) fn owner(&self, key: &[u8]) -> Option<u32> {
+        let slot = || IdHash::of(key).slot();
+        match self {
+            Self::Ranges(table) => table.owner(slot()),
+            Self::Modulo(count) => Some(remainder(modulo_hash(Some(key), slot), *count)),
+        }
+    }
+
+    /// Returns each donor and receiver of keys that have another owner in `new`.
+    pub(crate) fn changes_to(&self, new: &Self) -> BTreeSet<(u32, u32)> {
+        match (self, new) {
+            (Self::Ranges(old), Self::Ranges(new)) => old.changes_to(new),
+            (&Self::Modulo(before), &Self::Modulo(count)) => (0..before)
+                .flat_map(|from| receivers(from, before, count).map(move |to| (from, to)))
+                .collect(),
+            // Only a topic that was created again has another routing.
+            (Self::Ranges(_), Self::Modulo(_)) | (Self::Modulo(_), Self::Ranges(_)) => {
+                BTreeSet::new()
+            }
+        }
+    }
+
+    /// Returns whether the assignment fits a topic with `count` partitions.
+    pub(crate) fn is_valid(&self, count: u32) -> bool {
+        match self {
+            Self::Ranges(table) => table.is_valid(count),
+            Self::Modulo(own) => (1..=count).contains(own),
+        }
+    }
 }
 
 impl RangeTable {
@@ -207,26 +289,4 @@ const ROUNDING_BITS: u32 = 8;
 /// Returns the first slot of share `number` among `count` equal shares.
 pub(super) fn even_start(number: u32, count: u32) -> u64 {
     ((u128::from(number) << 64) / u128::from(count)) as u64
-}
-
-/// Returns the partition number that Kafka's default partitioner gives a key.
-pub(super) fn modulo_partition(key: &[u8], count: u32) -> u32 {
-    (murmur2(key) & 0x7fff_ffff) % count
-}
-
-/// The 32-bit MurmurHash2, with Kafka's seed.
-fn murmur2(bytes: &[u8]) -> u32 {
-    const MULTIPLIER: u32 = 0x5bd1_e995;
-    let mut hash = 0x9747_b28c ^ bytes.len() as u32;
-    let (words, tail) = bytes.as_chunks::<4>();
-    for word in words {
-        let word = u32::from_le_bytes(*word).wrapping_mul(MULTIPLIER);
-        hash = hash.wrapping_mul(MULTIPLIER) ^ (word ^ word >> 24).wrapping_mul(MULTIPLIER);
-    }
-    if !tail.is_empty() {
-        hash ^= tail.iter().rev().fold(0, |word, byte| word << 8 | u32::from(*byte));
-        hash = hash.wrapping_mul(MULTIPLIER);
-    }
-    hash = (hash ^ hash >> 13).wrapping_mul(MULTIPLIER);
-    hash ^ hash >> 15
 }

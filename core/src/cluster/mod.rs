@@ -16,6 +16,7 @@ pub mod event;
 pub mod gossip;
 pub mod group;
 pub(crate) mod group_names;
+pub mod growth;
 pub mod layout;
 pub mod liveness;
 pub mod load;

@@ -70,13 +70,12 @@ impl Tier {
 }
 
 /// The way in which a topic maps keys to partitions. It is fixed when the topic is created.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Routing {
-    /// Each partition has a range of slots. Ranges can move without breaking key order.
-    #[default]
+    /// Each partition has a range of slots. Single partitions can split and merge.
     Range,
-    /// Kafka's default partitioner: murmur2 of the key, modulo the partition count. Growth remaps
-    /// keys, without regard to their order or to deduplication.
+    /// Kafka's default partitioner: murmur2 of the key, modulo the partition count. The default for
+    /// new topics.
     Modulo,
 }
 
@@ -115,7 +114,8 @@ pub enum Resize {
     },
 }
 
-/// The move of a range of slots between two partitions of a topic.
+/// The move of a range of slots between two partitions of a topic. With modulo routing, it names all
+/// slots and the last receiver, and moves the keys that the new partition count places elsewhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RangeMove {
     /// The number of the donor.

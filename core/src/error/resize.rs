@@ -9,7 +9,10 @@ pub enum ResizeError {
     #[error("topic '{0}' is a system topic; its partitions cannot change")]
     SystemTopic(TopicName),
     /// The topic has no key ranges.
-    #[error("topic '{0}' uses modulo routing, so it can grow, but not split or merge")]
+    #[error(
+        "topic '{0}' uses modulo routing, so it can grow, but not split or merge; that needs a \
+         topic that was created with range routing"
+    )]
     Modulo(TopicName),
     /// The topic is compacted.
     #[error(

@@ -167,7 +167,7 @@ fn pending_proposals_are_resent_to_new_controller_immediately() {
         _ => None,
     });
     assert_eq!(adjusted, Some(&[adjustment][..]));
-    assert!(changes().any(|change| matches!(change, Change::CreateTopic { .. })));
+    assert!(changes().any(|change| matches!(change, Change::CreateTopicWithSettings { .. })));
 }
 
 #[test]

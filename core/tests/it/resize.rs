@@ -9,7 +9,9 @@ use sprawl_core::broker::log::{PublishOptions, PublishRequest, UNPASSED_BARRIERS
 use sprawl_core::broker::request::{FetchFrom, Request, Response, Settlement};
 use sprawl_core::broker::{ArchiveOptions, ShardOptions};
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
-use sprawl_core::cluster::metadata::{Change, RestoredSubscription, RestoredTopic, View};
+use sprawl_core::cluster::metadata::{
+    CatalogChange, Change, RestoredSubscription, RestoredTopic, View, WriteMode,
+};
 use sprawl_core::cluster::remote::{Origin, RemotePartition};
 use sprawl_core::cluster::subscription::{Delivery, StartFrom};
 use sprawl_core::cluster::topic::{
@@ -18,7 +20,7 @@ use sprawl_core::cluster::topic::{
 use sprawl_core::error::{Refused, ResizeError};
 use sprawl_core::ids::*;
 use sprawl_core::key_order::KeyOrder;
-use sprawl_core::level::{GROUPS_LEVEL, SETTINGS_LEVEL};
+use sprawl_core::level::{GROUPS_LEVEL, SAFE_DEFAULTS_LEVEL, SETTINGS_LEVEL};
 
 use crate::harness::{Disk, Node, draft, force_retire, registration, subscription, topic};
 
@@ -86,8 +88,8 @@ fn widths(view: &View) -> Vec<u64> {
     for number in 0..count {
         let Some(range) = view.key_range(&topic(), number) else { continue };
         let id = view.partition_number(&topic(), number).map(|partition| partition.id);
-        assert_eq!(view.partition_at(&topic(), || *range.start()), id);
-        assert_eq!(view.partition_at(&topic(), || *range.end()), id);
+        assert_eq!(view.partition_for(&topic(), None, || *range.start()), id);
+        assert_eq!(view.partition_for(&topic(), None, || *range.end()), id);
         ranges.push(range.into_inner());
     }
     ranges.sort_unstable();
@@ -194,6 +196,48 @@ fn modulo_routing_matches_kafka() {
         let id = view.partition_for(&topic(), Some(key.as_bytes()), || 0).expect("a partition");
         assert_eq!(view.partitions[&id].number, (hash & i32::MAX).unsigned_abs() % 997, "{key}");
     }
+}
+
+#[test]
+fn new_topics_get_modulo_routing_from_level_11_and_stored_ones_keep_theirs() {
+    let name = |name: &str| -> TopicName { name.parse().expect("a valid name") };
+    let configure = |view: &mut View, topic: &str| {
+        let patch = ConfigPatch { partitions: Some(2), ..ConfigPatch::default() };
+        apply(view, &Change::ConfigureTopic { name: name(topic), patch, reset: false });
+        view.routing(&name(topic))
+    };
+    let mut view = view_of(1);
+    assert_eq!(configure(&mut view, "old"), Routing::Range);
+    apply(&mut view, &Change::Raise { level: SAFE_DEFAULTS_LEVEL });
+    assert_eq!(configure(&mut view, "old"), Routing::Range);
+    assert_eq!(configure(&mut view, "new"), Routing::Modulo);
+    assert_eq!(configure(&mut view, "_dead.new"), Routing::Range);
+
+    let topics = ["output", "copy"].map(|topic| (name(topic), TopicConfig::default())).into();
+    let updates = vec![WriteMode::Mirror(1).to_update(&name("copy"))];
+    let change = CatalogChange { updates, topics };
+    let basis = view.catalog_revision();
+    apply(&mut view, &Change::Catalog { basis, change, asked: None });
+    assert_eq!(view.routing(&name("output")), Routing::Modulo);
+    assert_eq!(view.write_mode(&name("copy")), WriteMode::Mirror(1));
+    assert_eq!(view.routing(&name("copy")), Routing::Range);
+}
+
+#[test]
+fn modulo_topic_grows_again_only_after_its_moves() {
+    let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
+    let mut view = view_with(config, Routing::Modulo);
+    apply(&mut view, &Change::Raise { level: SAFE_DEFAULTS_LEVEL });
+    let moves = begin(&mut view, Resize::Grow { partitions: 4 }).expect("it can grow");
+    assert_eq!(moves.iter().map(|one| (one.from, one.to)).collect::<Vec<_>>(), [(0, 2), (1, 3)]);
+    assert_eq!(View::restore(&view.snapshot()).expect("a snapshot").range_moves(&topic()), moves);
+    for donor in 0..2 {
+        let refused = view.plan_resize(&topic(), &Resize::Grow { partitions: 5 });
+        assert_eq!(refused, Err(Refused::Resize(ResizeError::Moving(topic(), donor))));
+        let transfer = view.transfer_from(&topic(), donor).expect("a pending move");
+        apply(&mut view, &Change::SwitchRange(transfer));
+    }
+    assert_eq!(begin(&mut view, Resize::Grow { partitions: 5 }).map(|moves| moves.len()), Ok(4));
 }
 
 #[test]

@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use sprawl_core::broker::command::{Command, RangeCommand};
 use sprawl_core::broker::log::Record;
+use sprawl_core::cluster::topic::Routing;
 use sprawl_core::ids::TopicName;
 use sprawl_core::key_order::{KeyOrder, Prerequisite};
 use tokio::time::{sleep, timeout};
@@ -29,15 +30,20 @@ type OrderedPage = (SourcePage, Vec<Prerequisite>);
 
 impl Mirrors {
     /// As the source, ends each page at its next barrier. Leaves out a page whose barriers cannot
-    /// be read.
+    /// be read. Without `knows_growths`, the mirror cannot take the barriers of modulo topics.
     pub(crate) async fn order_pages(
         &self,
         positions: Vec<ReadPosition>,
         pages: Vec<Option<SourcePage>>,
+        knows_growths: bool,
     ) -> Vec<Option<OrderedPage>> {
         let mut all = Vec::new();
         for (position, page) in positions.into_iter().zip(pages) {
+            let is_modulo = self.service.view().routing(&position.0) == Routing::Modulo;
             all.push(async move {
+                if is_modulo && !knows_growths {
+                    return Some((page?, Vec::new()));
+                }
                 let ordered = timeout(READ_TIMEOUT, self.order_page(position, page?)).await.ok()?;
                 if ordered.is_none() {
                     sleep(FAILURE_PAUSE).await;

@@ -21,7 +21,7 @@ use sprawl_core::cluster::access::{Action, Traffic};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
 use sprawl_core::key_order::Prerequisite;
-use sprawl_core::level::{CHAINS_LEVEL, PACKS_LEVEL};
+use sprawl_core::level::{CHAINS_LEVEL, PACKS_LEVEL, SAFE_DEFAULTS_LEVEL};
 use sprawl_server_service::memory::MIRRORS;
 use sprawl_server_service::owners::RECHECK_INTERVAL;
 use sprawl_server_service::{ServiceError, response};
@@ -142,6 +142,7 @@ async fn fetch(
         positions: asked.iter().map(position).collect(),
         packs: level >= PACKS_LEVEL,
         barriers: level >= CHAINS_LEVEL,
+        growths: level >= SAFE_DEFAULTS_LEVEL,
         ..Default::default()
     };
     // The source sends at least one message, however small the grant is.

@@ -55,6 +55,10 @@ pub struct SourceRequest {
     /// Whether the mirror keeps the order of keys across splits and merges, for `fetch`.
     #[serde(default)]
     pub(crate) barriers: bool,
+    /// Whether it also keeps that order when a topic with `modulo` routing grows, for `list` and
+    /// `fetch`.
+    #[serde(default)]
+    pub(crate) growths: bool,
 }
 
 /// The information that a mirror asks for.

@@ -13,12 +13,13 @@ use futures_util::future::{join_all, select_all};
 use futures_util::{StreamExt as _, stream};
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::layout::Layout;
 use sprawl_core::cluster::metadata::{
     CatalogChange, SettingKey, SettingScope, SettingUpdate, SettingValue, View, WriteMode,
 };
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::topic::{Topic, dead_letters};
-use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
+use sprawl_core::ids::{NUMBER_MAX, Offset, SettingName, TopicName};
 use sprawl_core::key_order::KeyOrder;
 use sprawl_core::level::{PACKS_LEVEL, SWITCHOVER_LEVEL};
 use sprawl_core::small_limits::Limit;
@@ -75,7 +76,7 @@ impl Mirrors {
             SourceAction::Fetch if request.barriers => {
                 let pages = self.fetch_for_mirror(caller, request).await?;
                 let positions = self.readable(caller, &request.positions, FETCH_PARTITIONS_MAX)?;
-                ReplyBody::OrderedPages(self.order_pages(positions, pages).await)
+                ReplyBody::OrderedPages(self.order_pages(positions, pages, request.growths).await)
             }
             SourceAction::Fetch => ReplyBody::Pages(self.fetch_for_mirror(caller, request).await?),
             SourceAction::Lag => {
@@ -194,7 +195,7 @@ impl Mirrors {
         let describe = |topic: Arc<Topic>| SourceTopic {
             name: topic.name.clone(),
             config: topic.config.clone(),
-            settings: crate::topics::copied_settings(view, &topic.name),
+            settings: offered_settings(view, &topic.name, request),
             partitions: topic.partitions.iter().map(|range| range.partition).collect(),
         };
         let topics =
@@ -436,4 +437,19 @@ fn plan_seal(
 pub(crate) fn sealed_by_key(topic: &TopicName) -> SettingKey {
     let name = SEALED_BY.parse().expect("a valid setting name");
     SettingKey { scope: SettingScope::Topic(topic.clone()), name }
+}
+
+/// Returns the settings of a topic in a form that the asking mirror can store.
+fn offered_settings(
+    view: &View,
+    topic: &TopicName,
+    request: &SourceRequest,
+) -> Vec<(SettingName, SettingValue)> {
+    let mut settings = crate::topics::copied_settings(view, topic);
+    for (_, value) in &mut settings {
+        if matches!(value, SettingValue::Layout(Layout::Grown(_))) && !request.growths {
+            *value = SettingValue::Layout(Layout::Modulo);
+        }
+    }
+    settings
 }

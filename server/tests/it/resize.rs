@@ -53,6 +53,7 @@ fn metric(at: &str, name: &str) -> u64 {
 fn keys_stay_in_order_and_deduplicated_through_growth_splits_and_merges() {
     let (_folder, node) = start();
     let at = &node.address;
+    send(at, "PUT", "/topics/t", r#"{"routing":"range"}"#);
     send(at, "POST", "/subscribe", r#"{"id":"s","topics":["t"]}"#);
     let publish = |round: usize| {
         let message = |key| {
@@ -103,9 +104,9 @@ fn keys_stay_in_order_and_deduplicated_through_growth_splits_and_merges() {
 fn rejected_changes_give_the_reason_and_change_nothing() {
     let (_folder, node) = start();
     let at = &node.address;
-    send(at, "PUT", "/topics/t", r#"{"partitions":4}"#);
+    send(at, "PUT", "/topics/t", r#"{"partitions":4,"routing":"range"}"#);
     send(at, "POST", "/topics/t/partitions/3/merge", "");
-    send(at, "PUT", "/topics/one", "{}");
+    send(at, "PUT", "/topics/one", r#"{"routing":"range"}"#);
     send(at, "PUT", "/topics/kafka", r#"{"partitions":2,"routing":"modulo"}"#);
     let before = settled(at, "the merge ends", |_| true);
     for (path, body, status, detail) in [
@@ -150,7 +151,7 @@ fn rejected_changes_give_the_reason_and_change_nothing() {
 fn compacted_topic_grows_only_with_modulo_routing() {
     let (_folder, node) = start();
     let at = &node.address;
-    send(at, "PUT", "/topics/ranged", "{}");
+    send(at, "PUT", "/topics/ranged", r#"{"routing":"range"}"#);
     for body in
         [r#"{"compaction":true,"partitions":2}"#, r#"{"compaction":true,"auto_split":true}"#]
     {
@@ -158,10 +159,99 @@ fn compacted_topic_grows_only_with_modulo_routing() {
     }
     send(at, "PUT", "/topics/t", r#"{"compaction":true,"routing":"modulo"}"#);
     send(at, "PUT", "/topics/t", r#"{"compaction":true,"partitions":3}"#);
-    let topic = describe(at);
+    let topic = settled(at, "the growth ends", |_| true);
     let shown = [&topic["routing"], &topic["moves"], &topic["partitions"][2]["key_range"]];
     assert_eq!(json!(shown), json!(["modulo", [], null]));
     assert_eq!(topic["partitions"][2]["partition"], 2);
+}
+
+#[test]
+fn every_way_to_create_a_topic_gives_modulo_routing_unless_it_needs_ranges() {
+    let (_folder, node) = start();
+    let at = &node.address;
+    send(at, "PUT", "/topics/put", "{}");
+    send(at, "POST", "/publish", r#"{"topic":"published","payload":"{\"n\":1}"}"#);
+    send(at, "POST", "/subscribe", r#"{"id":"s","topics":["subscribed"]}"#);
+    let job = r#"{"sql":"CREATE STREAM output AS SELECT n FROM published"}"#;
+    assert!(request(at, "POST", "/sql", job).status < 300);
+    send(at, "PUT", "/topics/splitting", r#"{"auto_split":true}"#);
+    let routing = |name| expect_ok(&get(at, &format!("/topics/{name}")))["routing"].take();
+    for name in ["put", "published", "subscribed", "output"] {
+        assert_eq!(routing(name), "modulo", "{name}");
+    }
+    assert_eq!(routing("splitting"), "range");
+}
+
+#[test]
+fn lower_default_retention_spares_modulo_topics_that_no_kafka_client_has_created() {
+    let (_folder, node) = start();
+    let at = &node.address;
+    send(at, "PUT", "/topics/named", r#"{"routing":"modulo"}"#);
+    send(at, "PUT", "/topics/put", "{}");
+    send(at, "POST", "/publish", r#"{"topic":"published","payload":"x"}"#);
+    send(at, "PATCH", "/cluster/defaults", r#"{"retention":"1h"}"#);
+    for name in ["named", "put", "published"] {
+        let topic = expect_ok(&get(at, &format!("/topics/{name}")));
+        assert_eq!(topic["config"]["retention"], 604_800.0, "{name}");
+    }
+}
+
+#[test]
+fn tombstone_after_growth_removes_the_old_value_and_is_delivered_once() {
+    let (_folder, node) = start();
+    let at = &node.address;
+    send(at, "PUT", "/topics/t", r#"{"partitions":2,"compaction":true}"#);
+    send(at, "POST", "/subscribe", r#"{"id":"s","topics":["t"]}"#);
+    let publish = |payload: &str| {
+        let message = |key| json!({"topic": "t", "key": format!("k{key}"), "payload": payload});
+        send(at, "POST", "/publish/batch", &Value::from_iter((0..KEYS).map(message)).to_string())
+    };
+    let old = publish("old");
+    send(at, "PATCH", "/topics/t", r#"{"partitions":3}"#);
+    settled(at, "the growth ends", |_| true);
+    let deleted = publish("");
+    publish("new");
+
+    let mut stored = vec![Vec::new(); KEYS];
+    let key_of = |message: &Value| -> usize {
+        message["key"].as_str().expect("a key")[1..].parse().expect("a number")
+    };
+    let payload_of = |message: &Value| message["payload"].as_str().unwrap_or_default().to_owned();
+    for partition in 0..3 {
+        let path = format!("/topics/t/partitions/{partition}/messages?offset=0&max=1000");
+        for message in expect_ok(&get(at, &path))["messages"].as_array().expect("messages") {
+            if deleted[key_of(message)]["partition"] != partition {
+                assert_eq!(old[key_of(message)]["partition"], partition, "{message}");
+                stored[key_of(message)].push(payload_of(message));
+            }
+        }
+    }
+    for key in (0..KEYS).filter(|key| old[*key]["partition"] != deleted[*key]["partition"]) {
+        assert_eq!(stored[key], ["old", ""], "the old partition of k{key}");
+    }
+
+    let mut received = vec![Vec::new(); KEYS];
+    eventually("all messages", || {
+        let page = expect_ok(&get(at, "/subscriptions/s/messages?max=1000&wait=1s"));
+        for message in page["messages"].as_array().expect("messages") {
+            received[key_of(message)].push(payload_of(message));
+            let ack = json!({"tokens": [message["ack_token"]]}).to_string();
+            send(at, "POST", "/subscriptions/s/ack", &ack);
+        }
+        received.iter().all(|all| all.last().is_some_and(|last| last == "new")).then_some(())
+    });
+    assert_eq!(received, vec![["old", "", "new"]; KEYS]);
+}
+
+#[test]
+fn table_of_a_job_cannot_grow() {
+    let (_folder, node) = start();
+    let at = &node.address;
+    send(at, "POST", "/publish", r#"{"topic":"input","payload":"{\"n\":1}"}"#);
+    let job = r#"{"sql":"CREATE TABLE t AS SELECT n, COUNT(*) AS total FROM input GROUP BY n"}"#;
+    assert!(request(at, "POST", "/sql", job).status < 300);
+    let grown = request(at, "PATCH", "/topics/t", r#"{"partitions":2}"#);
+    assert_problem(&grown, 409, "a job or a source writes it", "a table");
 }
 
 #[test]
@@ -169,6 +259,7 @@ fn compaction_after_a_split_is_refused_until_the_topic_is_purged() {
     let (_folder, node) = start();
     let at = &node.address;
     let enable = r#"{"compaction":true}"#;
+    send(at, "PUT", "/topics/t", r#"{"routing":"range"}"#);
     send(at, "POST", "/publish", r#"{"topic":"t","key":"k","payload":"old"}"#);
     send(at, "POST", "/topics/t/partitions/0/split", "");
     settled(at, "the split", |topic| topic["partitions"][1]["serving"] == true);

@@ -826,6 +826,12 @@ const KAFKA: &[Invariant] = &[
     // CreatePartitions fails for a compacted topic with `range` routing. Checked: shared-topics,
     // each attempt.
     safety("CompactedTopicIsNotResized"),
+    // Once a published tombstone is acknowledged, no partition has a value of its key, and only
+    // those that had one have a copy. Checked: shared-topics, each deletion.
+    safety("TombstoneFindsItsKey"),
+    // A subscription gets no copy of a tombstone from a partition that its key has left by growth.
+    // Checked: shared-topics, each pull.
+    safety("TombstoneCopyKeepsOrder"),
     // A tombstone that is the newest committed record of its key is read back, unless an object
     // store with a short local retention may have removed it. In the ageing world, it stays for a
     // day after compaction could first remove its value. Checked: shared-topics and ageing world,

@@ -88,7 +88,7 @@ fn busy_topic_splits_to_its_limit_and_merges_when_idle() {
     // Placement gives each of three single replicas its own node of four, so the balancer has
     // nothing to move.
     with_cluster(4, |nodes| {
-        nodes.client(0).put("/topics/t", &json!({"replication": 1})).ok();
+        nodes.client(0).put("/topics/t", &json!({"replication": 1, "routing": "range"})).ok();
         check_auto_split(nodes);
     });
 }
@@ -97,7 +97,7 @@ fn busy_topic_splits_to_its_limit_and_merges_when_idle() {
 fn busy_replicated_topic_splits_into_its_spare_partitions() {
     // These splits add no partition, so the cluster stays balanced.
     with_cluster(3, |nodes| {
-        nodes.client(0).put("/topics/t", &json!({"partitions": 3})).ok();
+        nodes.client(0).put("/topics/t", &json!({"partitions": 3, "routing": "range"})).ok();
         nodes.wait_until_balanced();
         for partition in [2, 1] {
             let path = format!("/topics/t/partitions/{partition}/merge");

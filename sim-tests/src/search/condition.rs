@@ -62,6 +62,7 @@ const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
     ("pipeline", |plan| plan.workload.pipeline.is_some()),
     ("upgrade", |plan| !plan.upgrades_ms.is_empty()),
     ("large-batches", |plan| plan.groups.as_ref().is_some_and(|one| one.large_batches > 0)),
+    ("modulo-growth", |plan| plan.groups.as_ref().is_some_and(|one| one.is_modulo)),
     ("tls-rollout", |plan| plan.security.as_ref().is_some_and(|one| one.rolls_out_tls)),
     ("coordinator-faults", |plan| plan.kafka.as_ref().is_some_and(|one| one.aimed_percent > 0)),
     ("session-faults", |plan| plan.mqtt.as_ref().is_some_and(|one| one.aimed_percent > 0)),

@@ -22,7 +22,7 @@ use crate::cluster::remote::Origin;
 use crate::ids::TopicName;
 use crate::level::{
     BACKUPS_LEVEL, CHAINS_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, MIRROR_CURSORS_LEVEL,
-    MIRRORS_LEVEL, OWNERS_LEVEL, QUEUES_LEVEL, SWITCHOVER_LEVEL, Versioned,
+    MIRRORS_LEVEL, OWNERS_LEVEL, QUEUES_LEVEL, SAFE_DEFAULTS_LEVEL, SWITCHOVER_LEVEL, Versioned,
 };
 pub(crate) use append::is_one_large_payload;
 pub use append::{APPEND_BATCH_BYTES_MAX, APPEND_BATCH_MESSAGES_MAX, AppendBatch, Appended};
@@ -37,7 +37,7 @@ pub use cut::{CutCommand, CutResponse};
 pub use failure::FailureReport;
 pub use load::{LoadProgress, LoadStep};
 pub use mirror::{MirrorCommand, MirrorCopy, MirrorEnd};
-pub use range::{RangeCommand, RangeResponse};
+pub use range::{PartitionContents, RangeCommand, RangeResponse};
 pub use task::{TaskCall, TaskReply};
 
 /// A command and the partition that executes it.
@@ -187,6 +187,7 @@ impl Versioned for Command {
                 SWITCHOVER_LEVEL
             }
             Self::Range(RangeCommand::Follow(_)) => CHAINS_LEVEL,
+            Self::Range(RangeCommand::ReadContents) => SAFE_DEFAULTS_LEVEL,
             Self::Marker(_) => KAFKA_LEVEL,
             Self::Failure(_) => QUEUES_LEVEL,
             Self::Mirror(MirrorCommand::Cursor { .. }) => MIRROR_CURSORS_LEVEL,
@@ -205,6 +206,7 @@ impl Versioned for CommandResponse {
     fn level(&self) -> u32 {
         match self {
             Self::Acks(_) | Self::Range(RangeResponse::Barriers(_)) => SWITCHOVER_LEVEL,
+            Self::Range(RangeResponse::Contents(_)) => SAFE_DEFAULTS_LEVEL,
             Self::Appended(_)
             | Self::Cursor(_)
             | Self::Range(_)

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::broker::log::{BarrierList, Cession, Inheritance};
 use crate::cluster::layout::Transfer;
-use crate::ids::{ChangeIndex, NAME_BYTES_MAX, SubscriptionId};
+use crate::ids::{ChangeIndex, NAME_BYTES_MAX, Offset, SubscriptionId};
 
 /// A step of a key range move. Every step may be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -25,6 +25,9 @@ pub enum RangeCommand {
     /// A job has written keys to the donor after their range moved. The receiver is to commit
     /// another barrier before the job continues there.
     Follow(Cession),
+    /// A node asks whether it must search the partition for a deleted key (rule V13). The leader
+    /// confirms that it still leads.
+    ReadContents,
 }
 
 /// The result of a [`RangeCommand`].
@@ -36,12 +39,29 @@ pub enum RangeResponse {
     Passed(Vec<SubscriptionId>),
     /// The committed barriers.
     Barriers(BarrierList),
+    /// A summary of the committed messages.
+    Contents(PartitionContents),
+}
+
+/// The committed messages of a partition. This is a stored form: add no fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct PartitionContents {
+    /// The first retained offset.
+    pub start: Offset,
+    /// The offset after the last one.
+    pub end: Offset,
+    /// Whether a Kafka producer may have written any, here or in the source of a mirror.
+    pub has_kafka_records: bool,
 }
 
 impl RangeCommand {
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Prepare(_) | Self::Acquire(..) | Self::ReadBarriers | Self::Follow(_) => 0,
+            Self::Prepare(_)
+            | Self::Acquire(..)
+            | Self::ReadBarriers
+            | Self::Follow(_)
+            | Self::ReadContents => 0,
             Self::CopyBarriers(_, list) => list.bytes(),
             Self::Inherit(_, inheritance) => inheritance.bytes(),
             Self::Passed(_, subscriptions) => subscriptions.len() * NAME_BYTES_MAX,

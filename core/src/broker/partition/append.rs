@@ -82,7 +82,7 @@ impl Partition {
         {
             // A dead letter is routed like a publish, so its retry follows a key range move.
             let slot = message.key.as_deref().map_or(*id, IdHash::of).slot();
-            self.check_slot(&filter, slot, &ctx.resources.view)?;
+            self.check_slot(&filter, message.key.as_deref(), slot, &ctx.resources.view)?;
             if let Some(original) = self.replica.state.dedup.find_inherited(*id) {
                 let appended = Appended { first: original.offset, duplicate: true };
                 ctx.respond(reply, Response::Command(CommandResponse::Appended(appended).into()));

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crate::broker::log::{Envelope, PRODUCERS_MAX};
 use crate::broker::request::slot;
-use crate::cluster::layout::PendingMove;
+use crate::cluster::layout::{MovedKeys, PendingMove};
 use crate::ids::ProducerId;
 use crate::time::Time;
 
@@ -27,6 +27,7 @@ pub(super) struct LateSequences(Vec<TrackedRange>);
 #[derive(Debug)]
 struct TrackedRange {
     pending: PendingMove,
+    keys: MovedKeys,
     until: Time,
     /// The highest number of each producer that this leader has appended in the range.
     latest: BTreeMap<ProducerId, u64>,
@@ -34,18 +35,16 @@ struct TrackedRange {
 
 impl LateSequences {
     /// Starts tracking the range of a move whose route has not switched yet.
-    pub(super) fn track(&mut self, pending: PendingMove, now: Time) {
+    pub(super) fn track(&mut self, pending: PendingMove, keys: MovedKeys, now: Time) {
         if self.0.iter().any(|one| one.pending == pending) {
             return;
         }
-        let first = pending.range.first;
-        let last = pending.range.last;
-        self.0.retain(|one| one.pending.range.last < first || last < one.pending.range.first);
+        self.0.retain(|one| !one.keys.may_overlap(&keys));
         if self.0.len() >= TRACKED_MAX {
             self.0.remove(0);
         }
         let until = now + TRACKED_DURATION;
-        self.0.push(TrackedRange { pending, until, latest: BTreeMap::new() });
+        self.0.push(TrackedRange { pending, keys, until, latest: BTreeMap::new() });
     }
 
     /// Whether the message is in a tracked range, and above its producer's latest in that range.
@@ -70,8 +69,7 @@ impl LateSequences {
             return None;
         }
         let slot = slot(envelope);
-        self.0
-            .iter()
-            .position(|one| (one.pending.range.first..=one.pending.range.last).contains(&slot))
+        let key = envelope.key.as_deref().map(str::as_bytes);
+        self.0.iter().position(|one| one.keys.contains(key, slot))
     }
 }

@@ -17,6 +17,7 @@ use crate::broker::request::{ReplyTo, Response};
 use crate::cluster::metadata::WriteMode;
 use crate::error::{AppendError, Refused};
 use crate::ids::{NUMBER_MAX, Offset, Source};
+use crate::stray_keys;
 use crate::time::WallTime;
 use crate::zoo::is_planted;
 
@@ -67,6 +68,10 @@ impl Partition {
         for entry in &entries {
             copied += entry.count();
             bytes += entry.len();
+        }
+        if self.replica.serving() && stray_keys::applies(&ctx.resources.view, &self.view.topic) {
+            // The copies do not show whether Kafka producers wrote them.
+            self.start_create_time_index(ctx);
         }
         let count = copy.until.0 - copy.from.0;
         let records =

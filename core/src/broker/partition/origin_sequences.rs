@@ -34,7 +34,8 @@ struct TrackedProducer {
 /// Returns the origin of a message that has a sequence number.
 pub(super) fn origin_of(view: &View, topic: &TopicName, envelope: &Envelope) -> Option<u32> {
     envelope.sequence.as_ref()?;
-    Some(view.partitions.get(&view.initial_partition(topic, slot(envelope))?)?.number)
+    let key = envelope.key.as_deref().map(str::as_bytes);
+    Some(view.partitions.get(&view.origin_partition(topic, key, || slot(envelope))?)?.number)
 }
 
 impl OriginSequences {

@@ -76,12 +76,7 @@ impl Partition {
             return ctx.refuse(reply, self.not_serving());
         }
         let ProducerBatch { source, messages, producer, is_transactional, needs_replicas } = batch;
-        if self.replica.state.create_times.is_none()
-            && ctx.may_write()
-            && !std::mem::replace(&mut self.producer_records.has_started_index, true)
-        {
-            self.write_control_records(vec![ControlRecord::IndexCreateTimes], ctx);
-        }
+        self.start_create_time_index(ctx);
         let producer =
             if is_transactional || !is_planted("producer-id-ignored") { producer } else { None };
         let writer = producer.map(|(producer, sequence)| self.writer_of(producer, sequence));
@@ -96,6 +91,17 @@ impl Partition {
         let batch =
             AppendBatch { source, messages, writer, expected_offset: None, leader_epoch: None };
         self.append_batch(reply, batch, options, ctx);
+    }
+
+    /// Starts the index of create times before the partition's first Kafka record. The index also
+    /// shows that a producer may have put a key into another partition than its own (rule V13).
+    pub(super) fn start_create_time_index(&mut self, ctx: &mut Context<'_>) {
+        if self.replica.state.create_times.is_none()
+            && ctx.may_write()
+            && !std::mem::replace(&mut self.producer_records.has_started_index, true)
+        {
+            self.write_control_records(vec![ControlRecord::IndexCreateTimes], ctx);
+        }
     }
 
     /// Describes the Kafka producers, if this replica serves the partition.

@@ -170,7 +170,8 @@ impl Partition {
         // If key ranges have moved, the key may belong elsewhere, or the original of a retry may be
         // in the partition that had the key before.
         if let Some(filter) = filter {
-            self.check_slot(filter, slot(&draft.envelope), &ctx.resources.view)?;
+            let key = draft.envelope.key.as_deref().map(str::as_bytes);
+            self.check_slot(filter, key, slot(&draft.envelope), &ctx.resources.view)?;
             if let Some(Original { partition, offset }) = self.find_moved(id, &draft.envelope)? {
                 let original = PendingPublish {
                     reply,

@@ -27,6 +27,7 @@ use crate::broker::redrive::{Marks, Period};
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, EntryIndex, Offset, SubscriptionId};
 use crate::small_limits::Limit;
+use crate::stray_keys::is_redundant_copy;
 use crate::zoo::is_planted;
 
 /// The request header that limits an expected offset to the message's key. Its value is the number
@@ -76,7 +77,8 @@ impl Partition {
         ctx: &Context<'_>,
     ) -> Vec<Offset> {
         let is_skipped = |one: &mut Record| {
-            is_for_other(one, Some(id.as_str())) && !self.may_replace_original(one)
+            is_for_other(one, Some(id.as_str()))
+                && (is_redundant_copy(one) || !self.may_replace_original(one))
         };
         let mut taken: Vec<Record> = records.extract_if(.., is_skipped).collect();
         let marks = self.redriven(ctx);

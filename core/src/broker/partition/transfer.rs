@@ -11,6 +11,9 @@
 //! 4. It sends `Acquire`, and the receiver commits `Acquired`.
 //! 5. It reports to control until the metadata routes the range to the receiver (rule V5).
 //!
+//! When a topic with modulo routing [grows](crate::cluster::growth), a donor has several receivers.
+//! It takes steps 1, 3 and 4 with one after the other, and the other steps once for all.
+//!
 //! Only `Ceded` is durable progress. Every later step is idempotent, and a new leader of the donor
 //! repeats them all. That leader's view is no older than its predecessor's, so it knows of the move
 //! too. A new leader accepts no publish before `Start` commits, because the end of its log may hold
@@ -28,13 +31,12 @@
 //! still accepts the range.
 
 use std::collections::VecDeque;
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::Partition;
 use super::late_sequences::LateSequences;
 use super::origin_sequences::OriginSequences;
-use crate::broker::command::{CommandResponse, RangeCommand, RangeResponse};
+use crate::broker::command::{CommandResponse, PartitionContents, RangeCommand, RangeResponse};
 use crate::broker::context::Context;
 use crate::broker::event::ShardEffect;
 use crate::broker::log::{
@@ -43,7 +45,7 @@ use crate::broker::log::{
 };
 use crate::broker::request::{ReplyTo, Response};
 use crate::cluster::event::Report;
-use crate::cluster::layout::Transfer;
+use crate::cluster::layout::{MovedKeys, Transfer};
 use crate::cluster::metadata::{View, WriteMode};
 use crate::error::{AppendError, Refused};
 use crate::ids::{EntryIndex, IdHash, RequestId};
@@ -53,7 +55,7 @@ use crate::time::Time;
 use crate::zoo::is_planted;
 
 /// The maximum number of ids that move with a range; the newest are chosen. The other half of the
-/// receiver's dedup window remains for its own newest ids.
+/// receiver's dedup window remains for its own newest ids. Several receivers share this number.
 const MOVED_IDS_MAX: usize = WINDOW_IDS_MAX / 2;
 /// The wait before the donor repeats a step that failed.
 const STEP_BACKOFF: Duration = Duration::from_millis(20);
@@ -78,7 +80,11 @@ pub(super) struct Transfers {
 #[derive(Debug)]
 struct Donation {
     transfer: Transfer,
+    /// The numbers of the partitions that get keys. There is at least one.
+    receivers: Vec<u32>,
     step: Step,
+    /// The number of this step's commands that the receivers have confirmed.
+    confirmed: usize,
     /// The command that awaits its response.
     call: Option<RequestId>,
     /// The time at which to repeat the step.
@@ -88,18 +94,35 @@ struct Donation {
 
 #[derive(Debug)]
 enum Step {
-    /// The receiver has yet to say that it is ready.
+    /// A receiver has yet to say that it is ready.
     Preparing,
     /// `Ceded` is appended, and not committed yet.
     Ceding,
-    /// The receiver has yet to confirm these commands. Once it has, the donor reports to control.
-    Sending(VecDeque<RangeCommand>),
+    /// Each receiver gets these commands. Once all have confirmed them, the donor reports to control.
+    Sending(Vec<RangeCommand>),
 }
 
 /// The slots for which a leader accepts publishes, in a topic whose ranges have moved (rule V3).
 pub(super) struct SlotFilter {
-    /// The slots that are still routed here, but that the partition has ceded.
-    ceded: Option<RangeInclusive<u64>>,
+    /// The keys that are still routed here, but that the partition has ceded.
+    ceded: Option<MovedKeys>,
+}
+
+impl Donation {
+    /// Returns the step's next command and its receiver, unless all are confirmed.
+    fn next_command(&self) -> Option<(u32, RangeCommand)> {
+        match &self.step {
+            Step::Preparing => {
+                let receiver = *self.receivers.get(self.confirmed)?;
+                Some((receiver, RangeCommand::Prepare(self.transfer.clone())))
+            }
+            Step::Ceding => None,
+            Step::Sending(commands) => {
+                let receiver = *self.receivers.get(self.confirmed / commands.len())?;
+                Some((receiver, commands[self.confirmed % commands.len()].clone()))
+            }
+        }
+    }
 }
 
 impl Transfers {
@@ -137,7 +160,7 @@ impl Partition {
                     || self.replica.state.ranges.cession_of(transfer).is_some()
             };
             let transfer = view.transfer_from(&self.view.topic, self.view.number).filter(is_ceded);
-            SlotFilter { ceded: transfer.map(|one| one.pending.range).map(|it| it.first..=it.last) }
+            SlotFilter { ceded: transfer.map(|one| view.moved_keys(&one)) }
         })
     }
 
@@ -145,6 +168,7 @@ impl Partition {
     pub(super) fn check_slot(
         &self,
         filter: &SlotFilter,
+        key: Option<&[u8]>,
         slot: u64,
         view: &View,
     ) -> Result<(), Refused> {
@@ -152,8 +176,9 @@ impl Partition {
             // The uncommitted end of the log may hold `Ceded`, or inherited ids.
             return Err(if self.view.frozen { Refused::Frozen } else { Refused::NotReady });
         }
-        let is_routed_here = view.partition_at(&self.view.topic, || slot) == Some(self.view.id);
-        let is_ceded = filter.ceded.as_ref().is_some_and(|range| range.contains(&slot));
+        let is_routed_here =
+            view.partition_for(&self.view.topic, key, || slot) == Some(self.view.id);
+        let is_ceded = filter.ceded.as_ref().is_some_and(|keys| keys.contains(key, slot));
         if is_routed_here && !is_ceded { Ok(()) } else { Err(Refused::NotReady) }
     }
 
@@ -199,30 +224,37 @@ impl Partition {
         };
         let known = self.transfers.donation.take().filter(|known| known.transfer == transfer);
         let mut donation = known.unwrap_or_else(|| {
-            let step = Step::Preparing;
-            Box::new(Donation { transfer, step, call: None, retry_at: None, started: now })
+            let mut receivers = ctx.resources.view.receivers_of(&transfer);
+            if is_planted("growth-skips-receivers") {
+                receivers.truncate(1);
+            }
+            Box::new(Donation {
+                transfer,
+                receivers,
+                step: Step::Preparing,
+                confirmed: 0,
+                call: None,
+                retry_at: None,
+                started: now,
+            })
         });
-        let transfer = &donation.transfer;
         if !matches!(donation.step, Step::Sending(_))
-            && let Some(cession) = self.replica.state.ranges.cession_of(transfer)
+            && let Some(cession) = self.replica.state.ranges.cession_of(&donation.transfer)
         {
-            donation.step = Step::Sending(self.commands_after(transfer, cession));
+            donation.step = Step::Sending(self.commands_after(&donation, cession, ctx));
+            donation.confirmed = 0;
+            // A late response to `Prepare` must not count as one to the first of these commands.
+            donation.call = None;
         }
         donation.retry_at.take_if(|at| *at <= now);
         if donation.call.is_none() && donation.retry_at.is_none() {
-            let command = match &donation.step {
-                Step::Preparing => Some(RangeCommand::Prepare(transfer.clone())),
-                Step::Ceding => None,
-                Step::Sending(commands) if commands.is_empty() => {
-                    ctx.effects.push(ShardEffect::Report(Report::RangeAcquired(transfer.clone())));
-                    donation.retry_at = Some(now + REPORT_INTERVAL);
-                    None
-                }
-                Step::Sending(commands) => commands.front().cloned(),
-            };
-            let calls = &mut ctx.resources.range_calls;
-            let to = transfer.pending.range.to;
-            donation.call = command.map(|command| calls.push(&self.view, to, command, now));
+            if let Some((to, command)) = donation.next_command() {
+                donation.call = Some(ctx.resources.range_calls.push(&self.view, to, command, now));
+            } else if matches!(donation.step, Step::Sending(_)) {
+                let report = Report::RangeAcquired(donation.transfer.clone());
+                ctx.effects.push(ShardEffect::Report(report));
+                donation.retry_at = Some(now + REPORT_INTERVAL);
+            }
         }
         self.transfers.donation = Some(donation);
     }
@@ -255,7 +287,10 @@ impl Partition {
         donation.call = None;
         let now = ctx.now.since_start;
         let is_done = result == Some(&RangeResponse::Done);
-        match &mut donation.step {
+        match donation.step {
+            Step::Preparing if is_done && donation.confirmed + 1 < donation.receivers.len() => {
+                donation.confirmed += 1;
+            }
             Step::Preparing if is_done && ctx.may_write() && !self.view.frozen => {
                 if ctx.resources.view.is_transferring(&donation.transfer) {
                     rare_branch("range-ceded", Some(self.view.id));
@@ -265,10 +300,12 @@ impl Partition {
                 }
             }
             Step::Preparing => {
+                // The receivers that were ready may not be so after a long wait.
+                donation.confirmed = 0;
                 let backoff = now.since(donation.started) / 4;
                 donation.retry_at = Some(now + backoff.clamp(STEP_BACKOFF, PREPARE_BACKOFF_MAX));
             }
-            Step::Sending(commands) if is_done => drop(commands.pop_front()),
+            Step::Sending(_) if is_done => donation.confirmed += 1,
             Step::Sending(_) | Step::Ceding => donation.retry_at = Some(now + STEP_BACKOFF),
         }
         self.advance_transfer(ctx);
@@ -290,6 +327,15 @@ impl Partition {
             RangeCommand::ReadBarriers => {
                 let list = RangeResponse::Barriers(self.replica.state.ranges.barrier_list());
                 return self.respond_fenced(reply, range_response(list), ctx);
+            }
+            RangeCommand::ReadContents => {
+                let state = &self.replica.state;
+                let contents = RangeResponse::Contents(PartitionContents {
+                    start: state.first_deliverable(),
+                    end: state.end,
+                    has_kafka_records: state.create_times.is_some(),
+                });
+                return self.respond_fenced(reply, range_response(contents), ctx);
             }
             RangeCommand::CopyBarriers(token, list) => self.copied_barriers(token, list, ctx),
             RangeCommand::Follow(cession) if self.replica.state.ranges.has_acquired(&cession) => {
@@ -318,7 +364,9 @@ impl Partition {
             RangeCommand::Acquire(transfer, cession) => {
                 self.check_receiver(&transfer, ctx).map(|()| {
                     (!self.replica.state.ranges.has_acquired(&cession)).then(|| {
-                        self.transfers.late_sequences.track(transfer.pending, ctx.now.since_start);
+                        let keys = ctx.resources.view.moved_keys(&transfer);
+                        let now = ctx.now.since_start;
+                        self.transfers.late_sequences.track(transfer.pending, keys, now);
                         RangeRecord::Acquired(cession)
                     })
                 })
@@ -358,10 +406,13 @@ impl Partition {
         }
     }
 
-    /// Checks that this partition's own view shows it as the receiver of the transfer.
+    /// Checks that this partition's own view shows it as a receiver of the transfer.
     fn check_receiver(&self, transfer: &Transfer, ctx: &Context<'_>) -> Result<(), Refused> {
-        let is_current =
-            transfer.receiver == self.view.id && ctx.resources.view.is_transferring(transfer);
+        let view = &ctx.resources.view;
+        let own = view.partition_number(&transfer.topic, self.view.number);
+        let is_current = view.is_transferring(transfer)
+            && own.is_some_and(|own| own.id == self.view.id)
+            && view.receivers_of(transfer).contains(&self.view.number);
         let has_room = self.transfers.committing.len() < Limit::CommittingMoves.get(COMMITTING_MAX)
             && !ctx.is_write_backlog_full();
         if is_current && has_room { Ok(()) } else { Err(Refused::NotReady) }
@@ -400,12 +451,29 @@ impl Partition {
     }
 
     /// Builds the commands that follow a committed `Ceded`.
-    fn commands_after(&self, transfer: &Transfer, cession: Cession) -> VecDeque<RangeCommand> {
+    fn commands_after(
+        &self,
+        donation: &Donation,
+        cession: Cession,
+        ctx: &Context<'_>,
+    ) -> Vec<RangeCommand> {
         let state = &self.replica.state;
-        let range = transfer.pending.range;
+        let transfer = &donation.transfer;
         let number = self.view.number as u16;
-        let ids = state.dedup.newest_in(range.first..=range.last, number);
-        let mut ids: Vec<MovedId> = ids.take(MOVED_IDS_MAX).collect();
+        let count_max = MOVED_IDS_MAX / donation.receivers.len();
+        let mut ids: Vec<MovedId> = match ctx.resources.view.moved_keys(transfer) {
+            MovedKeys::Slots(slots) => {
+                state.dedup.newest_in(slots, number).take(count_max).collect()
+            }
+            // The window does not know the keys of its ids, so every receiver gets the same ones.
+            // Those that other donors have just sent must not displace this partition's own.
+            MovedKeys::Remainder { .. } => {
+                let all = || state.dedup.newest_in(0..=u64::MAX, number);
+                let own = all().filter(|one| one.original.partition == number);
+                let inherited = all().filter(|one| one.original.partition != number);
+                own.chain(inherited).take(count_max).collect()
+            }
+        };
         ids.reverse();
         if is_planted("moved-ids-forgotten") {
             ids.clear();

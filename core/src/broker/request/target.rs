@@ -38,7 +38,8 @@ pub fn entry_partition(view: &View, message: &PublishRequest) -> Option<Partitio
     if !is_ordered || !view.has_moved_ranges(topic) {
         return None;
     }
-    view.initial_partition(topic, slot(&draft.envelope))
+    let key = draft.envelope.key.as_deref().map(str::as_bytes);
+    view.origin_partition(topic, key, || slot(&draft.envelope))
 }
 
 /// Returns the partition whose shard should receive a request; `None` if any shard will do.

@@ -65,7 +65,7 @@ impl Control {
             }
             let config = default_config(&name, &self.view);
             if config != self.view.topic_defaults(&name, None) {
-                effects.push(ControlEffect::Propose(Change::CreateTopic { name, config }));
+                effects.push(ControlEffect::Propose(self.view.default_creation(name, config)));
             }
         }
     }
@@ -156,7 +156,7 @@ impl Control {
 
 pub(super) fn propose_default_topic(name: TopicName, view: &View) -> ControlEffect {
     let config = default_config(&name, view);
-    ControlEffect::Propose(Change::CreateTopic { name, config })
+    ControlEffect::Propose(view.default_creation(name, config))
 }
 
 /// Returns the configuration of a topic that is created implicitly. Dead letters are kept at least

@@ -227,7 +227,9 @@ impl Control {
             self.committed_starts.remove_deleted(name, &self.view, &view);
         }
         self.set_view(view, now, effects);
-        if let Change::CreateTopic { name, .. } = change {
+        if let Change::CreateTopic { name, .. } | Change::CreateTopicWithSettings { name, .. } =
+            change
+        {
             self.creating.remove(name);
         }
         if let Change::Unsubscribe { id, .. } = change

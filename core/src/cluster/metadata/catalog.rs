@@ -97,7 +97,13 @@ impl View {
             if config.compaction && config.retention.is_none() {
                 next.adopt_for_rows(name);
             }
-            next.create_topic(name, config);
+            // A mirror has the routing of its source, which is range if the writes name none.
+            let (write_mode, _) = WriteMode::Writable.to_update(name);
+            if change.updates.iter().any(|(key, _)| *key == write_mode) {
+                next.create_topic(name, config);
+            } else {
+                next.create_with_default_routing(name, config);
+            }
             // Only the mirror's own changes repeat the topic's write mode.
             if change.updates.contains(&self.write_mode(name).to_update(name)) {
                 next.reconfigure_mirror(name, config);

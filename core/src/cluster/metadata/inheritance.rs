@@ -15,7 +15,7 @@ use super::{
 };
 use crate::cluster::subscription::DeliveryPatch;
 use crate::cluster::topic::{ConfigPatch, Routing, Topic, dead_letters};
-use crate::ids::{SubscriptionId, TopicName};
+use crate::ids::{SettingName, SubscriptionId, TopicName};
 use crate::level::{DEFAULTS_LEVEL, SAFE_DEFAULTS_LEVEL};
 use crate::time::WallTime;
 
@@ -91,7 +91,7 @@ impl View {
     /// Records that a new topic has marks for its own limits. A topic that is restored or mirrored
     /// has this record only if its source had it.
     pub(super) fn start_inheriting(&mut self, name: &TopicName) {
-        if self.level >= DEFAULTS_LEVEL && self.routing(name) == Routing::Modulo {
+        if self.level >= DEFAULTS_LEVEL && self.is_heir(name) {
             self.put_setting(inheritance_key(name), Some(SettingValue::Flag(true)));
         }
     }
@@ -114,9 +114,16 @@ impl View {
         }
     }
 
+    /// Whether a Kafka client has created the topic. Below level 11, any request that named modulo
+    /// routing counted as one.
+    fn is_heir(&self, name: &TopicName) -> bool {
+        let inherits = self.settings.get(&inheritance_key(name)).map(|value| &**value);
+        self.routing(name) == Routing::Modulo && inherits != Some(&SettingValue::Flag(false))
+    }
+
     fn follows_defaults(&self, topic: &Topic) -> bool {
         // A mirror has the settings of its source.
-        self.routing(&topic.name) == Routing::Modulo
+        self.is_heir(&topic.name)
             && self.write_mode(&topic.name) == WriteMode::Writable
             && !topic.name.is_internal()
     }
@@ -231,9 +238,18 @@ impl View {
     }
 }
 
+/// Returns the setting of a modulo topic that no Kafka client has created. Such a topic keeps its
+/// settings, so that a lower default retention deletes none of its messages.
+pub(super) fn not_inheriting() -> (SettingName, SettingValue) {
+    (inheritance_name(), SettingValue::Flag(false))
+}
+
+fn inheritance_name() -> SettingName {
+    "inherits".parse().expect("a valid name")
+}
+
 fn inheritance_key(topic: &TopicName) -> SettingKey {
-    let name = "inherits".parse().expect("a valid name");
-    SettingKey { scope: SettingScope::Topic(topic.clone()), name }
+    SettingKey { scope: SettingScope::Topic(topic.clone()), name: inheritance_name() }
 }
 
 pub(super) fn config_key(topic: &TopicName, config: &str) -> SettingKey {

@@ -242,17 +242,6 @@ impl View {
         }
     }
 
-    /// Returns the partition of `topic` whose key-hash range contains `slot`. Computing `slot`
-    /// requires hashing, so it is called only if the topic has more than one partition.
-    #[must_use]
-    pub fn partition_at(
-        &self,
-        topic: &TopicName,
-        slot: impl FnOnce() -> u64,
-    ) -> Option<PartitionId> {
-        self.partition_for(topic, None, slot)
-    }
-
     /// Returns the partition of `topic` with this number.
     #[must_use]
     pub fn partition_number(&self, topic: &TopicName, number: u32) -> Option<&Arc<Partition>> {

@@ -8,13 +8,16 @@ use std::sync::Arc;
 
 use imbl::ordmap::DiffItem;
 
+use super::inheritance::not_inheriting;
 use super::{Change, Requester, SettingKey, SettingScope, SettingValue, View, WriteMode};
-use crate::cluster::layout::{Layout, PendingMove, RangeTable, Transfer, modulo_partition};
+use crate::cluster::growth::{Growth, modulo_hash, receivers, remainder};
+use crate::cluster::layout::{KeyOwners, Layout, MovedKeys, PendingMove, RangeTable, Transfer};
 use crate::cluster::topic::{
     KeyRange, PARTITIONS_MAX, RangeMove, Resize, Routing, Topic, TopicConfig,
 };
 use crate::error::{AppendError, Refused, ResizeError};
 use crate::ids::{PartitionId, SettingName, TopicName};
+use crate::level::SAFE_DEFAULTS_LEVEL;
 
 /// The name of the setting that holds a topic's layout.
 const LAYOUT: &str = "layout";
@@ -38,29 +41,44 @@ impl View {
         if let [only] = ranges {
             return Some(only.partition);
         }
-        let number = match (self.layout(topic), key) {
-            (None, _) => initial_owner(ranges, slot())?,
-            (Some(Layout::Ranges(table)), _) => table.owner(slot())? as usize,
-            (Some(Layout::Modulo), Some(key)) => {
-                modulo_partition(key, ranges.len() as u32) as usize
-            }
-            (Some(Layout::Modulo), None) => (slot() % ranges.len() as u64) as usize,
+        let count = ranges.len() as u32;
+        let number = match self.layout(topic) {
+            None => initial_owner(ranges, slot())?,
+            Some(Layout::Ranges(table)) => table.owner(slot())? as usize,
+            Some(Layout::Modulo) => remainder(modulo_hash(key, slot), count) as usize,
+            Some(Layout::Grown(growth)) => growth.owner(modulo_hash(key, slot), count) as usize,
         };
         Some(ranges.get(number)?.partition)
     }
 
-    /// Returns the partition that had `slot` when the topic was created.
+    /// Returns the partition that had a message's key or slot before the topic's first move.
     #[must_use]
-    pub fn initial_partition(&self, topic: &TopicName, slot: u64) -> Option<PartitionId> {
+    pub fn origin_partition(
+        &self,
+        topic: &TopicName,
+        key: Option<&[u8]>,
+        slot: impl FnOnce() -> u64,
+    ) -> Option<PartitionId> {
+        match self.layout(topic) {
+            None | Some(Layout::Ranges(_)) => self.initial_partition(topic, slot()),
+            Some(Layout::Modulo) => self.partition_for(topic, key, slot),
+            Some(Layout::Grown(growth)) => {
+                Some(self.partition_number(topic, growth.origin(modulo_hash(key, slot)))?.id)
+            }
+        }
+    }
+
+    /// Returns the partition that had `slot` when the topic was created.
+    fn initial_partition(&self, topic: &TopicName, slot: u64) -> Option<PartitionId> {
         let ranges = &self.topics.get(topic)?.partitions;
         Some(ranges.get(initial_owner(ranges, slot)?)?.partition)
     }
 
-    /// Returns the routing mode of a topic; the default if the topic does not exist.
+    /// Returns the routing mode of a topic; `Range` if the topic does not exist.
     #[must_use]
     pub fn routing(&self, topic: &TopicName) -> Routing {
         match self.layout(topic) {
-            Some(Layout::Modulo) => Routing::Modulo,
+            Some(Layout::Modulo | Layout::Grown(_)) => Routing::Modulo,
             Some(Layout::Ranges(_)) | None => Routing::Range,
         }
     }
@@ -72,7 +90,7 @@ impl View {
     #[must_use]
     pub fn key_range(&self, topic: &TopicName, number: u32) -> Option<RangeInclusive<u64>> {
         match self.layout(topic) {
-            Some(Layout::Modulo) => None,
+            Some(Layout::Modulo | Layout::Grown(_)) => None,
             Some(Layout::Ranges(table)) => table.range_of(number),
             None => {
                 let (own, later) =
@@ -97,16 +115,35 @@ impl View {
     }
 
     /// Returns the current owners of a topic's slots; `None` if it has no key ranges.
-    pub(crate) fn slot_owners(&self, topic: &TopicName) -> Option<RangeTable> {
+    fn slot_owners(&self, topic: &TopicName) -> Option<RangeTable> {
         let mut table = self.range_table(self.topics.get(topic)?);
         table.forget_moves();
         (self.routing(topic) == Routing::Range).then_some(table)
     }
 
-    /// Returns whether any key range of the topic has moved or is moving.
+    /// Returns the owners by which a task routes its results (rule V11). With modulo routing, they
+    /// change only when all moves of a growth are done.
+    pub(crate) fn key_owners(&self, topic: &TopicName) -> Option<KeyOwners> {
+        if let Some(table) = self.slot_owners(topic) {
+            return Some(KeyOwners::Ranges(table));
+        }
+        let count = self.topics.get(topic)?.partitions.len() as u32;
+        let unfinished = self.growth(topic).filter(|growth| !growth.moves().is_empty());
+        let owners = KeyOwners::Modulo(unfinished.map_or(count, Growth::before));
+        (self.level >= SAFE_DEFAULTS_LEVEL).then_some(owners)
+    }
+
+    /// Returns whether any keys of the topic have moved or are moving, so that it may have barriers.
     #[must_use]
     pub fn has_moved_ranges(&self, topic: &TopicName) -> bool {
-        matches!(self.layout(topic), Some(Layout::Ranges(_)))
+        matches!(self.layout(topic), Some(Layout::Ranges(_) | Layout::Grown(_)))
+    }
+
+    /// Returns whether the topic has more partitions than it was created with.
+    #[must_use]
+    pub fn has_added_partitions(&self, topic: &TopicName) -> bool {
+        let last = self.topics.get(topic).and_then(|topic| topic.partitions.last());
+        last.is_some_and(|last| last.slot == NO_INITIAL_RANGE)
     }
 
     /// Returns the topics whose layout was added or changed since the `old` view.
@@ -133,6 +170,28 @@ impl View {
     #[must_use]
     pub fn is_transferring(&self, transfer: &Transfer) -> bool {
         self.transfer_from(&transfer.topic, transfer.pending.range.from).as_ref() == Some(transfer)
+    }
+
+    /// Returns the keys that a current transfer moves.
+    pub(crate) fn moved_keys(&self, transfer: &Transfer) -> MovedKeys {
+        let RangeMove { from, first, last, .. } = transfer.pending.range;
+        match self.growth(&transfer.topic).zip(self.topics.get(&transfer.topic)) {
+            Some((growth, topic)) => {
+                let count = topic.partitions.len() as u32;
+                MovedKeys::Remainder { donor: from, before: growth.before(), count }
+            }
+            None => MovedKeys::Slots(first..=last),
+        }
+    }
+
+    /// Returns the numbers of the partitions that get keys from a current transfer.
+    pub(crate) fn receivers_of(&self, transfer: &Transfer) -> Vec<u32> {
+        match self.moved_keys(transfer) {
+            MovedKeys::Slots(_) => vec![transfer.pending.range.to],
+            MovedKeys::Remainder { donor, before, count } => {
+                receivers(donor, before, count).collect()
+            }
+        }
     }
 
     /// Returns the moves that a resize would start.
@@ -162,10 +221,9 @@ impl View {
             (Resize::Grow { partitions }, _) if partitions > PARTITIONS_MAX => {
                 return Err(too_many_partitions(name));
             }
-            (Resize::Grow { partitions }, routing)
-                if partitions == count || routing == Routing::Modulo =>
-            {
-                return Ok(Vec::new());
+            (Resize::Grow { partitions }, _) if partitions == count => return Ok(Vec::new()),
+            (Resize::Grow { partitions }, Routing::Modulo) => {
+                return self.plan_growth(name, count, partitions);
             }
             (_, Routing::Modulo) => return refuse(ResizeError::Modulo),
             (_, Routing::Range) if topic.config.compaction => {
@@ -212,10 +270,76 @@ impl View {
         }
     }
 
+    /// Returns the routing of a new topic for which no request names one.
+    #[must_use]
+    pub fn default_routing(&self, name: &TopicName) -> Routing {
+        if self.level < SAFE_DEFAULTS_LEVEL || name.is_system() {
+            Routing::Range
+        } else {
+            Routing::Modulo
+        }
+    }
+
+    /// Returns the change that creates a topic for which no request names a routing.
+    pub(in crate::cluster) fn default_creation(
+        &self,
+        name: TopicName,
+        config: TopicConfig,
+    ) -> Change {
+        let settings = self.default_routing_settings(&name);
+        if settings.is_empty() {
+            Change::CreateTopic { name, config }
+        } else {
+            Change::CreateTopicWithSettings { name, config, settings }
+        }
+    }
+
+    /// Creates a missing topic for which no request names a routing.
+    pub(super) fn create_with_default_routing(&mut self, name: &TopicName, config: &TopicConfig) {
+        if self.topics.contains_key(name) {
+            return;
+        }
+        self.create_topic(name, config);
+        let scope = SettingScope::Topic(name.clone());
+        if self.has_scope(&scope) {
+            for (name, value) in self.default_routing_settings(name) {
+                self.put_setting(SettingKey { scope: scope.clone(), name }, Some(value));
+            }
+        }
+    }
+
+    /// Returns the settings that give a new topic the default routing. It is stored, because a topic
+    /// without a layout has range routing.
+    fn default_routing_settings(&self, name: &TopicName) -> Vec<(SettingName, SettingValue)> {
+        match self.default_routing(name) {
+            Routing::Range => Vec::new(),
+            Routing::Modulo => {
+                vec![(layout_name(), SettingValue::Layout(Layout::Modulo)), not_inheriting()]
+            }
+        }
+    }
+
+    /// Plans the moves of a topic with modulo routing (rule V12).
+    fn plan_growth(
+        &self,
+        name: &TopicName,
+        before: u32,
+        count: u32,
+    ) -> Result<Vec<RangeMove>, Refused> {
+        if self.level < SAFE_DEFAULTS_LEVEL {
+            return Ok(Vec::new());
+        }
+        match self.pending_moves(name).first() {
+            Some(one) => Err(Refused::Resize(ResizeError::Moving(name.clone(), one.range.from))),
+            None => Ok(Growth::plan(before, count)),
+        }
+    }
+
     /// Returns the unfinished moves of a topic, each with the change that recorded it.
     pub(in crate::cluster) fn pending_moves(&self, topic: &TopicName) -> &[PendingMove] {
         match self.layout(topic) {
             Some(Layout::Ranges(table)) => table.moves(),
+            Some(Layout::Grown(growth)) => growth.moves(),
             Some(Layout::Modulo) | None => &[],
         }
     }
@@ -239,9 +363,7 @@ impl View {
             return;
         }
         if !moves.is_empty() {
-            let mut table = self.range_table(&self.topics[name]);
-            table.begin(&moves, self.version);
-            self.put_table(name, table);
+            self.begin_moves(name, &moves);
         }
         let count = match resize {
             Resize::Grow { partitions } => partitions,
@@ -252,27 +374,50 @@ impl View {
         self.add_partitions(name, count);
     }
 
-    /// Routes a moved range to its receiver (rule V5).
-    pub(super) fn switch_range(&mut self, transfer: &Transfer) {
-        if self.is_transferring(transfer) {
-            let mut table = self.range_table(&self.topics[&transfer.topic]);
-            table.switch(&transfer.pending);
-            self.put_table(&transfer.topic, table);
-        }
+    fn begin_moves(&mut self, name: &TopicName, moves: &[RangeMove]) {
+        let topic = &self.topics[name];
+        let layout = match self.routing(name) {
+            Routing::Range => {
+                let mut table = self.range_table(topic);
+                table.begin(moves, self.version);
+                Layout::Ranges(table)
+            }
+            Routing::Modulo => {
+                let before = topic.partitions.len() as u32;
+                Layout::Grown(Growth::begin(self.growth(name), before, moves, self.version))
+            }
+        };
+        self.put_layout(name, layout);
     }
 
-    /// Adapts the layout of a restored topic to this cluster. Drops a table that does not fit.
+    /// Routes moved keys to their receivers (rule V5).
+    pub(super) fn switch_range(&mut self, transfer: &Transfer) {
+        let layout = self.layout(&transfer.topic).filter(|_| self.is_transferring(transfer));
+        let Some(mut layout) = layout.cloned() else { return };
+        match &mut layout {
+            Layout::Ranges(table) => table.switch(&transfer.pending),
+            Layout::Grown(growth) => growth.switch(&transfer.pending),
+            Layout::Modulo => {}
+        }
+        self.put_layout(&transfer.topic, layout);
+    }
+
+    /// Adapts the layout of a restored topic to this cluster. Drops moves that do not fit.
     pub(super) fn adopt_layout(&mut self, name: &TopicName) {
-        let (Some(Layout::Ranges(table)), Some(topic)) = (self.layout(name), self.topics.get(name))
-        else {
-            return;
-        };
-        if table.is_valid(topic.partitions.len() as u32) {
-            let mut table = table.clone();
-            table.renew(self.version);
-            self.put_table(name, table);
-        } else {
-            self.put_setting(layout_key(name), None);
+        let Some(topic) = self.topics.get(name) else { return };
+        let count = topic.partitions.len() as u32;
+        match self.layout(name).cloned() {
+            Some(Layout::Ranges(mut table)) if table.is_valid(count) => {
+                table.renew(self.version);
+                self.put_layout(name, Layout::Ranges(table));
+            }
+            Some(Layout::Ranges(_)) => self.put_setting(layout_key(name), None),
+            Some(Layout::Grown(mut growth)) if growth.is_valid(count) => {
+                growth.renew(self.version);
+                self.put_layout(name, Layout::Grown(growth));
+            }
+            Some(Layout::Grown(_)) => self.put_layout(name, Layout::Modulo),
+            Some(Layout::Modulo) | None => {}
         }
     }
 
@@ -292,7 +437,12 @@ impl View {
     pub(super) fn check_layouts(&self) -> Result<(), String> {
         for name in self.layouts.keys() {
             let count = self.topics.get(name).map_or(0, |topic| topic.partitions.len() as u32);
-            if matches!(self.layout(name), Some(Layout::Ranges(table)) if !table.is_valid(count)) {
+            let is_valid = match self.layout(name) {
+                Some(Layout::Ranges(table)) => table.is_valid(count),
+                Some(Layout::Grown(growth)) => growth.is_valid(count),
+                Some(Layout::Modulo) | None => true,
+            };
+            if !is_valid {
                 return Err(format!("(12) the key ranges of topic '{name}' are inconsistent"));
             }
         }
@@ -304,15 +454,20 @@ impl View {
         Some(layout)
     }
 
+    fn growth(&self, topic: &TopicName) -> Option<&Growth> {
+        let Layout::Grown(growth) = self.layout(topic)? else { return None };
+        Some(growth)
+    }
+
     fn range_table(&self, topic: &Topic) -> RangeTable {
         match self.layout(&topic.name) {
             Some(Layout::Ranges(table)) => table.clone(),
-            Some(Layout::Modulo) | None => RangeTable::initial(topic),
+            Some(Layout::Modulo | Layout::Grown(_)) | None => RangeTable::initial(topic),
         }
     }
 
-    fn put_table(&mut self, name: &TopicName, table: RangeTable) {
-        self.put_setting(layout_key(name), Some(SettingValue::Layout(Layout::Ranges(table))));
+    fn put_layout(&mut self, name: &TopicName, layout: Layout) {
+        self.put_setting(layout_key(name), Some(SettingValue::Layout(layout)));
     }
 
     /// Raises the partition count of a topic to `count`, if it is lower.

@@ -15,7 +15,7 @@ use crate::cluster::layout::Layout;
 use crate::cluster::topic::TopicConfig;
 use crate::error::SettingsError;
 use crate::ids::{SettingName, SubscriptionId, TopicName};
-use crate::level::{GROUPS_LEVEL, SETTINGS_LEVEL, Versioned};
+use crate::level::{GROUPS_LEVEL, SAFE_DEFAULTS_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::limits::{CHANGE_SETTINGS_BYTES_MAX, SETTING_BYTES_MAX, SETTINGS_BYTES_MAX};
 use crate::wire;
 
@@ -75,7 +75,8 @@ impl Versioned for SettingValue {
     fn level(&self) -> u32 {
         match self {
             Self::Flag(_) | Self::Number(_) | Self::Text(_) | Self::Bytes(_) => SETTINGS_LEVEL,
-            Self::Layout(_) => GROUPS_LEVEL,
+            Self::Layout(Layout::Modulo | Layout::Ranges(_)) => GROUPS_LEVEL,
+            Self::Layout(Layout::Grown(_)) => SAFE_DEFAULTS_LEVEL,
             Self::Access(record) => record.level(),
         }
     }

@@ -215,7 +215,7 @@ impl View {
         for name in requested.patterns.iter().filter_map(TopicPattern::plain) {
             if requested.creatable.is_none_or(|names| names.contains(&name)) {
                 let config = self.topic_defaults(&name, None);
-                self.create_topic(&name, &config);
+                self.create_with_default_routing(&name, &config);
             }
         }
     }

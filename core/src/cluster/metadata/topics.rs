@@ -238,7 +238,7 @@ impl View {
             self.patched_config(name, patch)
         };
         let Some(topic) = self.topics.get(name) else {
-            return self.create_topic(name, &config);
+            return self.create_with_default_routing(name, &config);
         };
         if patch.partitions.is_some_and(|wanted| wanted as usize != topic.partitions.len()) {
             // The topic was created meanwhile with another partition count, so the request is

@@ -43,7 +43,7 @@ impl View {
     }
 
     /// Returns the settings that a mirror of this topic takes: all but the write mode, with the key
-    /// ranges as they are routed now.
+    /// ranges as they are routed now. A growth with modulo routing counts as done.
     #[must_use]
     pub fn mirrored_settings(&self, topic: &TopicName) -> Vec<(SettingName, SettingValue)> {
         let all = self.settings_of(SettingScope::Topic(topic.clone()));
@@ -51,6 +51,8 @@ impl View {
             let mut value = SettingValue::clone(value);
             if let SettingValue::Layout(Layout::Ranges(table)) = &mut value {
                 table.forget_moves();
+            } else if let SettingValue::Layout(Layout::Grown(growth)) = &mut value {
+                growth.forget_moves();
             }
             (key.name.clone(), value)
         };

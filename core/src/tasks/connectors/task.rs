@@ -172,9 +172,8 @@ impl ConnectorTask {
         let row = wire::encode(&ConnectorRow::ProgressV1(self.progress.clone()));
         ctx.put(PROGRESS_KEY, row).expect("a checked commit fits the step");
         for OutboxMessage { topic, message } in commit.messages {
-            let ranges = self.routes.get(&topic).and_then(|routes| routes.current.as_ref());
-            let owner =
-                message.key.as_deref().and_then(|key| ranges?.owner(IdHash::of(key).slot()));
+            let owners = self.routes.get(&topic).and_then(|routes| routes.current.as_ref());
+            let owner = message.key.as_deref().and_then(|key| owners?.owner(key));
             let number =
                 owner.unwrap_or_else(|| partition_number(&topic, &message, next_version, ctx.view));
             let to = TopicPartition { topic, number };

@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::definition::JobDefinition;
 use crate::broker::log::ExtendedMessage;
-use crate::cluster::layout::RangeTable;
+use crate::cluster::layout::KeyOwners;
 use crate::cluster::metadata::View;
 use crate::ids::{IdHash, TopicName};
 use crate::mqtt_topic::RETAIN;
@@ -40,7 +40,7 @@ pub(super) fn payload_bytes_max(view: &View, topic: &TopicName) -> usize {
 pub(super) fn by_destination(
     output: Output,
     definition: &JobDefinition,
-    routes: Option<&RangeTable>,
+    routes: Option<&KeyOwners>,
     view: &View,
 ) -> Vec<(TopicPartition, Vec<ExtendedMessage>)> {
     let results = output.results.into_iter().map(result_message);
@@ -56,7 +56,7 @@ pub(super) fn by_destination(
 pub(super) fn tombstones(
     keys: Vec<Bytes>,
     definition: &JobDefinition,
-    routes: Option<&RangeTable>,
+    routes: Option<&KeyOwners>,
     view: &View,
 ) -> Vec<(TopicPartition, Vec<ExtendedMessage>)> {
     let tombstone = |key| (ExtendedMessage { key: Some(key), ..Default::default() }, 0);
@@ -73,7 +73,7 @@ pub(super) fn created(row: &ResultRow) -> Option<WallTime> {
 fn route_output(
     messages: impl Iterator<Item = (ExtendedMessage, u32)>,
     definition: &JobDefinition,
-    routes: Option<&RangeTable>,
+    routes: Option<&KeyOwners>,
     view: &View,
 ) -> Vec<(TopicPartition, Vec<ExtendedMessage>)> {
     let is_retained = definition.plan.retains_for_mqtt();
@@ -91,7 +91,7 @@ fn route_output(
 fn route(
     messages: impl Iterator<Item = (ExtendedMessage, u32)>,
     topic: &TopicName,
-    routes: Option<&RangeTable>,
+    routes: Option<&KeyOwners>,
     view: &View,
 ) -> Vec<(TopicPartition, Vec<ExtendedMessage>)> {
     let count = view.topics.get(topic).map_or(1, |topic| topic.partitions.len() as u32);
@@ -103,7 +103,7 @@ fn route(
             }
             let slot = || IdHash::of(key).slot();
             match routes {
-                Some(routes) => routes.owner(slot()),
+                Some(routes) => routes.owner(key),
                 None => {
                     Some(view.partitions.get(&view.partition_for(topic, Some(key), slot)?)?.number)
                 }

@@ -1,4 +1,4 @@
-//! The key ranges by which a task routes its results, and their change after a move (rule V11).
+//! The owners of keys by which a task routes its results, and their change after a move (rule V11).
 //!
 //! An append ignores ranges, so results may reach a donor after it has ceded their keys. The task
 //! therefore keeps its routes until its outbox is empty, and gives each receiver another barrier.
@@ -13,7 +13,7 @@ use super::rows;
 use crate::broker::command::RangeCommand;
 use crate::broker::log::Cession;
 use crate::broker::request::Response;
-use crate::cluster::layout::RangeTable;
+use crate::cluster::layout::KeyOwners;
 use crate::ids::{Offset, RequestId, TopicName};
 use crate::key_order::{barriers_in, end_request, range_request};
 use crate::level::CHAINS_LEVEL;
@@ -24,10 +24,10 @@ use crate::zoo::is_planted;
 /// The routes to an output topic of a job or a connector.
 #[derive(Debug, Default)]
 pub(in crate::tasks) struct Routes {
-    /// The ranges in use. Without them, a result goes where the view would send a publish.
-    pub(in crate::tasks) current: Option<RangeTable>,
-    /// The ranges of the view.
-    wanted: Option<RangeTable>,
+    /// The owners in use. Without them, a result goes where the view would send a publish.
+    pub(in crate::tasks) current: Option<KeyOwners>,
+    /// The owners in the view.
+    wanted: Option<KeyOwners>,
     /// The donors and receivers between which a barrier is missing.
     moves: Vec<(u32, u32)>,
     step: Step,
@@ -57,14 +57,23 @@ impl Routes {
 
     pub(in crate::tasks) fn on_view(&mut self, topic: &TopicName, ctx: &TaskContext<'_>) {
         let is_kept = ctx.view.level >= CHAINS_LEVEL && !is_planted("job-output-ignores-move");
-        let wanted = if is_kept { ctx.view.slot_owners(topic) } else { None };
+        let wanted = if is_kept { ctx.view.key_owners(topic) } else { None };
         if wanted == self.wanted {
             return;
         }
         // The stored routes may be those of a deleted topic of the same name.
         let count = ctx.view.topics.get(topic).map_or(0, |found| found.partitions.len() as u32);
-        let stored = rows::read::<RangeTable>(&self.key(), ctx)
-            .filter(|stored| ctx.view.has_moved_ranges(topic) && stored.is_valid(count));
+        let stored = match wanted {
+            Some(KeyOwners::Ranges(_)) => {
+                rows::read(&self.key(rows::ROUTES), ctx).map(KeyOwners::Ranges)
+            }
+            Some(KeyOwners::Modulo(_)) => {
+                rows::read(&self.key(rows::MODULO_ROUTES), ctx).map(KeyOwners::Modulo)
+            }
+            None => None,
+        };
+        let stored =
+            stored.filter(|stored| ctx.view.has_moved_ranges(topic) && stored.is_valid(count));
         let moves = stored.iter().zip(&wanted).flat_map(|(old, new)| old.changes_to(new)).collect();
         *self = Self { wanted, moves, suffix: self.suffix.clone(), ..Self::default() };
     }
@@ -87,7 +96,11 @@ impl Routes {
             }
         }
         if let (None, Some(wanted)) = (&self.current, &self.wanted) {
-            if ctx.put(&self.key(), wire::encode(wanted)).is_err() {
+            let (prefix, row) = match wanted {
+                KeyOwners::Ranges(table) => (rows::ROUTES, wire::encode(table)),
+                KeyOwners::Modulo(count) => (rows::MODULO_ROUTES, wire::encode(count)),
+            };
+            if ctx.put(&self.key(prefix), row).is_err() {
                 return false;
             }
             self.current = Some(wanted.clone());
@@ -99,8 +112,8 @@ impl Routes {
         !self.moves.is_empty()
     }
 
-    fn key(&self) -> Vec<u8> {
-        [rows::ROUTES, self.suffix.as_slice()].concat()
+    fn key(&self, prefix: &[u8]) -> Vec<u8> {
+        [prefix, self.suffix.as_slice()].concat()
     }
 
     fn step_after(&mut self, donor: u32, response: &Response) -> Option<Step> {

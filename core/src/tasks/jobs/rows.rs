@@ -19,6 +19,8 @@ pub(super) const PROJECTION: &[u8] = b"P";
 pub(super) const LEFTOVER: &[u8] = b"L";
 /// The key ranges by which results are routed.
 pub(super) const ROUTES: &[u8] = b"O";
+/// The partition count by which results are routed, with modulo routing. It needs level 11.
+pub(super) const MODULO_ROUTES: &[u8] = b"M";
 /// The newest result of a lane, by the lane's input.
 pub(super) const SAMPLE: &[u8] = b"S";
 /// The same for the lane's newest input row, as if WHERE had kept it.

@@ -2,6 +2,7 @@
 //! change.
 
 mod dead_letters;
+mod growth;
 mod random;
 
 use std::time::Duration;

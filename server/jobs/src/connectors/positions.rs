@@ -10,8 +10,8 @@
 //!
 //! # F7b. A moved key range waits for its donor
 //!
-//! A batch ends at a barrier (V7) until the sink has written the donor's earlier messages. Modulo
-//! routing has no barriers, so there the added partitions wait for all older ones.
+//! A batch ends at a barrier (V7) until the sink has written the donor's earlier messages. A modulo
+//! topic that grew below level 11 has no barriers, so its added partitions wait for all older ones.
 //!
 //! *Without it:* a lagging sink writes a key's new value from the new partition, then its old value
 //! from the old one.

@@ -16,3 +16,4 @@ mod redrive_search;
 pub mod settle;
 pub mod start_position;
 pub mod subscriptions;
+pub(crate) mod tombstones;

@@ -189,7 +189,8 @@ impl RecencySearch {
 }
 
 /// For a topic with modulo routing that has grown, returns the offset in each partition from which
-/// no key has moved. Growth leaves no barrier, but precedes every message of the last partition.
+/// no key has moved. Kafka producers move keys at their own time, so no barrier marks it. The growth
+/// precedes every message of the last partition.
 async fn settled_offsets(
     service: &Service,
     topic: &TopicName,
@@ -197,9 +198,7 @@ async fn settled_offsets(
     let last = service.partition_count(topic).saturating_sub(1);
     let view = service.view();
     let mut offsets = BTreeMap::new();
-    let last_id = view.partition_number(topic, last).map(|partition| partition.id);
-    if view.routing(topic) != Routing::Modulo || view.initial_partition(topic, u64::MAX) == last_id
-    {
+    if view.routing(topic) != Routing::Modulo || !view.has_added_partitions(topic) {
         return Ok(offsets);
     }
     let oldest = peek(service, topic, last, FetchFrom::Offset(Offset(0))).await?;

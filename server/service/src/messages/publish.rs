@@ -223,8 +223,10 @@ impl Service {
         // Nothing may wait between the schema check and this request. Front ends rely on that to
         // enqueue the messages of a connection in order.
         let spans = self.trace_publishes(caller, std::slice::from_mut(&mut request));
+        let tombstones = self.tombstones_among(std::slice::from_ref(&request));
         let response = self.request(Request::Publish(request), Duration::ZERO).await;
-        let result = response::published(response);
+        let mut result = response::published(response);
+        self.copy_tombstones(tombstones, std::slice::from_mut(&mut result)).await;
         spans.end(std::slice::from_ref(&result));
 
         // The charge is refunded only if the message was certainly not stored.

@@ -120,8 +120,10 @@ impl Service {
             items.retain(|item| !charge.rejected.contains_key(&item.topic));
         }
         let spans = self.trace_publishes(caller, &mut items);
+        let tombstones = self.tombstones_among(&items);
         let responses = self.submit_batch(items).await;
-        let results: Vec<_> = responses.into_iter().map(response::published).collect();
+        let mut results: Vec<_> = responses.into_iter().map(response::published).collect();
+        self.copy_tombstones(tombstones, &mut results).await;
         spans.end(&results);
         self.settle_writes(charge, results.iter().map(|result| result.as_ref().err()));
         if rejections.is_empty() {

@@ -5,9 +5,12 @@ use std::time::Duration;
 
 use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
+use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::topic::{RangeMove, Resize};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::TopicName;
+use sprawl_core::tasks::connectors::SourceTable;
+use sprawl_core::tasks::jobs::JobDefinition;
 use tokio::time::{Instant, sleep};
 
 use crate::authorization::Need;
@@ -76,6 +79,7 @@ impl Service {
     ) -> Result<Vec<RangeMove>, ServiceError> {
         crate::audit::check_resizable(topic)?;
         self.await_first_level().await;
+        check_writer_follows_keys(&self.view(), topic)?;
         match self.control(ControlRequest::Resize { topic: topic.clone(), resize }).await {
             ControlResponse::Resized(moves) => {
                 let counter = match resize {
@@ -122,4 +126,19 @@ impl Service {
         let is_done = self.await_moves(topic, &moves).await;
         Ok(MoveOutcome { range, is_done, partitions: self.partition_count(topic) })
     }
+}
+
+/// Checks that no job or source writes the topic if it is compacted. Their tombstones go only to a
+/// key's current partition, so its old value would stay.
+fn check_writer_follows_keys(view: &View, topic: &TopicName) -> Result<(), ServiceError> {
+    let is_compacted = view.topics.get(topic).is_some_and(|found| found.config.compaction);
+    let has_writer =
+        JobDefinition::writer_of(view, topic).is_some() || SourceTable::find(view, topic).is_some();
+    if is_compacted && has_writer {
+        return Err(ServiceError::Conflict(format!(
+            "topic '{topic}' is compacted and a job or a source writes it, so its partitions \
+             cannot change: a deleted row would stay in its old partition"
+        )));
+    }
+    Ok(())
 }

@@ -24,8 +24,10 @@ use crate::{Caller, Service, ServiceError};
 /// The validated steps of a configure request, in order.
 pub struct TopicChange {
     name: TopicName,
-    /// The configuration and routing of a new topic, if the request names a routing.
+    /// The configuration and routing of a new topic, unless it gets the default routing.
     creation: Option<(TopicConfig, Routing)>,
+    /// The routing that the request names.
+    routing: Option<Routing>,
     growth: Option<Resize>,
     /// The configuration after the change.
     config: TopicConfig,
@@ -76,11 +78,13 @@ impl TopicChange {
         }
         let growth = grows_to.map(|partitions| Resize::Grow { partitions });
         let moves = growth.map(|growth| view.plan_resize(&name, &growth)).transpose()?;
+        // Only key ranges can split, so a new topic with `auto_split` gets them by default.
+        let needed_routing = named_routing.or(auto_split.is_some().then_some(Routing::Range));
         if auto_split.is_some() && routing == Routing::Modulo {
             return refuse(ResizeError::Modulo(name));
         }
         let moves_keys = auto_split.is_some() || moves.is_some_and(|moves| !moves.is_empty());
-        if moves_keys && config.compaction {
+        if moves_keys && config.compaction && routing == Routing::Range {
             return refuse(ResizeError::Compacted(name));
         }
         if auto_split.is_some() && view.level < GROUPS_LEVEL {
@@ -97,13 +101,17 @@ impl TopicChange {
             patch.partitions = None;
         }
         let creation = if existing.is_none() {
-            named_routing.map(|mode| (config.clone(), mode))
+            // A topic that is created with `CreateTopic` and modulo routing counts as a Kafka
+            // client's, and would follow a lower default retention.
+            let is_default = |mode| mode == Routing::Modulo && mode == view.default_routing(&name);
+            needed_routing.filter(|mode| !is_default(*mode)).map(|mode| (config.clone(), mode))
         } else {
             None
         };
         Ok(Self {
             name,
             creation,
+            routing: named_routing,
             growth,
             config,
             defaults: view.defaults(),
@@ -198,6 +206,11 @@ impl Service {
         let request = ControlRequest::ConfigureTopic { name: name.clone(), patch, reset: false };
         let configured = self.change_metadata(request).await;
         configured.map_err(|error| if has_begun { incomplete(&error) } else { error })?;
+        let routing = self.view().routing(&name);
+        if change.routing.is_some_and(|named| named != routing) {
+            // Another request has created the topic first.
+            return Err(Refused::Resize(ResizeError::RoutingFixed(name, routing.name())).into());
+        }
         // The view has the change above, and so every earlier change of the subject.
         let required = change.subject.and_then(|new| requirement_update(&self.view(), &name, new));
         let mut updates: Vec<_> =
@@ -229,7 +242,9 @@ impl Service {
     async fn check_compactable(&self, name: &TopicName) -> Result<(), ServiceError> {
         let view = self.view();
         let Some(topic) = view.topics.get(name) else { return Ok(()) };
-        if topic.config.compaction || !view.has_moved_ranges(name) {
+        // With modulo routing, tombstones follow a key into its former partitions (rule V13).
+        let has_ranges = view.routing(name) == Routing::Range;
+        if topic.config.compaction || !has_ranges || !view.has_moved_ranges(name) {
             return Ok(());
         }
         let ids: Vec<_> = topic.partitions.iter().map(|range| range.partition).collect();

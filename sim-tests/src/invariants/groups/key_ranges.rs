@@ -21,6 +21,8 @@ pub(crate) struct KeyedLog {
     /// The pending moves, each with whether its receiver has stored a message of the range.
     moves: Vec<(RangeMove, bool)>,
     pub(crate) finished_moves: u64,
+    /// Whether the topic has modulo routing, and so no ranges.
+    is_modulo: bool,
     /// The partition number and offset of each message, and its rank in the commit order.
     stored: BTreeMap<Bytes, (u32, Offset, usize)>,
     keys: BTreeMap<Position, String>,
@@ -53,10 +55,21 @@ impl KeyedLog {
             );
             findings.violated("RangesCoverSlots", detail);
         }
+        self.ranges = ranges;
+        self.on_moves(moves);
+    }
+
+    /// Takes the pending moves of a topic with modulo routing. The consumers' checks show whether
+    /// its keys change partitions in order.
+    pub(super) fn on_modulo_moves(&mut self, moves: Vec<RangeMove>) {
+        self.is_modulo = true;
+        self.on_moves(moves);
+    }
+
+    fn on_moves(&mut self, moves: Vec<RangeMove>) {
         let before = std::mem::take(&mut self.moves);
         self.finished_moves += before.iter().filter(|(one, _)| !moves.contains(one)).count() as u64;
         self.moves = moves.into_iter().map(|one| (one, before.contains(&(one, true)))).collect();
-        self.ranges = ranges;
     }
 
     pub(super) fn on_commit(
@@ -69,7 +82,7 @@ impl KeyedLog {
         let Ok(Body::Message(draft)) = record.body() else { return };
         let id = &draft.envelope.id;
         let offset = record.header().offset;
-        if !self.accept(number, slot(&draft.envelope)) {
+        if !self.is_modulo && !self.accept(number, slot(&draft.envelope)) {
             let Self { ranges, moves, .. } = self;
             let moves = moves.iter().map(|(RangeMove { from, to, first, last }, is_used)| {
                 let stored = if *is_used { "a message" } else { "nothing" };

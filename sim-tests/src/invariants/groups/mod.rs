@@ -18,6 +18,7 @@ use sprawl_core::broker::Shard;
 use sprawl_core::broker::event::ShardEffect;
 use sprawl_core::broker::log::Record;
 use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::topic::Routing;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
 use sprawl_core::tasks::TaskHost;
 
@@ -79,8 +80,13 @@ impl GroupHistory {
     pub(crate) fn on_view(&mut self, view: &Arc<View>, findings: &Findings) {
         if let Some(topic) = view.topics.keys().find(|topic| topic.as_str() == KEYED_TOPIC) {
             let numbers = 0..view.topics[topic].partitions.len() as u32;
-            let ranges = numbers.map(|number| view.key_ranges(topic, number)).collect();
-            self.keyed.on_ranges(ranges, view.range_moves(topic), findings);
+            match view.routing(topic) {
+                Routing::Range => {
+                    let ranges = numbers.map(|number| view.key_ranges(topic, number)).collect();
+                    self.keyed.on_ranges(ranges, view.range_moves(topic), findings);
+                }
+                Routing::Modulo => self.keyed.on_modulo_moves(view.range_moves(topic)),
+            }
         }
         self.view = view.clone();
     }

@@ -360,6 +360,34 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     cluster("barrier-ignored", "V7", "MoveKeepsKeyOrder", &["few-nodes", "groups"]),
     // A key range moves without its message ids.
     cluster("moved-ids-forgotten", "V4", "MoveKeepsDedup", &["few-nodes", "groups"]),
+    // Keys follow a higher partition count before their old partitions have ceded them.
+    cluster(
+        "growth-switches-at-once",
+        "V12",
+        "MoveKeepsKeyOrder",
+        &["few-nodes", "groups", "modulo-growth"],
+    ),
+    // A partition of a growing topic gives its barrier and its ids to only one of its receivers.
+    cluster(
+        "growth-skips-receivers",
+        "V12",
+        "MoveKeepsKeyOrder",
+        &["few-nodes", "groups", "modulo-growth"],
+    ),
+    // A published tombstone stays in its own partition, although another one has its key.
+    cluster(
+        "tombstone-misses-stray-key",
+        "V13",
+        "TombstoneFindsItsKey",
+        &["few-nodes", "shared-topics"],
+    ),
+    // A subscription gets the copy of a tombstone from the key's former partition.
+    cluster(
+        "tombstone-copy-delivered",
+        "V13",
+        "TombstoneCopyKeepsOrder",
+        &["few-nodes", "shared-topics"],
+    ),
     // An open stream keeps delivering after its credential or grant was revoked.
     cluster(
         "revocation-misses-open-streams",

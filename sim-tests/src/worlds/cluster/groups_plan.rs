@@ -7,6 +7,8 @@ use crate::plan::SimRng;
 
 /// RNG stream of this part of the plan.
 const STREAM: u64 = 12_000;
+/// RNG stream of the keyed topic's routing.
+const ROUTING_STREAM: u64 = 12_001;
 
 /// The clients of the features of level 4.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -14,6 +16,9 @@ const STREAM: u64 = 12_000;
 pub(crate) struct GroupsPlan {
     /// Initial number of partitions of the keyed topic.
     pub(crate) partitions: u32,
+    /// Whether the keyed topic has modulo routing, so that it only grows.
+    #[serde(default)]
+    pub(crate) is_modulo: bool,
     /// Number of keyed publishers. Every second one numbers its messages.
     pub(crate) publishers: u64,
     /// Number of clients that append batches. All but the third name a writer.
@@ -70,6 +75,7 @@ impl GroupsPlan {
         let plain = sample_members(1, 2);
         Self {
             partitions: rng.pick(&[1, 2, 3, 4]),
+            is_modulo: SimRng::new(seed, ROUTING_STREAM).percent(30),
             publishers: rng.range(1, 3),
             appenders: rng.range(1, 3),
             large_batches: rng.pick(&[0, 0, 1]),

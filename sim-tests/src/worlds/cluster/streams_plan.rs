@@ -7,6 +7,8 @@ use crate::plan::SimRng;
 
 /// RNG stream of this part of the plan.
 const STREAM: u64 = 16_000;
+/// RNG stream of the routing of the resized topic.
+const ROUTING_STREAM: u64 = 16_001;
 /// A plan has one query of each of these families.
 const FAMILIES: [&[Query]; 3] = [
     &[Query::Tumbling, Query::Hopping, Query::Sessions],
@@ -39,6 +41,9 @@ pub(crate) struct StreamsPlan {
     pub(crate) pause_ms: u64,
     /// Percentage of rounds in which the leader of a task is killed or paused.
     pub(crate) aimed_percent: u64,
+    /// Whether the resized topic has modulo routing and grows, instead of splitting and merging.
+    #[serde(default)]
+    pub(crate) is_modulo: bool,
 }
 
 /// One job.
@@ -62,6 +67,7 @@ impl StreamsPlan {
             workers: 2,
             pause_ms: rng.log_range(250, 600),
             aimed_percent: rng.pick(&[0, 10, 20]) * u64::from(has_faults),
+            is_modulo: SimRng::new(seed, ROUTING_STREAM).percent(30),
         };
         if rng.percent(50) {
             for (job, query) in plan.jobs[1..].iter_mut().zip(rng.pick(&PAIRS)) {

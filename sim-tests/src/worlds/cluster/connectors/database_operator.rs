@@ -21,7 +21,7 @@ const SWEEP_POLLS_MAX: u32 = 600;
 impl Operator {
     /// Creates the source, changes the database until the workload stops, and checks the result.
     pub(super) async fn operate_database(mut self) {
-        let body = json!({"partitions": 2, "retention": null});
+        let body = json!({"partitions": 2, "routing": "range", "retention": null});
         self.insist("PUT", &format!("/topics/{SWEPT}"), &body).await;
         while !self.shared.is_set_up() {
             self.next_round().await;

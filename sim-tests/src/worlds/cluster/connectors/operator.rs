@@ -46,7 +46,7 @@ impl Operator {
     pub(super) async fn operate(mut self) {
         // The bucket must get every change, so the topic is not compacted.
         for (topic, partitions) in [(TOPIC, 2), (DEAD_LETTERS, 1)] {
-            let body = json!({"partitions": partitions, "retention": null});
+            let body = json!({"partitions": partitions, "routing": "range", "retention": null});
             self.insist("PUT", &format!("/topics/{topic}"), &body).await;
         }
         for (name, kind) in CONNECTORS {

@@ -5,7 +5,8 @@ use std::time::Duration;
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::group::GroupConfig;
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
-use sprawl_core::cluster::topic::{ConfigPatch, Resize};
+use sprawl_core::cluster::topic::{ConfigPatch, Resize, Routing, TopicConfig};
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 
 use super::client::{BACKOFF_MS, Client};
 use super::{Consumer, ORDERED, PLAIN, SEEKING, TAILING, name};
@@ -13,6 +14,8 @@ use crate::invariants::groups::{BATCH_TOPIC, KEYED_TOPIC, TABLE_TOPIC};
 
 /// The number of partitions at which the keyed topic stops growing.
 const PARTITIONS_MAX: u32 = 6;
+/// The same with modulo routing, where growth is the only resize.
+const MODULO_PARTITIONS_MAX: u32 = 8;
 /// A delivery limit that no run reaches, so that no message is dead-lettered.
 const MAX_DELIVER: u32 = 1_000;
 
@@ -23,8 +26,11 @@ impl Client {
             let patch = ConfigPatch { partitions, compaction, ..ConfigPatch::default() };
             ControlRequest::ConfigureTopic { name: name(topic), patch, reset: false }
         };
+        let plan = &self.shared.plan;
+        let config = TopicConfig { partitions: plan.partitions, ..TopicConfig::default() };
+        let routing = if plan.is_modulo { Routing::Modulo } else { Routing::Range };
         let topics = vec![
-            topic(KEYED_TOPIC, Some(self.shared.plan.partitions), None),
+            ControlRequest::CreateTopic { name: name(KEYED_TOPIC), config, routing },
             topic(BATCH_TOPIC, None, None),
             topic(TABLE_TOPIC, None, Some(true)),
         ];
@@ -56,7 +62,11 @@ impl Client {
         {
             return view.subscriptions.contains_key(id);
         }
-        let ControlRequest::ConfigureTopic { name, .. } = request else { return false };
+        let (ControlRequest::ConfigureTopic { name, .. }
+        | ControlRequest::CreateTopic { name, .. }) = request
+        else {
+            return false;
+        };
         view.topics.contains_key(name)
     }
 
@@ -89,6 +99,13 @@ impl Client {
             let has_spare = (0..count).any(|number| view.key_range(&topic, number).is_none());
             let partition = self.rng.range(0, last.into()) as u32;
             let resize = match self.rng.range(0, 9) {
+                // Below that level, growth does not keep the order of keys.
+                _ if plan.is_modulo && view.level < SAFE_DEFAULTS_LEVEL => continue,
+                _ if plan.is_modulo && count >= MODULO_PARTITIONS_MAX => continue,
+                choice if plan.is_modulo => {
+                    let partitions = if choice < 2 { count * 2 } else { count + 1 };
+                    Resize::Grow { partitions: partitions.min(MODULO_PARTITIONS_MAX) }
+                }
                 0 if count + 2 <= PARTITIONS_MAX => Resize::Grow { partitions: count + 2 },
                 0..=4 if has_spare || count < PARTITIONS_MAX => Resize::Split { partition },
                 _ => Resize::Merge { partition, into: None },

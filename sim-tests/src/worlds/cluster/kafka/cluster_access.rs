@@ -9,14 +9,14 @@ use sprawl_core::broker::command::{
 use sprawl_core::broker::log::{CommitStamp, CommittedOffset, MarkerKind, TransactionMarker};
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::topic::ConfigPatch;
+use sprawl_core::cluster::topic::{ConfigPatch, Routing};
 use sprawl_core::ids::{KafkaProducer, Offset, SubscriptionId};
 use sprawl_io::handle::NodeHandle;
 use tokio::time::{sleep, timeout};
 
 use super::client::{BACKOFF_MS, Client, Target};
 use super::{GROUP, INPUT};
-use crate::invariants::kafka::{RECENT, TABLE, TopicPartition};
+use crate::invariants::kafka::{RECENT, SPLIT, TABLE, TopicPartition};
 use crate::worlds::cluster::machine::{Machine, ip};
 
 /// Time for which a client waits for a node's response.
@@ -40,7 +40,12 @@ impl Client {
                 let patch =
                     ConfigPatch { partitions, compaction, retention, ..ConfigPatch::default() };
                 let name = topic.parse().expect("the topic name is valid");
-                let request = ControlRequest::ConfigureTopic { name, patch, reset: false };
+                let request = if [SPLIT, TABLE].contains(&topic) {
+                    let config = node.view().patched_config(&name, &patch);
+                    ControlRequest::CreateTopic { name, config, routing: Routing::Range }
+                } else {
+                    ControlRequest::ConfigureTopic { name, patch, reset: false }
+                };
                 // A slow node must not hold up the others, so no response is awaited.
                 tokio::spawn(async move { timeout(RESPONSE_TIMEOUT, node.control(request)).await });
             }

@@ -25,6 +25,7 @@ mod share;
 mod share_renewals;
 mod share_session;
 mod shared_topics;
+mod stray_keys;
 mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -131,7 +132,7 @@ impl KafkaWorkload {
         findings: Findings,
         observer: ClusterObserver,
     ) -> Self {
-        let events: [(bool, &[&str]); 9] = [
+        let events: [(bool, &[&str]); 10] = [
             (true, &COUNTED),
             (plan.broken_percent > 0, &["broken requests"]),
             (plan.processors > 0, &processors::COUNTED),
@@ -143,6 +144,7 @@ impl KafkaWorkload {
             ),
             (plan.is_kafka_4, &share::COUNTED),
             (plan.shares_topics, &shared_topics::COUNTED),
+            (plan.shares_topics, &stray_keys::COUNTED),
             (plan.renews_locks, &["renewed locks"]),
         ];
         let events = events.into_iter().filter(|(is_on, _)| *is_on).flat_map(|(_, events)| events);
@@ -207,6 +209,9 @@ impl KafkaWorkload {
         }
         if self.plan.changes_defaults {
             self.spawn(client().change_defaults());
+        }
+        if self.plan.shares_topics {
+            self.spawn(client().delete_stray_keys());
         }
     }
 

@@ -231,7 +231,7 @@ impl Client {
         matches!(result, HttpResult::Response(200 | 201, _))
     }
 
-    async fn control(&mut self, request: ControlRequest) -> Option<ControlResponse> {
+    pub(super) async fn control(&mut self, request: ControlRequest) -> Option<ControlResponse> {
         timeout(RESPONSE_TIMEOUT, self.pick_node()?.control(request)).await.ok()
     }
 }

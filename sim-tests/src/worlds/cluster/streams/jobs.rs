@@ -21,6 +21,9 @@ impl Client {
         if matches!(job.query, Query::TableJoin | Query::Tiers) {
             self.write_customers().await;
         }
+        if matches!(job.query, Query::Keyed | Query::Merged) {
+            self.prepare_keyed_topic(job.query).await;
+        }
         self.create_job(job).await;
         let name = job.query.name();
         let mut is_outdated = job.query.is_replaced();

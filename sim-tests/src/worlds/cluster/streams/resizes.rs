@@ -1,22 +1,54 @@
-//! Splits and merges the topic between two jobs, and checks the barriers that this leaves.
+//! Resizes the topic between two jobs, and checks the barriers that this leaves.
 
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::topic::Resize;
+use sprawl_core::cluster::topic::{Resize, Routing, TopicConfig};
 use sprawl_core::ids::Offset;
 use sprawl_core::key_order::KeyOrder;
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
+use sprawl_core::tasks::jobs::JobDefinition;
 use tokio::time::timeout;
 
-use super::client::{Client, RESPONSE_TIMEOUT};
+use super::client::{BACKOFF_MS, Client, RESPONSE_TIMEOUT};
 use super::topic_name;
 use crate::invariants::Findings;
 use crate::invariants::streams::{Query, Topics, check_key_order};
 
+/// The number of partitions at which a topic with modulo routing stops growing.
+const PARTITIONS_MAX: u32 = 5;
+
 impl Client {
-    /// Splits the topic in two, or merges it again, whatever the outcome.
+    /// Creates the topic with the plan's routing before the job that writes it. The owner of the
+    /// job that reads it waits for that job.
+    pub(super) async fn prepare_keyed_topic(&mut self, query: Query) {
+        let name = topic_name(Query::Keyed.name());
+        let routing = if self.shared.plan.is_modulo { Routing::Modulo } else { Routing::Range };
+        while self.pause(BACKOFF_MS).await {
+            let view = self.shared.observer.newest_view();
+            if query != Query::Keyed {
+                if JobDefinition::writer_of(&view, &name).is_some() {
+                    return;
+                }
+            } else if view.topics.contains_key(&name) {
+                return;
+            } else if let Some(node) = self.pick_machine().and_then(|machine| machine.handle()) {
+                let config = TopicConfig::default();
+                let request = ControlRequest::CreateTopic { name: name.clone(), config, routing };
+                timeout(RESPONSE_TIMEOUT, node.control(request)).await.ok();
+            }
+        }
+    }
+
+    /// Grows the topic, splits it in two, or merges it again, whatever the outcome.
     pub(super) async fn resize_keyed_topic(&mut self) {
         let view = self.shared.observer.newest_view();
         let topic = topic_name(Query::Keyed.name());
+        let count = view.topics.get(&topic).map_or(0, |found| found.partitions.len() as u32);
+        let is_modulo = view.routing(&topic) == Routing::Modulo;
+        if is_modulo && (count >= PARTITIONS_MAX || view.level < SAFE_DEFAULTS_LEVEL) {
+            return;
+        }
         let resize = match view.key_range(&topic, 1) {
+            _ if is_modulo => Resize::Grow { partitions: count + 1 },
             Some(_) => Resize::Merge { partition: 1, into: None },
             None => Resize::Split { partition: 0 },
         };

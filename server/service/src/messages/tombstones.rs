@@ -1,0 +1,266 @@
+//! Copies published tombstones to the other partitions that have their keys. The rule is V13, in
+//! [`sprawl_core::stray_keys`].
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use sprawl_core::broker::command::{
+    AppendBatch, CommandResponse, PartitionContents, RangeResponse,
+};
+use sprawl_core::broker::log::{ExtendedMessage, PublishRequest};
+use sprawl_core::broker::request::{FetchFrom, Request};
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::error::Refused;
+use sprawl_core::ids::{Offset, PartitionId, Source, TopicName};
+use sprawl_core::key_order::KeyOrder;
+use sprawl_core::small_limits::Limit;
+use sprawl_core::stray_keys::{self, StrayKeys};
+use tokio::time::timeout;
+
+use crate::groups::commands::CONCURRENT_COMMANDS_MAX;
+use crate::response::{self, StoredAt};
+use crate::{MESSAGES_MAX, Service, ServiceError};
+
+/// The most stray keys that a node remembers, at about 32 bytes each.
+const STRAY_KEYS_MAX: usize = 2_000_000;
+/// The most copies in one append. Even with the largest headers, they fit an atomic batch.
+const APPEND_COPIES_MAX: usize = 100;
+/// The time in which the copies must be stored. A retry continues the search where it has ended.
+const COPY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for which one read waits for the end of an open transaction.
+const READ_WAIT: Duration = Duration::from_secs(1);
+
+/// The stray keys of the partitions that this node has searched.
+#[derive(Default)]
+pub(crate) struct StrayKeyCache {
+    partitions: Mutex<BTreeMap<PartitionId, Arc<tokio::sync::Mutex<CachedKeys>>>>,
+    /// The number of keys in all partitions.
+    total: Arc<AtomicUsize>,
+}
+
+/// The stray keys of a partition, and its part of the cache's total.
+struct CachedKeys {
+    keys: StrayKeys,
+    counted: usize,
+    total: Arc<AtomicUsize>,
+}
+
+/// A tombstone that is about to be published.
+pub(crate) struct Tombstone {
+    /// Its position among the publishes of its request.
+    index: usize,
+    topic: TopicName,
+    source: Source,
+    copy: ExtendedMessage,
+}
+
+/// A tombstone with the partition and offset at which it is stored.
+type StoredTombstone = (Tombstone, (u32, Offset));
+
+/// The result of the search of one partition.
+struct SearchResult {
+    partition: u32,
+    end: Offset,
+    /// The index of each tombstone whose key has a value here, and the offset of that value.
+    values: Vec<(usize, Offset)>,
+}
+
+impl Service {
+    /// Returns the tombstones among these publishes that may need copies.
+    pub(crate) fn tombstones_among(&self, publishes: &[PublishRequest]) -> Vec<Tombstone> {
+        let mut tombstones = Vec::new();
+        for (index, publish) in publishes.iter().enumerate() {
+            if !publish.draft.payload.is_empty() {
+                continue;
+            }
+            let view = self.view();
+            let topic = &publish.topic;
+            // The publish may find a topic that this view lacks.
+            if (stray_keys::applies(&view, topic) || !view.topics.contains_key(topic))
+                && let Some(copy) = stray_keys::tombstone_copy(publish)
+            {
+                let source = publish.source.client();
+                tombstones.push(Tombstone { index, topic: topic.clone(), source, copy });
+            }
+        }
+        tombstones
+    }
+
+    /// Stores the copies of the tombstones that have succeeded. Where that fails, the tombstone's
+    /// result becomes an unknown outcome.
+    pub(crate) async fn copy_tombstones(
+        &self,
+        tombstones: Vec<Tombstone>,
+        results: &mut [Result<StoredAt, ServiceError>],
+    ) {
+        let mut topics: BTreeMap<TopicName, Vec<StoredTombstone>> = BTreeMap::new();
+        for tombstone in tombstones {
+            if let Ok(stored) = &results[tombstone.index] {
+                let position = (stored.partition, stored.offset);
+                topics.entry(tombstone.topic.clone()).or_default().push((tombstone, position));
+            }
+        }
+        for (topic, stored) in topics {
+            // Boxed, so that the future of an ordinary publish stays small.
+            let copying = Box::pin(timeout(COPY_TIMEOUT, self.copy_in_topic(&topic, &stored)));
+            let reason = match copying.await {
+                Ok(Ok(())) => continue,
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => "the search for it has not finished".to_owned(),
+            };
+            for (tombstone, _) in &stored {
+                results[tombstone.index] = Err(ServiceError::OutcomeUnknown(format!(
+                    "the tombstone is stored, but another partition of topic '{topic}' may still \
+                     have its key; publish it again: {reason}"
+                )));
+            }
+        }
+    }
+
+    async fn copy_in_topic(
+        &self,
+        topic: &TopicName,
+        tombstones: &[StoredTombstone],
+    ) -> Result<(), ServiceError> {
+        let view = self.view();
+        if !stray_keys::applies(&view, topic) {
+            return Ok(());
+        }
+        let mut searches = Vec::new();
+        for partition in 0..self.partition_count(topic) {
+            searches.push(self.find_stray_values(topic, partition, tombstones));
+        }
+        let searches_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
+        let results: Vec<SearchResult> =
+            stream::iter(searches).buffered(searches_max).try_collect().await?;
+        if results.iter().all(|result| result.values.is_empty()) {
+            return Ok(());
+        }
+        let mut order = KeyOrder::default();
+        for result in &results {
+            order.on_fetched(&self.view(), topic, result.partition, result.end);
+        }
+        self.sync_key_order(topic, &mut order).await?;
+        for SearchResult { partition, values, .. } in results {
+            for chunk in values.chunks(APPEND_COPIES_MAX) {
+                let mut messages = Vec::new();
+                for &(index, offset) in chunk {
+                    let (tombstone, stored) = &tombstones[index];
+                    let mut copy = tombstone.copy.clone();
+                    if stray_keys::is_ordered((partition, offset), *stored, &order) {
+                        copy.id = Some(stray_keys::redundant_id(&self.generate_id()));
+                    }
+                    messages.push(copy);
+                }
+                let batch = AppendBatch {
+                    source: tombstones[0].0.source,
+                    messages,
+                    writer: None,
+                    expected_offset: None,
+                    leader_epoch: None,
+                };
+                self.submit_append(topic.clone(), partition, batch).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Looks in one partition for the keys of the tombstones that are stored elsewhere.
+    async fn find_stray_values(
+        &self,
+        topic: &TopicName,
+        partition: u32,
+        tombstones: &[StoredTombstone],
+    ) -> Result<SearchResult, ServiceError> {
+        let mut contents = self.partition_contents(topic, partition).await?;
+        let mut result = SearchResult { partition, end: contents.end, values: Vec::new() };
+        let view = self.view();
+        if !stray_keys::may_have_strays(&view, topic, &contents) {
+            return Ok(result);
+        }
+        let found = view.partition_number(topic, partition).map(|found| found.id);
+        let id = found.ok_or_else(|| Refused::NoPartition(topic.clone(), partition))?;
+        let cached = self.0.stray_keys.of_partition(id, &view);
+        let mut cached = cached.lock().await;
+        if cached.keys.has_read_beyond(contents.end) {
+            // Another request has read on meanwhile, unless the log has become shorter.
+            contents = self.partition_contents(topic, partition).await?;
+        }
+        cached.keys.prepare(&self.view(), topic, &contents);
+        cached.recount();
+        while let Some(offset) = cached.keys.unread(contents.end) {
+            let request = Request::Fetch {
+                topic: topic.clone(),
+                partition,
+                from: FetchFrom::Offset(offset),
+                count_max: MESSAGES_MAX,
+                wait: READ_WAIT,
+            };
+            let page = response::fetched(self.read_from_leader(request, READ_WAIT).await)?;
+            cached.keys.on_page(partition, &page.records, page.next)?;
+            cached.recount();
+        }
+        for (index, (tombstone, (home, _))) in tombstones.iter().enumerate() {
+            // A later message of the key may already follow the tombstone in its own partition.
+            if *home != partition
+                && let Some(key) = &tombstone.copy.key
+                && let Some(offset) = cached.keys.find(key, &contents)
+            {
+                result.values.push((index, offset));
+            }
+        }
+        Ok(result)
+    }
+
+    async fn partition_contents(
+        &self,
+        topic: &TopicName,
+        partition: u32,
+    ) -> Result<PartitionContents, ServiceError> {
+        let request = stray_keys::contents_request(topic, partition);
+        let response = response::command(self.read_from_leader(request, Duration::ZERO).await)?;
+        let CommandResponse::Range(RangeResponse::Contents(contents)) = response else {
+            let detail = format!("{topic}/{partition} does not report its contents");
+            return Err(ServiceError::Unavailable(detail));
+        };
+        Ok(contents)
+    }
+}
+
+impl StrayKeyCache {
+    fn of_partition(&self, id: PartitionId, view: &View) -> Arc<tokio::sync::Mutex<CachedKeys>> {
+        let mut partitions = self.partitions.lock().unwrap_or_else(PoisonError::into_inner);
+        if !partitions.contains_key(&id) {
+            partitions.retain(|id, _| view.partitions.contains_key(id));
+        }
+        let cached = partitions.entry(id).or_insert_with(|| {
+            let total = self.total.clone();
+            let cached = CachedKeys { keys: StrayKeys::default(), counted: 0, total };
+            Arc::new(tokio::sync::Mutex::new(cached))
+        });
+        cached.clone()
+    }
+}
+
+impl CachedKeys {
+    /// Updates the node's total. The partition whose new keys exceed the limit gives up all of its
+    /// keys.
+    fn recount(&mut self) {
+        let added = self.keys.key_count().saturating_sub(self.counted);
+        if added > 0 && self.total.load(Ordering::Relaxed) + added > STRAY_KEYS_MAX {
+            self.keys.overflow();
+        }
+        self.total.fetch_add(self.keys.key_count(), Ordering::Relaxed);
+        self.total.fetch_sub(self.counted, Ordering::Relaxed);
+        self.counted = self.keys.key_count();
+    }
+}
+
+impl Drop for CachedKeys {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.counted, Ordering::Relaxed);
+    }
+}
