@@ -8,8 +8,8 @@ use sprawl_core::broker::log::Segment;
 use sprawl_core::broker::replication::RestorePoint;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{
-    RestoreCut, RestoredSubscription, RestoredTopic, SettingKey, SettingScope, SettingValue, View,
-    WriteMode,
+    RestoreAborts, RestoreCut, RestoredSubscription, RestoredTopic, SettingKey, SettingScope,
+    SettingValue, View, WriteMode,
 };
 use sprawl_core::cluster::remote::{Origin, RemotePartition};
 use sprawl_core::cluster::topic::{Topic, TopicConfig};
@@ -40,6 +40,8 @@ pub struct ArchivedTopic {
     pub subscribers: Vec<RestoredSubscription>,
     /// The restore point of each partition, by partition number. `None` if it archived nothing.
     pub left: Vec<Option<RestorePoint>>,
+    /// The messages to abort, because the archive has only a part of their transactions.
+    pub aborts: RestoreAborts,
 }
 
 impl ArchivedTopic {
@@ -64,7 +66,12 @@ impl ArchivedTopic {
         settings.retain(|(key, _)| {
             *key != write_mode && !key.name.as_str().starts_with(MIRROR_SETTINGS)
         });
-        Self { name, config, last_partition, settings, subscribers, left }
+        // A partition that has not archived since its own restore still needs those aborts.
+        let mut aborts = view.restore_aborts(&name);
+        aborts
+            .partitions
+            .retain(|(home, _)| left.iter().flatten().any(|point| point.origin.home == *home));
+        Self { name, config, last_partition, settings, subscribers, left, aborts }
     }
 
     /// Gives the topic another name. Its subscriptions name the old one, and are left out.
@@ -113,9 +120,11 @@ impl ArchivedTopic {
             beyond: self.last_partition,
             subscribers: self.subscribers.clone(),
         };
-        match self.settings.is_empty() {
+        let mut settings = self.settings.clone();
+        settings.extend(self.aborts.to_setting(&self.name));
+        match settings.is_empty() {
             true => ControlRequest::RestoreTopic(topic),
-            false => ControlRequest::RestoreTopicWithSettings(topic, self.settings.clone()),
+            false => ControlRequest::RestoreTopicWithSettings(topic, settings),
         }
     }
 }
@@ -205,24 +214,29 @@ impl ArchiveClient {
     ) -> Result<Option<RestorePoint>, ArchiveReadError> {
         let origin = origin.filter(|origin| !origin.is_in_backup());
         for home in [Some(home), origin.map(|origin| origin.home)].into_iter().flatten() {
-            let origins = |mut names: Vec<String>| {
-                if is_planted("oldest-state-restored") {
-                    names.reverse();
-                }
-                let origins = names.iter().rev().filter_map(|name| Origin::named(home, name));
-                origins.map(|origin| (origin.name(), origin)).collect()
-            };
-            let description =
-                "the partition's archived state; without it the partition starts empty";
-            let prefix = Origin::prefix(home);
-            let found = self
-                .newest_valid(&prefix, origins, STATE_BYTES_MAX, description, RestorePoint::read)
-                .await?;
+            let found = self.newest_state(home, RestorePoint::read).await?;
             if found.is_some() {
                 return Ok(found);
             }
         }
         Ok(None)
+    }
+
+    /// Returns a partition's newest archived state that `read` accepts, or `None` if it has none.
+    pub(super) async fn newest_state<T>(
+        &self,
+        home: RemotePartition,
+        read: impl Fn(Origin, &[u8]) -> Result<T, String>,
+    ) -> Result<Option<T>, ArchiveReadError> {
+        let origins = |mut names: Vec<String>| {
+            if is_planted("oldest-state-restored") {
+                names.reverse();
+            }
+            let origins = names.iter().rev().filter_map(|name| Origin::named(home, name));
+            origins.map(|origin| (origin.name(), origin)).collect()
+        };
+        let description = "the partition's archived state; without it the partition starts empty";
+        self.newest_valid(&Origin::prefix(home), origins, STATE_BYTES_MAX, description, read).await
     }
 
     /// Checks that a segment exists and that its index is intact.

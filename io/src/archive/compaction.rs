@@ -46,8 +46,12 @@ impl SegmentReader<'_> {
                     self.client.read_blocks(name, location, index, *number, bytes_max).await?;
                 *number += blocks.len();
                 // A point-in-time restore ends a segment before the end of its object.
-                let end = location.segment.end;
-                let kept = blocks.into_iter().flatten().filter(|one| one.header().offset < end);
+                let Segment { end, to, .. } = location.segment;
+                let kept = blocks.into_iter().flatten().filter(|one| {
+                    let header = one.header();
+                    let is_trailing = !header.is_message && header.offset == end;
+                    header.offset < end || is_trailing && header.time <= to
+                });
                 if location.home == self.home {
                     return Ok(Some(kept.collect()));
                 }
@@ -142,7 +146,8 @@ impl ArchiveClient {
                 let kept = compaction.survivors(record)?;
                 // A segment ends only between entries (rule A9), and only before another message.
                 let is_new_entry = packer.end.is_some_and(|end| end.entry < record.header().index);
-                if !kept.is_empty() && is_new_entry && packer.log_bytes() >= bytes_max {
+                let has_message = !kept.is_empty() && record.header().is_message;
+                if has_message && is_new_entry && packer.log_bytes() >= bytes_max {
                     let full = std::mem::replace(&mut packer, SegmentBuilder::new(home.partition));
                     let next =
                         |ends: SegmentBound| SegmentBound { entry: ends.entry.next(), ..ends };

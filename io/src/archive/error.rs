@@ -39,6 +39,8 @@ pub(crate) enum ArchiveError {
     BadEntry(#[from] BadEntry),
     #[error(transparent)]
     Read(#[from] ArchiveReadError),
+    #[error("failed to copy a restored segment from the archive of its source: {0}")]
+    Copy(ArchiveReadError),
     #[error("object store request failed: {0}")]
     Request(ObjectError),
     #[error("failed to look up the object {name}: {error}")]

@@ -32,6 +32,7 @@ mod point_in_time;
 mod probe_cache;
 mod read;
 mod read_failures;
+mod restore_copy;
 #[cfg(not(madsim))]
 pub mod s3;
 #[cfg(not(madsim))]
@@ -82,6 +83,7 @@ use objects::{LISTED_MAX, ObjectError, ObjectFuture, ObjectStore};
 use read_failures::ReadFailures;
 use segment::{EncodedSegment, Generation, SegmentBuilder};
 use store_marker::StoreMarkerCache;
+use transaction_scan::PartialTransactionsCache;
 use verify::NodeMarkerCache;
 
 /// Maximum number of partitions with object store work in progress.
@@ -162,6 +164,7 @@ pub struct ArchiveClient {
     /// Objects that recent reads found missing or corrupt.
     read_failures: Arc<ReadFailures>,
     health: Arc<StoreHealth>,
+    partial_transactions: Arc<PartialTransactionsCache>,
 }
 
 /// A segment, with the cluster and partition that own it.
@@ -260,6 +263,7 @@ impl ArchiveClient {
             node_markers: Arc::default(),
             read_failures: Arc::default(),
             health: StoreHealth::new(),
+            partial_transactions: Arc::default(),
         }
     }
 
@@ -372,6 +376,9 @@ impl ArchiveClient {
                 let state = self.download_state(origin).await?;
                 let state = self.abort_cut_transactions(partition, origin.home, state).await?;
                 Ok(ArchiveDone::State(state))
+            }
+            ArchiveWork::Copy { epoch, segments } => {
+                self.copy_segments(home, Generation { epoch, compaction: number }, segments).await
             }
             // Uploads that are still in flight are left to garbage collection.
             ArchiveWork::Abandon => {

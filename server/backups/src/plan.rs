@@ -408,7 +408,16 @@ mod tests {
         let home = RemotePartition { cluster: ClusterId(1), partition: PartitionId(1) };
         let origin = Origin { home, epoch: Epoch(1), index: EntryIndex(9) };
         let segments = Vec::new();
-        RestorePoint { origin, start: end, end, messages: 0, lost: 0, newest: None, segments }
+        RestorePoint {
+            origin,
+            start: end,
+            end,
+            messages: 0,
+            lost: 0,
+            newest: None,
+            segments,
+            has_transactions: false,
+        }
     }
 
     fn topic(name: &str) -> TopicName {

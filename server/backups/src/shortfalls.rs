@@ -44,8 +44,11 @@ impl OperationRunner {
             } else if is_repeat && self.has_lost_messages(topic, &view, target).await? {
                 Some("has lost messages since an earlier restore; delete it first")
             } else {
-                let is_expired =
-                    !is_whole && expiry.is_some_and(|at| at < self.service.cluster_time().0);
+                // Before the upgrade is complete, retention does not count from the restore.
+                let keeps_age = view.restore_time(target).is_none();
+                let is_expired = !is_whole
+                    && keeps_age
+                    && expiry.is_some_and(|at| at < self.service.cluster_time().0);
                 is_expired
                     .then_some("has only expired messages; restore it with a longer retention")
             };

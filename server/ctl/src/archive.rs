@@ -16,6 +16,7 @@ use crate::backup::{self, Address};
 use crate::client::{Client, RetryingClient};
 use crate::output::{Format, plain, row};
 use crate::restore_catalog::restore_catalog;
+use crate::restore_copy::await_copies;
 use crate::{models, output, show};
 
 /// Time for which a request is retried while the object store is unavailable.
@@ -75,8 +76,8 @@ pub(crate) struct Arguments {
     /// The cluster to restore from; optional if only one other cluster has an archive
     #[arg(long, value_name = "ID")]
     from: Option<String>,
-    /// The retention of the restored topics, counted from each message's original timestamp;
-    /// defaults to the archived setting
+    /// The retention of the restored topics, which counts from the restore; defaults to the
+    /// archived setting
     #[arg(long, value_name = "SPAN")]
     retention: Option<String>,
     /// The topics to restore; defaults to all, with the schemas, functions, jobs and connectors
@@ -184,19 +185,22 @@ async fn restore_archive(
     if access {
         return restore_access(client, archive, format).await;
     }
-    let mut is_complete =
-        catalog || restore_topics(client, archive, restored, arguments, format).await?;
+    let mut copying = Vec::new();
+    let mut is_complete = catalog
+        || restore_topics(client, archive, restored, arguments, &mut copying, format).await?;
     if catalog || !lost && topics.is_empty() && archive.has_catalog {
         is_complete &= restore_catalog(client, archive, until.as_deref(), format).await?;
     }
-    Ok(is_complete)
+    Ok(await_copies(client, copying).await? && is_complete)
 }
 
+/// Restores topics, and adds those that copy from another cluster's archive to `copying`.
 async fn restore_topics(
     client: &RetryingClient,
     archive: &models::Archive,
     restored: &BTreeMap<String, String>,
     arguments: &Arguments,
+    copying: &mut Vec<String>,
     format: Format,
 ) -> anyhow::Result<bool> {
     let Arguments { lost, ref retention, ref until, ref topics, .. } = *arguments;
@@ -241,6 +245,14 @@ async fn restore_topics(
                 if let Some(until) = until {
                     notes.extend(describe_cut(&result));
                     warn_if_cut_to_nothing(&result, until);
+                }
+                if let Some(count @ 1..) = result.aborted {
+                    notes.push(format!(
+                        "{topic}: {count} messages aborted, because their transactions are not whole"
+                    ));
+                }
+                if !lost {
+                    copying.push(topic.clone());
                 }
                 for id in &result.names_taken {
                     failures.push(format!(

@@ -44,6 +44,7 @@ mod reader;
 mod recover;
 mod repair;
 mod restore_catalog;
+mod restore_copy;
 mod rows;
 mod sandbox;
 mod schemas;

@@ -33,6 +33,7 @@ pub struct BackupProgress {
     pub messages: u64,
     /// The size of the segments, in bytes.
     pub bytes: u64,
-    /// The reason why the last upload failed.
+    /// The reason why the last upload failed. Once the target is covered, that of any failing
+    /// operation on the archive.
     pub problem: Option<String>,
 }

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::log::{ActiveProducer, CommittedOffset, LogBounds, TransactionMarker};
 use crate::cluster::remote::Origin;
-use crate::ids::TopicName;
+use crate::ids::{PartitionId, TopicName};
 use crate::level::{
     BACKUPS_LEVEL, CHAINS_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, MIRROR_CURSORS_LEVEL,
     MIRRORS_LEVEL, OWNERS_LEVEL, QUEUES_LEVEL, SAFE_DEFAULTS_LEVEL, SWITCHOVER_LEVEL, Versioned,
@@ -77,6 +77,8 @@ pub enum Command {
     /// Remember a handler's error for the dead letters that may follow.
     #[doc(hidden)]
     Failure(FailureReport),
+    /// Like `Marker`, for a commit in several partitions, of which it names the next (rule O15).
+    MarkerWithPeer(TransactionMarker, PartitionId),
 }
 
 /// The result of a successful [`Command`].
@@ -117,7 +119,7 @@ impl Command {
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Append(batch) => batch.bytes(),
-            Self::Compact(_) | Self::Marker(_) | Self::Backup(_) => 0,
+            Self::Compact(_) | Self::Marker(_) | Self::MarkerWithPeer(..) | Self::Backup(_) => 0,
             Self::Cursor(command) => command.bytes(),
             Self::Range(command) => command.bytes(),
             Self::Mirror(command) => command.bytes(),
@@ -138,6 +140,7 @@ impl Command {
             Self::Range(_)
             | Self::Compact(_)
             | Self::Marker(_)
+            | Self::MarkerWithPeer(..)
             | Self::Mirror(_)
             | Self::Backup(_) => true,
             Self::Cut(_) | Self::Load(..) | Self::Failure(_) => true,
@@ -155,7 +158,9 @@ impl Command {
             CommandResponse::Range(_) => matches!(self, Self::Range(_)),
             CommandResponse::Task(_) => matches!(self, Self::Task(_)),
             CommandResponse::Compacting(_) => matches!(self, Self::Compact(_)),
-            CommandResponse::Marked => matches!(self, Self::Marker(_) | Self::Failure(_)),
+            CommandResponse::Marked => {
+                matches!(self, Self::Marker(_) | Self::MarkerWithPeer(..) | Self::Failure(_))
+            }
             CommandResponse::Cursor(_) | CommandResponse::Offset(_) | CommandResponse::Acks(_) => {
                 matches!(self, Self::Cursor(_) | Self::Mirror(MirrorCommand::Cursor { .. }))
             }
@@ -189,6 +194,7 @@ impl Versioned for Command {
             Self::Range(RangeCommand::Follow(_)) => CHAINS_LEVEL,
             Self::Range(RangeCommand::ReadContents) => SAFE_DEFAULTS_LEVEL,
             Self::Marker(_) => KAFKA_LEVEL,
+            Self::MarkerWithPeer(..) => SAFE_DEFAULTS_LEVEL,
             Self::Failure(_) => QUEUES_LEVEL,
             Self::Mirror(MirrorCommand::Cursor { .. }) => MIRROR_CURSORS_LEVEL,
             Self::Cut(_) | Self::Load(..) => BACKUPS_LEVEL,

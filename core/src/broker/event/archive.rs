@@ -75,6 +75,13 @@ pub enum ArchiveWork {
         /// The checkpoint's location.
         origin: Origin,
     },
+    /// Copy inherited segments into the partition's own folder (rule O6a). The result is `Copied`.
+    Copy {
+        /// The leader epoch.
+        epoch: Epoch,
+        /// The segments and their locations, newest first.
+        segments: Vec<(RemotePartition, Segment)>,
+    },
     /// Delete all of the partition's objects, because its topic was deleted.
     Abandon,
     /// Upload survivors of local compaction as one segment, and verify it as `Confirm` does. The
@@ -125,6 +132,8 @@ pub enum ArchiveDone {
     Put(Box<Segment>),
     /// The output of a compaction, or the replacement for a missing segment.
     Compacted(Vec<Segment>),
+    /// The copies of the first segments of a `Copy`, in its order. There is at least one.
+    Copied(Vec<Segment>),
     /// The downloaded checkpoint.
     State(Bytes),
     /// An entry to upload could not be read from this node's disk.

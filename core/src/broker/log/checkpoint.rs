@@ -86,6 +86,10 @@ const ARCHIVE_HORIZON_PART: u32 = 29;
 /// from feature level 11 on.
 const ADDRESSED_PART: u32 = 33;
 
+/// The tag of the part that holds the peers of committed transactions. Only records of level 11
+/// create it.
+const TRANSACTION_PEERS_PART: u32 = 35;
+
 /// The tag of the part that holds the transactions.
 const TRANSACTIONS_PART: u32 = 21;
 
@@ -285,6 +289,10 @@ impl State {
         if !self.transactions.is_empty() && !is_planted("transactions-not-rebuilt") {
             parts.insert(TRANSACTIONS_PART, wire::encode_state(self.transactions.stored()).into());
         }
+        if !self.transaction_peers.is_empty() {
+            let peers = wire::encode_state(&self.transaction_peers);
+            parts.insert(TRANSACTION_PEERS_PART, peers.into());
+        }
         if let Some(index) = &self.create_times {
             parts.insert(CREATE_TIMES_PART, wire::encode_state(index).into());
         }
@@ -369,6 +377,7 @@ impl State {
             writers,
             ranges: take_ranges(&mut parts, stored.end)?,
             transactions: take_transactions(&mut parts, stored.end)?,
+            transaction_peers: take(&mut parts, TRANSACTION_PEERS_PART)?.unwrap_or_default(),
             create_times: take_create_times(&mut parts, stored.end)?,
             delayed: if is_planted("checkpoint-forgets-delays") {
                 BTreeSet::new()

@@ -5,7 +5,8 @@
 //! its turn, a last pass selects the survivors.
 
 use super::compaction::Compaction;
-use super::entry::{BadEntry, Record};
+use super::control::ControlRecord;
+use super::entry::{BadEntry, Body, Record};
 use super::id_queue::IdQueue;
 use crate::ids::PartitionId;
 use crate::small_limits::Limit;
@@ -101,6 +102,13 @@ impl CompactionScans {
     pub fn survivors(&mut self, entry: &Record) -> Result<Vec<Record>, BadEntry> {
         // Otherwise a tombstone could go while its value stays.
         assert!(!self.needs_scan, "survivors are selected after the last scan");
+        // A merge keeps the markers, by which a restore tells transactions apart (rule O14).
+        if !self.rules.options().by_key
+            && !entry.header().is_message
+            && matches!(entry.body(), Ok(Body::Note(ControlRecord::Transaction(_))))
+        {
+            return Ok(vec![entry.clone()]);
+        }
         self.rules.filter_entry(self.partition, entry, |message| {
             let is_newest = !self.superseded.contains(self.position);
             self.position += 1;

@@ -8,7 +8,10 @@ use super::ranges::RangeRecord;
 use super::survivors::CompactionRecord;
 use super::transactions::TransactionMarker;
 use super::{CarriedMessage, CursorChange, LeaseChange, Segment};
-use crate::ids::{Boot, ChangeIndex, DiskId, EntryIndex, Epoch, Offset, SubscriptionId};
+use crate::ids::{
+    Boot, ChangeIndex, DiskId, EntryIndex, Epoch, KafkaProducer, Offset, PartitionId,
+    SubscriptionId,
+};
 use crate::level::{
     AGEING_LEVEL, BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, PACKS_LEVEL,
     SAFE_DEFAULTS_LEVEL, SETTINGS_LEVEL, SWITCHOVER_LEVEL, Versioned,
@@ -145,6 +148,15 @@ pub enum ControlRecord {
         /// The first entry to keep. No earlier one holds a message from `start` on.
         first: EntryIndex,
     },
+    /// Names another partition of a transaction whose commit marker follows (rule O15).
+    TransactionPeer {
+        /// The producer.
+        producer: KafkaProducer,
+        /// The transaction's number.
+        number: u64,
+        /// The next of the transaction's partitions.
+        peer: PartitionId,
+    },
 }
 
 impl ControlRecord {
@@ -194,6 +206,7 @@ impl Versioned for ControlRecord {
             Self::Range(record) if matches!(**record, RangeRecord::Copied(_)) => SWITCHOVER_LEVEL,
             Self::CursorChanged(_) | Self::Range(_) | Self::Compaction(_) => GROUPS_LEVEL,
             Self::Transaction(_) | Self::OffsetCommitted(_) | Self::IndexCreateTimes => KAFKA_LEVEL,
+            Self::TransactionPeer { .. } => SAFE_DEFAULTS_LEVEL,
             Self::Skip => MIRRORS_LEVEL,
             Self::Dedup(_) => PACKS_LEVEL,
             Self::ThinTimeIndex { .. }

@@ -138,6 +138,7 @@ impl PartitionImage {
         let end = self.state.end;
         let state = &mut self.state;
         state.transactions.settle(end, |id, number| committed.contains(&(id.clone(), number)));
+        state.transaction_peers.clear();
         state.ranges.restore(end);
         let cursors = std::mem::take(&mut state.cursors).into_iter();
         let inherited = cursors.filter_map(|(id, cursor)| {

@@ -62,7 +62,9 @@ mod manifest;
 mod message;
 mod ownership;
 mod pack;
+mod partial_transactions;
 mod pending_cursors;
+mod producer_entries;
 mod producers;
 mod range_set;
 mod ranges;
@@ -73,6 +75,7 @@ mod state;
 mod survivor_block;
 mod survivors;
 mod time_index;
+mod transaction_peers;
 mod transaction_scan;
 mod transactions;
 mod write_batch;
@@ -120,6 +123,7 @@ pub(crate) use ownership::Ownership;
 pub use ownership::{Assignment, CursorChange, CursorChangeKind};
 pub use pack::{KafkaBatch, KafkaTimes, PACK_MESSAGES_MAX, Pack};
 pub(crate) use pack::{PACK_MESSAGE_BYTES_MAX, Packing, Run};
+pub use partial_transactions::{AbortScan, PartialTransactions, RestoredTransactions};
 use pending_cursors::PendingCursors;
 pub use producers::PRODUCERS_MAX;
 use producers::Producers;
@@ -140,7 +144,7 @@ pub(crate) use survivors::{SurvivorBlock, Survivors};
 pub use time_index::BLOCKS_MAX;
 pub(crate) use time_index::TimeIndex;
 #[doc(hidden)]
-pub use transaction_scan::TransactionScan;
+pub use transaction_scan::{SegmentScan, TransactionScan};
 pub use transactions::{
     LatestTransaction, MarkerKind, OPEN_TRANSACTIONS_MAX, TRANSACTION_RANGES_MAX, TransactionMarker,
 };

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::Segment;
 use crate::broker::status::TierUsage;
 use crate::cluster::remote::RemotePartition;
-use crate::ids::{EntryIndex, Epoch, Offset};
+use crate::ids::{ClusterId, EntryIndex, Epoch, Offset};
 use crate::small_limits::Limit;
 use crate::time::WallTime;
 use crate::zoo::is_planted;
@@ -56,7 +56,7 @@ pub(crate) struct RemoteLog {
     /// Segments awaiting deletion, and when they were retired. Reads may still be using them.
     retired: VecDeque<(Segment, WallTime)>,
     /// For each source that this partition was restored from, its last entry and location,
-    /// ascending. Inherited segments are read in place and never deleted by this partition.
+    /// ascending. Inherited segments are read in place until they are copied, and never deleted.
     inherited: Vec<(EntryIndex, RemotePartition)>,
     /// Incremented whenever the set of retained segments changes.
     version: u64,
@@ -430,6 +430,21 @@ impl RemoteLog {
         self.inherited.iter().find(holds).map(|(_, home)| *home)
     }
 
+    /// The inherited segments and their locations, newest first.
+    pub(crate) fn inherited_segments(&self) -> impl Iterator<Item = (RemotePartition, Segment)> {
+        let last = self.inherited.iter().map(|(last, _)| *last).max().unwrap_or_default();
+        let count = self.segments.partition_point(|segment| segment.last <= last);
+        let segments = self.segments.range(..count).rev();
+        segments.filter_map(|segment| Some((self.home(segment)?, *segment)))
+    }
+
+    /// Whether a segment lies in the archive of another cluster than `own`. Such segments are the
+    /// oldest ones, because a partition is restored into a cluster before it can be lost there.
+    pub(crate) fn has_foreign_segments(&self, own: ClusterId) -> bool {
+        let oldest = self.segments.front().and_then(|segment| self.home(segment));
+        oldest.is_some_and(|home| home.cluster != own)
+    }
+
     /// A counter that changes whenever the set of retained segments does.
     pub(crate) fn version(&self) -> u64 {
         self.version
@@ -524,7 +539,7 @@ mod tests {
     use super::*;
 
     const ALL: EntryIndex = EntryIndex(u64::MAX);
-    use crate::ids::{ClusterId, PartitionId};
+    use crate::ids::PartitionId;
 
     fn compactable(archive: &RemoteLog) -> Vec<Segment> {
         archive.compactable(ALL, u64::MAX, false, false).unwrap_or_default()

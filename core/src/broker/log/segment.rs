@@ -62,6 +62,15 @@ impl Segment {
         Some(self)
     }
 
+    /// Describes the copy that the operation `number` of a leader in `epoch` makes of an inherited
+    /// segment, except for the size of its object.
+    #[must_use]
+    pub fn copy(&self, epoch: Epoch, number: u64) -> Self {
+        // The source's id could be that of a later compaction here, which has other contents.
+        let compaction = if self.compaction == 0 { 0 } else { number };
+        Self { epoch, compaction, ..*self }
+    }
+
     /// The name prefix of all of a cluster's segments. The partition id follows it.
     #[must_use]
     pub fn folder(cluster: ClusterId) -> String {

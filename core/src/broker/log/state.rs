@@ -33,6 +33,7 @@ use super::remote::{LocalLogStart, RemoteLog};
 use super::segment::Segment;
 use super::survivors::Survivors;
 use super::time_index::TimeIndex;
+use super::transaction_peers::TransactionPeers;
 use super::transactions::Transactions;
 use super::writers::Writers;
 use crate::digest::Digest;
@@ -76,6 +77,7 @@ pub(crate) struct State {
     pub(crate) writers: Writers,
     pub(crate) ranges: RangeState,
     pub(crate) transactions: Transactions,
+    pub(crate) transaction_peers: TransactionPeers,
     /// Set once a Kafka producer has written to the partition.
     pub(crate) create_times: Option<Box<CreateTimes>>,
     /// Messages that are not due at `time`, ordered by due time.
@@ -242,6 +244,9 @@ impl State {
                 self.fix_cursor(subscription, *created, *at);
             }
             ControlRecord::Transaction(marker) => self.transactions.on_marker(marker, self.applied),
+            ControlRecord::TransactionPeer { producer, number, peer } => {
+                self.transaction_peers.add(*peer, producer.writer_id(), *number, self.time);
+            }
             ControlRecord::OffsetCommitted(record) => self.commit_offset(record),
             ControlRecord::IndexCreateTimes => {
                 let index =
@@ -495,6 +500,9 @@ impl State {
         }
         if !self.transactions.is_empty() {
             self.transactions.hash(hash);
+        }
+        if !self.transaction_peers.is_empty() {
+            self.transaction_peers.hash(hash);
         }
         if let Some(index) = &self.create_times {
             index.hash(hash);

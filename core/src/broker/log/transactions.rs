@@ -173,6 +173,12 @@ impl Transactions {
         self.first_offsets.first().copied()
     }
 
+    /// The entry of the latest marker that ended a transaction, unless its producer has begun
+    /// another.
+    pub(crate) fn last_outcome(&self) -> Option<EntryIndex> {
+        self.ended.last_key_value().map(|(index, _)| *index)
+    }
+
     /// The offsets of aborted messages.
     pub(crate) fn aborted(&self) -> &RangeSet {
         &self.stored.aborted
@@ -248,8 +254,8 @@ impl Transactions {
     }
 
     /// Aborts those of `offsets` that are retained in a log that begins at `start`.
-    pub(super) fn abort(&mut self, offsets: &RangeSet, start: Offset) {
-        for (first, end) in offsets.iter() {
+    pub(crate) fn abort(&mut self, offsets: impl Iterator<Item = (Offset, Offset)>, start: Offset) {
+        for (first, end) in offsets {
             self.stored.aborted.insert(first.max(start), end);
         }
     }

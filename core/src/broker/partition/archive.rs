@@ -90,6 +90,8 @@ enum Operation {
     Sweep,
     UploadState(UploadedState),
     Restore(Origin),
+    /// Copies segments out of the archive of a restore's source.
+    Copy,
     /// Verifies segments before local eviction, in the store with this marker.
     Verify(Option<StoreMark>),
     /// Compacts by key, or merges small segments.
@@ -162,9 +164,10 @@ pub(super) struct ArchiveState {
     /// Held during a large compaction, of which a shard runs one at a time.
     compaction_permit: Option<Arc<()>>,
     check_at: Option<Time>,
-    /// Separate backoffs for compaction, verification and all other operations, so that failures of
-    /// one kind do not hold up the others.
+    /// Separate backoffs for compaction, copying, verification and all other operations, so that
+    /// failures of one kind do not hold up the others.
     compactions: ArchiveBackoff,
+    copies: ArchiveBackoff,
     releases: ArchiveBackoff,
     pub(super) others: ArchiveBackoff,
 }
@@ -228,7 +231,15 @@ impl Partition {
             let is_newest = uploaded.version == version || is_planted("state-kept-once");
             is_newest && uploaded.store == ctx.resources.view.store
         });
-        version > 0 && !is_uploaded || self.needs_backup_state(ctx)
+        version > 0 && !is_uploaded || self.needs_outcome_upload() || self.needs_backup_state(ctx)
+    }
+
+    /// Whether a transaction has ended since the last upload of the state, and no message waits
+    /// whose segment would cause another. A restore would abort it in all partitions (rule O15).
+    fn needs_outcome_upload(&self) -> bool {
+        let state = &self.replica.state;
+        let uploaded = self.archiving.uploaded_state.map(|uploaded| uploaded.origin.index);
+        state.transactions.last_outcome() > uploaded && self.archived_end() >= state.end
     }
 
     /// Schedules the next check for archive work. Cheap enough to call after every input.
@@ -264,8 +275,13 @@ impl Partition {
             self.archiving.releases.problem = None;
         }
         let released_at = released_at.map(|at| at.max(self.archiving.releases.not_before));
+        let copies_at = self.needs_copies(ctx).then_some(self.archiving.copies.not_before);
+        if copies_at.is_none() {
+            self.archiving.copies.problem = None;
+        }
         let by_time = [
             put_at,
+            copies_at,
             released_at,
             archive.oldest_retired().map(|since| when(plus(since, options.linger))),
             self.archiving.compact_by.filter(|at| *at > ctx.now.since_start),
@@ -425,12 +441,15 @@ impl Partition {
                 ArchiveWork::Keep { origin, state, before },
             ));
         }
-        if is_segment_due && archive.can_add_segment() {
-            if !self.archiving.is_swept {
-                let all = !is_planted("sweeps-what-is-named");
-                let named = if all { archive.referenced() } else { Vec::new() };
-                return Some((Operation::Sweep, ArchiveWork::Sweep { epoch, named }));
-            }
+        let may_put = is_segment_due && archive.can_add_segment();
+        let may_copy = self.archiving.copies.not_before <= ctx.now.since_start;
+        let copies = if may_copy { self.next_copies(ctx) } else { None };
+        if (may_put || copies.is_some()) && !self.archiving.is_swept {
+            let all = !is_planted("sweeps-what-is-named");
+            let named = if all { archive.referenced() } else { Vec::new() };
+            return Some((Operation::Sweep, ArchiveWork::Sweep { epoch, named }));
+        }
+        if may_put {
             let first = self.replica.next_archived();
             let below = self.replica.commit().next();
             let epoch = match archive.segments().next_back() {
@@ -447,6 +466,9 @@ impl Partition {
         let segments = archive.retired(until);
         if !segments.is_empty() {
             return Some((Operation::Remove(until), ArchiveWork::Remove { segments }));
+        }
+        if let Some(work) = copies {
+            return Some((Operation::Copy, work));
         }
         if self.archiving.compactions.not_before > ctx.now.since_start {
             return None;
@@ -484,6 +506,7 @@ impl Partition {
         });
         let (backoff, backoff_max) = match in_flight {
             Operation::Compact { .. } => (&mut self.archiving.compactions, COMPACTION_BACKOFF_MAX),
+            Operation::Copy => (&mut self.archiving.copies, BACKOFF_MAX),
             Operation::Verify(_) => (&mut self.archiving.releases, BACKOFF_MAX),
             Operation::Put
             | Operation::Sweep
@@ -541,6 +564,14 @@ impl Partition {
                         self.start_operation(cluster, Operation::Discard, work, ctx);
                     }
                     _ => self.append_archive_record(ControlRecord::Compacted { segments }, ctx),
+                }
+            }
+            // Retention may have removed the oldest meanwhile. One record for all would then retire
+            // every copy, and the next attempt would upload objects that are about to be deleted.
+            (Operation::Copy, ArchiveDone::Copied(copies)) => {
+                for copy in copies {
+                    let record = ControlRecord::Compacted { segments: vec![copy] };
+                    self.append_archive_record(record, ctx);
                 }
             }
             (Operation::Discard, ArchiveDone::Done) => {}
@@ -651,8 +682,9 @@ impl Partition {
     }
 
     pub(super) fn archive_status(&self) -> ArchiveStatus {
-        let ArchiveState { others, releases, compactions, .. } = &self.archiving;
-        let problem = [others, releases, compactions].iter().find_map(|one| one.problem.clone());
+        let ArchiveState { others, releases, copies, compactions, .. } = &self.archiving;
+        let problem =
+            [others, releases, copies, compactions].iter().find_map(|one| one.problem.clone());
         let state = &self.replica.state;
         let superseded = self.replica.state.removed_locally();
         if !self.replica.serving() {

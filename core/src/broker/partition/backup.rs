@@ -90,15 +90,16 @@ impl Partition {
 
     fn backup_progress(&self, target: BackupTarget, ctx: &Context<'_>) -> BackupProgress {
         let status = self.archive_status();
+        let is_complete = self.is_backed_up(target, ctx);
         let problem = match ctx.resources.options.archive {
             None => Some(NO_STORE.to_owned()),
+            Some(_) if is_complete => status.problem,
             // Survivors of local compaction are uploaded by the operation that verifies (rule K6).
             Some(_) if self.replica.state.survivors.has_blocks() => status.problem,
             Some(_) => self.archiving.others.problem.clone(),
         };
         let messages = status.held.messages;
         let bytes = status.held.bytes;
-        let is_complete = self.is_backed_up(target, ctx);
         BackupProgress { target, is_complete, messages, bytes, problem }
     }
 }

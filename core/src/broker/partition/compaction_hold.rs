@@ -58,6 +58,11 @@ impl Partition {
         }
         let index = &self.replica.state.time_index;
         let before_unread = minus(index.time_of(unread)?, Duration::from_millis(1));
+        // The wait counts from a restore, like retention (rule O16).
+        let restored_at = self.retention.restored_at;
+        if minus(ctx.cluster_time, age_max) < restored_at {
+            age_max += Duration::from_millis(restored_at.0.saturating_sub(before_unread.0));
+        }
         let after = before_unread.max(minus(ctx.cluster_time, age_max));
         if let Some(retained) = self.view.config.retention_bytes
             && index.bytes_after(after) > retained / 4

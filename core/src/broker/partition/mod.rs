@@ -46,6 +46,7 @@ mod read;
 mod redrive;
 mod replicate;
 mod reservation;
+mod restore_copy;
 mod retention;
 mod survivor_read;
 mod transfer;
@@ -341,6 +342,7 @@ impl Partition {
                 | ControlRecord::Progress { .. }
                 | ControlRecord::Leases { .. }
                 | ControlRecord::Released { .. }
+                | ControlRecord::TransactionPeer { .. }
                 | ControlRecord::IndexCreateTimes
                 | ControlRecord::ThinTimeIndex { .. }
                 | ControlRecord::ExpireProducers { .. }
@@ -355,7 +357,7 @@ impl Partition {
     /// Resumes all subscriptions from their cursors, once this epoch's `Start` record is committed.
     fn begin_serving(&mut self, ctx: &mut Context<'_>) {
         self.drop_superseded(ctx);
-        self.begin_retention();
+        self.begin_retention(ctx);
         self.advance_transfer(ctx);
         self.access = access::AccessHistory::new(ctx.cluster_time);
         self.update_unarchived();

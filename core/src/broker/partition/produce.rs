@@ -13,7 +13,8 @@ use crate::broker::log::{
 use crate::broker::request::{ProducerBatch, ReplyTo, Response};
 use crate::cluster::topic::Durability;
 use crate::error::{AppendError, Refused};
-use crate::ids::{EntryIndex, KafkaProducer, ProducerId};
+use crate::ids::{EntryIndex, KafkaProducer, PartitionId, ProducerId};
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::is_planted;
@@ -114,14 +115,25 @@ impl Partition {
         &mut self,
         reply: ReplyTo,
         marker: TransactionMarker,
+        peer: Option<PartitionId>,
         ctx: &mut Context<'_>,
     ) {
+        if peer.is_some() && ctx.resources.view.level < SAFE_DEFAULTS_LEVEL {
+            return ctx.refuse(reply, Refused::NotReady);
+        }
         if let Err(refused) = self.check_marker(&marker, ctx) {
             return ctx.refuse(reply, refused);
         }
         let id = marker.producer.writer_id();
         if let Some(latest) = self.latest_transaction(&id).after(&marker) {
-            self.write_control_records(vec![ControlRecord::Transaction(marker)], ctx);
+            // The peer comes first, so that no state has the commit without it.
+            let TransactionMarker { producer, number, .. } = marker;
+            let mut records = Vec::new();
+            if let Some(peer) = peer {
+                records.push(ControlRecord::TransactionPeer { producer, number, peer });
+            }
+            records.push(ControlRecord::Transaction(marker));
+            self.write_control_records(records, ctx);
             self.producer_records.markers.push_back((self.replica.last(), id, latest));
         }
         let deadline = ctx.now.since_start + super::PUBLISH_WAIT;

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
+use super::access::plus;
 use super::carry::TRIM_MESSAGES_MAX;
 use super::purged_entries::PurgedEntries;
 use super::{PUBLISH_WAIT, Partition};
@@ -54,6 +55,8 @@ pub(super) struct Retention {
     not_before: Time,
     /// The time of the last trim by retention, and the topic's retention time then.
     last_trim: Option<(Time, Duration)>,
+    /// The time of the topic's restore, or 0. No message counts as older (rule O16).
+    pub(super) restored_at: WallTime,
     /// The fewest blocks that the time index has had since the last attempt to thin it.
     fewest_blocks: usize,
     /// The offset of the latest trim in the log, committed or not.
@@ -101,7 +104,8 @@ impl Partition {
         let by_age = age.and_then(|age| {
             let until = state.time_index.next_expiry(age.as_millis() as u64)?;
             let by_creation = self.create_time_expiry(age, until, ctx);
-            let expiry = ctx.resources.clock.when(by_creation.unwrap_or(until));
+            let earliest = WallTime(plus(self.retention.restored_at, age).0.saturating_add(1));
+            let expiry = ctx.resources.clock.when(by_creation.unwrap_or(until).max(earliest));
             Some(expiry.max(self.next_trim_by_age(age, ctx)))
         });
         let is_over_size = has_messages && self.is_over_size();
@@ -110,7 +114,10 @@ impl Partition {
             .replica
             .has_pending_deletion()
             .then_some(self.retention.not_before + RECLAIM_INTERVAL);
-        let kept = |due: WallTime| WallTime(due.0.saturating_add(self.due_kept_millis(ctx)));
+        let kept = |due: WallTime| {
+            let since = due.max(self.retention.restored_at);
+            WallTime(since.0.saturating_add(self.due_kept_millis(ctx)))
+        };
         let expiries = [state.carried.next_due().map(kept), self.window_expiry(ctx)];
         let expiry = expiries.into_iter().flatten().min().map(|at| ctx.resources.clock.when(at));
         let blocks = state.time_index.block_count();
@@ -274,6 +281,8 @@ impl Partition {
             let millis = time.0.checked_sub(age.as_millis() as u64)?;
             Some(WallTime(millis))
         });
+        let is_after_restore = |oldest: &WallTime| *oldest > self.retention.restored_at;
+        let oldest = oldest.filter(is_after_restore);
         let bytes_max = if self.is_over_size() { config.retention_bytes } else { None };
         // Bytes that compaction removed do not count towards the limit.
         let bytes_max = bytes_max.map(|max| max.saturating_add(state.superseded_bytes()));
@@ -287,6 +296,7 @@ impl Partition {
         // Leases and retries extend only the limit on age, and not without end.
         let oldest_retried =
             oldest.map(|oldest| WallTime(oldest.0.saturating_sub(RETRY_EXTENSION_MILLIS_MAX)));
+        let oldest_retried = oldest_retried.filter(is_after_restore);
         let extensible = keep_from(oldest_retried, bytes_max).max(start)..keep;
         let carry_above =
             bytes_max.map(|max| max.saturating_add(Limit::CarrySlackBytes.get(CARRY_SLACK_BYTES)));
@@ -371,7 +381,9 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) {
         let since = WallTime(ctx.cluster_time.0.saturating_sub(self.due_kept_millis(ctx)));
-        dropped.extend(self.replica.state.carried.due_by(since));
+        if since >= self.retention.restored_at {
+            dropped.extend(self.replica.state.carried.due_by(since));
+        }
         if below > self.retention.trimming || !dropped.is_empty() {
             self.retention.trimming = self.retention.trimming.max(below);
             self.retention.carried_at = self.replica.last().next();
@@ -400,7 +412,9 @@ impl Partition {
     }
 
     /// Initializes retention from the trims of earlier leader epochs.
-    pub(super) fn begin_retention(&mut self) {
+    pub(super) fn begin_retention(&mut self, ctx: &Context<'_>) {
+        let restored_at = ctx.resources.view.restore_time(&self.view.topic);
+        self.retention.restored_at = restored_at.unwrap_or_default();
         let start = self.replica.state.start;
         self.retention.trimming = start;
         self.retention.counted = start;

@@ -78,6 +78,7 @@ impl State {
         self.ranges.restore(end);
         self.writers.truncate(end);
         self.transactions.restore(end);
+        self.transaction_peers.clear();
         self.create_times.iter_mut().for_each(|index| index.truncate(end));
         self.delayed.retain(|(_, offset)| *offset < end);
         self.recently_due.retain(|(_, offset)| *offset < end);
@@ -145,6 +146,8 @@ pub struct RestorePoint {
     pub newest: Option<WallTime>,
     /// The segments and their locations, oldest first.
     pub segments: Vec<(RemotePartition, Segment)>,
+    /// Whether Kafka transactions have written to the partition.
+    pub has_transactions: bool,
 }
 
 impl RestorePoint {
@@ -157,6 +160,7 @@ impl RestorePoint {
         let opened = State::open(origin.home.partition, bytes);
         let (mut state, _) = opened.map_err(|error| error.to_string())?;
         let before = state.end.0 - state.start.0;
+        let has_transactions = !state.transactions.is_empty();
         state.inherit(origin.home, |_, _| None);
         let State { start, end, archive, .. } = state;
         let home = |segment: &Segment| (archive.home(segment).unwrap_or(origin.home), *segment);
@@ -164,7 +168,7 @@ impl RestorePoint {
         let newest = segments.last().map(|(_, last)| last.to);
         let lost = before - (end.0 - start.0);
         let messages = archive.usage(start).messages;
-        Ok(Self { origin, start, end, messages, lost, newest, segments })
+        Ok(Self { origin, start, end, messages, lost, newest, segments, has_transactions })
     }
 
     /// Returns the time after which compaction no longer affects a cut, if it affects one at the
@@ -219,6 +223,8 @@ impl Replication {
         {
             state.cut(end, cut.until);
         }
+        let aborts = view.restore_aborts(&partition.topic);
+        state.transactions.abort(aborts.ranges_of(home).iter().copied(), state.start);
         state.inherit(home, |id, created| resumed_subscription(view, partition, home, id, created));
         let begins = state.first_required();
         let stored = state.checkpoint(self.id);

@@ -36,7 +36,11 @@ impl Shard {
             }
 
             Command::Marker(marker) => {
-                self.with_partition(id, ctx, |it, ctx| it.on_marker(reply, marker, ctx));
+                self.with_partition(id, ctx, |it, ctx| it.on_marker(reply, marker, None, ctx));
+            }
+            Command::MarkerWithPeer(marker, peer) => {
+                let peer = Some(peer);
+                self.with_partition(id, ctx, |it, ctx| it.on_marker(reply, marker, peer, ctx));
             }
             Command::Mirror(command) => {
                 self.with_partition(id, ctx, |it, ctx| it.on_mirror_command(reply, command, ctx));

@@ -142,6 +142,9 @@ impl View {
                 self.put_setting(key.clone(), Some(SettingValue::clone(value)));
             }
         }
+        for topic in source.topics.keys() {
+            self.record_restore_time(topic, restore.at);
+        }
         for (key, value) in &restore.updates {
             if self.has_scope(&key.scope) {
                 self.put_setting(key.clone(), value.clone());

@@ -122,6 +122,7 @@ impl View {
                 self.set_origin(range.partition, *origin);
             }
         }
+        self.record_restore_time(name, at);
     }
 
     /// Returns the settings that a restore of this topic carries: its own, and those of its
@@ -135,6 +136,7 @@ impl View {
             self.settings_of(started.scope.clone()).filter(move |(key, _)| **key != started)
         });
         let own = self.settings_of(SettingScope::Topic(name.clone()));
+        let own = own.filter(|(key, _)| !super::restored::is_of_one_restore(key));
         let all =
             own.filter(|(key, _)| !super::unclean::is_of_partition(key)).chain(of_subscriptions);
         let stored = all.map(|(key, value)| (key.clone(), SettingValue::clone(value)));

@@ -13,7 +13,8 @@ use crate::broker::command::{Command, CommandResponse, PartitionCommand};
 use crate::broker::log::{MarkerKind, TransactionMarker};
 use crate::broker::request::{Request, Response};
 use crate::cluster::metadata::View;
-use crate::ids::{RequestId, SubscriptionId};
+use crate::ids::{PartitionId, RequestId, SubscriptionId};
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::small_limits::Limit;
 use crate::tasks::groups::{GroupAction, GroupReply, GroupRequest, OffsetsReply};
 use crate::tasks::runtime::{REQUESTS_MAX, TaskContext};
@@ -39,6 +40,8 @@ pub(super) struct PendingMarker {
     pub(super) id: SubscriptionId,
     pub(super) participant: Participant,
     pub(super) marker: TransactionMarker,
+    /// The partition that the participant records with a commit (rule O15).
+    peer: Option<PartitionId>,
     backoff: Duration,
 }
 
@@ -49,9 +52,10 @@ impl Markers {
         id: SubscriptionId,
         participant: Participant,
         marker: TransactionMarker,
+        peer: Option<PartitionId>,
         now: Time,
     ) {
-        self.enqueue(PendingMarker { id, participant, marker, backoff: Duration::ZERO }, now);
+        self.enqueue(PendingMarker { id, participant, marker, peer, backoff: Duration::ZERO }, now);
     }
 
     /// Removes a marker that is due, if another request may be sent.
@@ -134,7 +138,12 @@ impl PendingMarker {
                     return None;
                 }
                 let topic = topic.clone();
-                let command = Command::Marker(self.marker);
+                let command = match self.peer {
+                    Some(peer) if view.level >= SAFE_DEFAULTS_LEVEL => {
+                        Command::MarkerWithPeer(self.marker, peer)
+                    }
+                    Some(_) | None => Command::Marker(self.marker),
+                };
                 let command = PartitionCommand { topic, partition: *number, command };
                 Some(Request::Command(Box::new(command)))
             }

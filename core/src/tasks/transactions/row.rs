@@ -8,13 +8,14 @@
 //! Each transition returns a new row, so that the old one stays in force if the write is refused.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::protocol::{InitProducer, Outcome, Participant, TransactionError, TransactionSummary};
 use crate::broker::log::{MarkerKind, TransactionMarker};
-use crate::ids::{KafkaProducer, SubscriptionId};
+use crate::ids::{KafkaProducer, PartitionId, SubscriptionId};
 use crate::marks::rare_branch;
 use crate::time::WallTime;
 use crate::wire;
@@ -93,6 +94,24 @@ impl TransactionRow {
             TransactionState::Empty | TransactionState::Ended(_) => return None,
         };
         Some(TransactionMarker { producer: self.producer, number: self.number, kind })
+    }
+
+    /// The partition after `participant` in the ring of a committing transaction's partitions, if
+    /// there are several (rule O15).
+    pub(super) fn peer_of(&self, participant: &Participant) -> Option<PartitionId> {
+        if self.state != TransactionState::Ending(Outcome::Commit)
+            || is_planted("commit-names-no-peer")
+        {
+            return None;
+        }
+        let partition = |participant: &Participant| match participant {
+            Participant::Partition { id, .. } => Some(*id),
+            Participant::Group { .. } => None,
+        };
+        let own = partition(participant)?;
+        let later = self.participants.range((Bound::Excluded(participant), Bound::Unbounded));
+        let next = later.chain(&self.participants).find_map(partition)?;
+        (next != own).then_some(next)
     }
 
     /// The time until the open transaction times out, or else until the id expires.

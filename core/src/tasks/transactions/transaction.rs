@@ -463,7 +463,8 @@ impl Transaction {
         let Some(marker) = self.row.marker() else { return };
         for participant in self.row.participants.difference(known) {
             self.unconfirmed.insert(participant.clone());
-            markers.push(self.id.clone(), participant.clone(), marker, now);
+            let peer = self.row.peer_of(participant);
+            markers.push(self.id.clone(), participant.clone(), marker, peer, now);
         }
     }
 

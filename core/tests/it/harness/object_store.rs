@@ -78,7 +78,7 @@ impl Disk {
             end,
             to,
             log_bytes,
-            messages: remaining.len() as u64,
+            messages: remaining.iter().filter(|one| one.header().is_message).count() as u64,
             compaction: number,
             ..segments[0]
         };
@@ -104,6 +104,27 @@ impl Disk {
         let segment = Segment { log_bytes, messages: records.len() as u64, ..bounds };
         self.objects.insert(segment.name(cluster, partition), records);
         ArchiveDone::Put(Box::new(segment))
+    }
+
+    /// Copies inherited segments into the partition's own folder.
+    fn copy(
+        &mut self,
+        (cluster, partition): (ClusterId, PartitionId),
+        (epoch, number): (Epoch, u64),
+        segments: &[(RemotePartition, Segment)],
+    ) -> Result<ArchiveDone, String> {
+        let mut copies = Vec::new();
+        for (source, segment) in segments {
+            let name = segment.name(source.cluster, source.partition);
+            let Some(records) = self.objects.get(&name).cloned() else { break };
+            let copy = segment.copy(epoch, number);
+            self.objects.insert(copy.name(cluster, partition), records);
+            copies.push(copy);
+        }
+        if copies.is_empty() {
+            return Err("there is no such object".to_owned());
+        }
+        Ok(ArchiveDone::Copied(copies))
     }
 
     /// Reads from a segment, and returns the input that reports the result.
@@ -200,6 +221,9 @@ impl Disk {
             }
             ArchiveWork::Sweep { epoch, named } => {
                 Ok(self.sweep((cluster, partition), epoch, &named))
+            }
+            ArchiveWork::Copy { epoch, segments } => {
+                self.copy((cluster, partition), (epoch, number), &segments)
             }
             ArchiveWork::Abandon => Ok(self.abandon(cluster, partition)),
             ArchiveWork::Confirm { segments, .. } => {

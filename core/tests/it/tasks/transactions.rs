@@ -80,7 +80,9 @@ impl Fixture {
     fn take_markers(&mut self) -> Vec<(u32, MarkerKind, u16, u64)> {
         let markers =
             self.cluster.env.tasks.commands.drain(..).filter_map(|(partition, command)| {
-                let Command::Marker(marker) = command else { return None };
+                let (Command::Marker(marker) | Command::MarkerWithPeer(marker, _)) = command else {
+                    return None;
+                };
                 Some((partition, marker.kind, marker.producer.epoch, marker.number))
             });
         markers.collect()
@@ -92,7 +94,8 @@ fn producer(epoch: u16) -> KafkaProducer {
 }
 
 fn is_marker(request: &Request) -> bool {
-    matches!(request, Request::Command(request) if matches!(request.command, Command::Marker(_)))
+    let Request::Command(request) = request else { return false };
+    matches!(request.command, Command::Marker(_) | Command::MarkerWithPeer(..))
 }
 
 #[test]

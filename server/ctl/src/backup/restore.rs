@@ -108,7 +108,8 @@ fn print_restored(
             rows.push(json!({
                 "status": "restored", "topic": name, "message_count": old.messages, "lost": 0,
                 "newest_message": old.newest_message, "subscriptions": subscriptions,
-                "names_taken": [], "left_out": 0, "expired": 0, "backup": backup.name,
+                "names_taken": [], "left_out": 0, "expired": 0, "aborted": 0,
+                "backup": backup.name,
             }));
         }
     }

@@ -145,6 +145,14 @@ models! {
         names_taken: Vec<String>,
         left_out: Option<u64>,
         expired: Option<u64>,
+        aborted: Option<u64>,
+    }
+
+    /// The part of a restored topic that is still only in the archive of its source.
+    struct CopyProgress {
+        partitions_left: Option<u64>,
+        bytes_left: Option<u64>,
+        problem: Option<String>,
     }
 
     /// The counts of a restored access policy.

@@ -165,7 +165,7 @@ impl Service {
         Ok(None)
     }
 
-    async fn command_backup(
+    pub(super) async fn command_backup(
         &self,
         topic: &TopicName,
         partition: u32,

@@ -2,6 +2,7 @@
 
 pub mod archives;
 pub mod backup;
+pub mod copy_status;
 pub mod encryption;
 pub mod restore;
 pub(crate) mod restore_access;

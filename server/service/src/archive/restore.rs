@@ -11,8 +11,9 @@ use sprawl_core::cluster::metadata::{IsrMember, Partition, View};
 use sprawl_core::cluster::remote::RemotePartition;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{ClusterId, SubscriptionId, TopicName};
-use sprawl_core::level::MIRRORS_LEVEL;
+use sprawl_core::level::{MIRRORS_LEVEL, SAFE_DEFAULTS_LEVEL};
 use sprawl_core::time::WallTime;
+use sprawl_core::wire;
 use sprawl_io::archive::{ArchiveClient, ArchiveReadError, ArchivedTopic};
 use sprawl_server_formats::duration;
 
@@ -24,7 +25,7 @@ use crate::topics::{find_topic, partitions_of};
 use crate::{Caller, Service, ServiceError};
 
 /// The number of objects that are looked up concurrently.
-const CONCURRENT_LOOKUPS: usize = 8;
+pub(super) const CONCURRENT_LOOKUPS: usize = 8;
 /// The maximum encoded size of a restored topic's subscriptions, which commit in one Raft entry.
 pub const SUBSCRIBERS_BYTES_MAX: usize = 4 << 20;
 
@@ -44,6 +45,8 @@ pub struct RestoreOutcome {
     pub left_out: u64,
     /// The number of offsets that retention or a purge had removed from the archive.
     pub expired: u64,
+    /// The number of restored messages that were aborted, because their transactions are not whole.
+    pub aborted: u64,
 }
 
 /// The choices of a restore from another cluster.
@@ -88,6 +91,8 @@ impl Service {
             }
             return self.restore_lost_partitions(caller, cluster, name).await;
         }
+        // The feature level decides whether the restore records its time.
+        self.await_first_level().await;
         let backup = read_backup(archive, cluster).await?;
         let topic = archive.archived_topic(&backup, archived_topic(&backup, name)?).await;
         let mut topic = topic.map_err(|error| read_error(name, error))?;
@@ -101,6 +106,7 @@ impl Service {
         if let Some(until) = until {
             self.cut_topic(name, &mut topic, until).await?;
         }
+        self.abort_partial_transactions(name, &backup, &mut topic, until).await?;
         let points: Vec<&RestorePoint> = topic.left.iter().flatten().collect();
         check_segments_exist(archive, name, &points).await?;
         let newest_message = archive.newest_message(&points).await;
@@ -119,7 +125,32 @@ impl Service {
         let (subscriptions, names_taken) =
             topic.subscribers.iter().map(|one| one.id.clone()).partition(|id| current.contains(id));
         let outcome = RestoreOutcome::new(&points, newest_message, subscriptions);
-        Ok(RestoreOutcome { names_taken, left_out: archived - outcome.message_count, ..outcome })
+        let left_out = archived - outcome.message_count;
+        Ok(RestoreOutcome { names_taken, left_out, aborted: topic.aborts.messages(), ..outcome })
+    }
+
+    /// Makes the restore abort the transactions of which the archive has only a part (rule O15).
+    async fn abort_partial_transactions(
+        &self,
+        name: &TopicName,
+        source: &View,
+        topic: &mut ArchivedTopic,
+        until: Option<WallTime>,
+    ) -> Result<(), ServiceError> {
+        let scanned = self.archive()?.abort_partial_transactions(source, topic, until).await;
+        scanned.map_err(|error| read_error(name, error))?;
+        // An older leader would ignore the aborts.
+        let current = self.view().level;
+        if current < SAFE_DEFAULTS_LEVEL && topic.aborts.messages() > 0 {
+            return Err(Refused::FeatureLevel { needed: SAFE_DEFAULTS_LEVEL, current }.into());
+        }
+        if topic.subscribers_bytes() + wire::length(&topic.aborts) > SUBSCRIBERS_BYTES_MAX {
+            return Err(ServiceError::Conflict(format!(
+                "'{name}' has more partial transactions than a restore can abort; restore it to an \
+                 earlier time, or from a backup"
+            )));
+        }
+        Ok(())
     }
 
     /// Leaves out the messages that were stored after `until` (rule O13).
@@ -130,7 +161,6 @@ impl Service {
         until: WallTime,
     ) -> Result<(), ServiceError> {
         self.await_cluster_time("until", until).await?;
-        self.await_first_level().await;
         // An older leader would ignore the cut.
         let current = self.view().level;
         if current < MIRRORS_LEVEL {
@@ -230,6 +260,7 @@ impl RestoreOutcome {
             subscriptions,
             names_taken: Vec::new(),
             left_out: 0,
+            aborted: 0,
             expired: points.iter().map(|point| point.start.0).sum(),
         }
     }

@@ -75,6 +75,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/cluster/backups/schedule.rs", None),
     ("core/src/cluster/metadata/cluster_restore.rs", None),
     ("core/src/cluster/metadata/restore_cut.rs", None),
+    ("core/src/cluster/metadata/restored.rs", None),
     ("core/src/broker/command/cursor.rs", None),
     ("core/src/broker/command/mirror.rs", None),
     ("core/src/broker/command/range.rs", None),
@@ -162,6 +163,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/broker/log/bounds.rs", Some("LogBounds")),
     ("core/src/broker/log/committed_offset.rs", None),
     ("core/src/broker/log/create_times.rs", Some("CreateTimes")),
+    ("core/src/broker/log/transaction_peers.rs", None),
     ("core/src/broker/log/transactions.rs", None),
 ];
 

@@ -118,7 +118,7 @@ pub(super) struct RestoreRequest {
     /// The topics to restore. Without any, the whole cluster is restored, which must be empty.
     #[serde(default)]
     pub(super) topics: Vec<RestoredName>,
-    /// New retention of the topics, counted from the time each message was originally stored.
+    /// New retention of the topics, which counts from the restore.
     /// `null` retains messages forever. Defaults to the setting in the backup.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<schema::Span>, inline)]

@@ -428,6 +428,9 @@ routes! {
     "/store/archives/plan-restore" {
         POST => backups::plan_restore, Admin, None;
     }
+    "/store/archives/copy-status" {
+        POST => store::archives::copy_status, Admin, None;
+    }
     "/store/archives/check" {
         POST => store::archives::check, Admin, Some("store.archives.check");
     }

@@ -14,6 +14,7 @@ use sprawl_server_formats::duration::Span;
 use sprawl_server_service::archive::archives::{
     ArchiveContents, ArchiveInfo, ArchivePosition, VerifyOutcome,
 };
+use sprawl_server_service::archive::copy_status::CopyStatus;
 use sprawl_server_service::archive::restore::{RestoreOptions, parse_until};
 use sprawl_server_service::topics::topic_settings::check_lifetime;
 use sprawl_server_service::{Caller, Service};
@@ -86,8 +87,8 @@ pub(crate) struct Wanted {
     /// Topic name.
     #[schema(value_type = schema::Name, inline)]
     topic: String,
-    /// New minimum retention, counted from the time each message was originally stored. `null`
-    /// retains messages forever. Defaults to the archived setting.
+    /// New minimum retention, which counts from the restore. `null` retains messages forever.
+    /// Defaults to the archived setting.
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<schema::Span>, inline)]
     retention: Option<Option<Span>>,
@@ -120,6 +121,29 @@ pub(crate) struct Restored {
     left_out: u64,
     /// Number of offsets that retention or a purge had removed, and that no restore brings back.
     expired: u64,
+    /// Number of restored messages that committed readers skip, because the archive has only a part
+    /// of their Kafka transactions.
+    aborted: u64,
+}
+
+/// A request for the progress of a restored topic's copy.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct CopyQuestion {
+    /// Topic name.
+    #[schema(value_type = schema::Name, inline)]
+    topic: String,
+}
+
+/// The part of a restored topic that is still only in another cluster's archive.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct CopyProgress {
+    /// Number of partitions that need that archive. The copy is complete at 0.
+    partitions_left: u64,
+    /// Number of bytes that they have yet to copy.
+    bytes_left: u64,
+    /// The reason why the first of them is failing, or `null`. It keeps trying.
+    problem: Option<String>,
 }
 
 /// A request to verify the archive of a topic.
@@ -221,9 +245,8 @@ pub(crate) async fn adopt(
 
 /// Restores a topic from an archive, with its configuration and subscriptions.
 ///
-/// Messages keep their offsets and are read in place. When restoring from another cluster, keep
-/// that cluster's objects until the restored messages have passed their retention, and never start
-/// that cluster again.
+/// Messages keep their offsets, and can be read at once. The topic then copies the objects of the
+/// other cluster; keep those until `/store/archives/copy-status` reports that none is left.
 ///
 /// For a topic of this cluster, only the partitions that no disk holds any more are restored.
 /// Repeating the request returns the same result, unless other partitions of the topic are waiting
@@ -267,8 +290,35 @@ pub(crate) async fn restore(
         names_taken: strings(outcome.names_taken),
         left_out: outcome.left_out,
         expired: outcome.expired,
+        aborted: outcome.aborted,
     };
     Ok(json(StatusCode::OK, &restored))
+}
+
+/// Reports how much of a restored topic has yet to be copied from another cluster's archive.
+#[utoipa::path(
+    post, path = "/store/archives/copy-status", tag = "store",
+    request_body = CopyQuestion,
+    responses(
+        (status = 200, description = "The progress of the copy", body = CopyProgress),
+        (status = 404, description = "The topic does not exist", body = ProblemDocument),
+        (status = 409, description = "The node has no object store", body = ProblemDocument),
+        (status = 503, description = "The object store is unavailable; retry",
+            body = ProblemDocument),
+    )
+)]
+pub(crate) async fn copy_status(
+    State(service): State<Service>,
+    caller: Caller,
+    _: NoQuery,
+    request: HttpRequest,
+) -> Result<Response, Problem> {
+    let buffered = body::read(&service, request).await?;
+    let CopyQuestion { topic } = decode::parse(&buffered.bytes)?;
+    let name: TopicName = PathParam(topic).stored_topic()?;
+    let CopyStatus { partitions_left, bytes_left, problem } =
+        service.copy_status(&caller, &name).await?;
+    Ok(json(StatusCode::OK, &CopyProgress { partitions_left, bytes_left, problem }))
 }
 
 /// Verifies the archived data of a topic.

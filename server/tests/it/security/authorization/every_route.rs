@@ -148,6 +148,7 @@ impl Fixture {
             }
             "/store/salvage" => json!({"topic": "orders", "entries": "2"}),
             "/store/tiers" => json!({"topic": "orders", "tier": "memory"}),
+            "/store/archives/copy-status" => json!({"topic": "orders"}),
             "/store/archives/restore" | "/store/archives/check" => archived,
             "/store/archives/restore-access" | "/store/archives/restore-catalog" => {
                 json!({"cluster_id": archived["cluster_id"]})

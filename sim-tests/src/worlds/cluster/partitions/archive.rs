@@ -152,6 +152,7 @@ impl ArchiveModel {
             // Only a restore reads these checkpoints.
             ArchiveWork::Keep { .. } => Ok(ArchiveDone::Done),
             ArchiveWork::Restore { .. }
+            | ArchiveWork::Copy { .. }
             | ArchiveWork::PutSurvivors { .. }
             | ArchiveWork::CompactRestored { .. } => {
                 panic!("no client of this world causes the operation {work:?}")

@@ -1,0 +1,100 @@
+//! The settings that a restore leaves on a topic: its time (rule O16), and the messages of the
+//! transactions that it aborts (rule O15).
+//!
+//! # O16. Retention counts from the restore
+//!
+//! The change that creates a restored topic records its time. For retention by age, no message of
+//! the topic is older than that. Timestamps do not change, and the limit on size still applies.
+//!
+//! *Without it:* the restore of last week's backup reports all messages, and retention removes them
+//! a second later.
+
+use serde::{Deserialize, Serialize};
+
+use super::{SettingKey, SettingScope, SettingValue, View};
+use crate::cluster::remote::RemotePartition;
+use crate::ids::{Offset, TopicName};
+use crate::level::SAFE_DEFAULTS_LEVEL;
+use crate::time::WallTime;
+use crate::wire;
+use crate::zoo::is_planted;
+
+const TIME: &str = "restore.time";
+const ABORTS: &str = "restore.aborts";
+
+/// The messages that the restore of a topic aborts, because it has only a part of their
+/// transactions. This is a stored form: add no fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreAborts {
+    /// The archived partitions that have such messages, each with half-open ranges of offsets.
+    pub partitions: Vec<(RemotePartition, Vec<(Offset, Offset)>)>,
+}
+
+/// Stored aborts with their version. Append new variants at the end.
+#[derive(Serialize, Deserialize)]
+enum StoredAborts {
+    V1(RestoreAborts),
+}
+
+impl RestoreAborts {
+    /// Returns the ranges to abort in a partition that is restored from `home`.
+    #[must_use]
+    pub fn ranges_of(&self, home: RemotePartition) -> &[(Offset, Offset)] {
+        let found = self.partitions.iter().find(|(known, _)| *known == home);
+        found.map_or(&[], |(_, ranges)| ranges.as_slice())
+    }
+
+    /// Returns the number of messages.
+    #[must_use]
+    pub fn messages(&self) -> u64 {
+        let ranges = self.partitions.iter().flat_map(|(_, ranges)| ranges);
+        ranges.map(|(first, end)| end.0 - first.0).sum()
+    }
+
+    /// Returns the setting that stores the aborts, if there are any.
+    #[must_use]
+    pub fn to_setting(&self, topic: &TopicName) -> Option<(SettingKey, SettingValue)> {
+        if self.partitions.is_empty() {
+            return None;
+        }
+        let bytes = wire::encode_state(&StoredAborts::V1(self.clone()));
+        Some((key(topic, ABORTS), SettingValue::Bytes(bytes.into())))
+    }
+}
+
+impl View {
+    /// Returns the time at which a topic was restored, from which its retention counts.
+    #[must_use]
+    pub fn restore_time(&self, topic: &TopicName) -> Option<WallTime> {
+        let value = &**self.settings.get(&key(topic, TIME))?;
+        if let SettingValue::Number(time) = value { Some(WallTime(*time)) } else { None }
+    }
+
+    /// Returns the messages that the restore of a topic aborts.
+    #[must_use]
+    pub fn restore_aborts(&self, topic: &TopicName) -> RestoreAborts {
+        let value = self.settings.get(&key(topic, ABORTS)).map(|value| &**value);
+        let Some(SettingValue::Bytes(bytes)) = value else { return RestoreAborts::default() };
+        wire::decode_state(bytes).map(|StoredAborts::V1(aborts)| aborts).unwrap_or_default()
+    }
+
+    /// Records the time of a topic's restore.
+    pub(super) fn record_restore_time(&mut self, topic: &TopicName, at: WallTime) {
+        if self.level >= SAFE_DEFAULTS_LEVEL
+            && self.topics.contains_key(topic)
+            && !is_planted("restored-messages-keep-their-age")
+        {
+            self.put_setting(key(topic, TIME), Some(SettingValue::Number(at.0)));
+        }
+    }
+}
+
+/// Whether a setting describes one restore, so that the next restore does not carry it over.
+pub(super) fn is_of_one_restore(key: &SettingKey) -> bool {
+    [TIME, ABORTS].contains(&key.name.as_str())
+}
+
+fn key(topic: &TopicName, name: &str) -> SettingKey {
+    let name = name.parse().expect("a valid setting name");
+    SettingKey { scope: SettingScope::Topic(topic.clone()), name }
+}
