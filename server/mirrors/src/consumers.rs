@@ -1,8 +1,7 @@
 //! Copies subscriptions and consumer groups with their committed offsets (rule F14).
 //!
 //! The source exports its consumers, and the target creates them and moves their cursors. A cursor
-//! follows the source in both directions, but only within the messages that the copy has. It is
-//! left alone while it has an owner or leases here.
+//! follows the source in both directions, but only within the messages that the copy has.
 //!
 //! The mirror advances a cursor by acknowledging the messages below the offset, which never
 //! moves it backwards. A delayed commit would rewind a cursor that a switchover has moved
@@ -31,6 +30,16 @@
 //!
 //! *Without it:* a delayed rewind arrives after the promotion, and undoes what consumers have
 //! acknowledged since. A delayed update replaces their new settings.
+//!
+//! # F14b. A mirror leaves a local consumer alone
+//!
+//! A consumer is local once a client of this cluster has created it, pulled from it, joined it with
+//! the Kafka protocol, or moved its cursor. The service layer stores that before the client gets a
+//! message. The mirror then copies nothing to the consumer, the partition's leader refuses a change
+//! that is already on its way, and a switchover names the consumer as a difference.
+//!
+//! *Without it:* two regions run the same application. While one worker is down, the other's
+//! acknowledgements are copied, and it never gets those messages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -150,7 +159,7 @@ impl Mirrors {
         mirror: &Mirror,
         source: &SourceConsumer,
     ) -> Result<(), ServiceError> {
-        if !self.is_in_phase(mirror) {
+        if !self.is_in_phase(mirror) || self.is_local(mirror, &source.id) {
             return Ok(());
         }
         if let Some(request) = update(mirror, &self.service.view(), source) {
@@ -198,7 +207,7 @@ impl Mirrors {
         let local = self.service.view().subscriptions.get(id).cloned();
         let missing = || ServiceError::Unavailable(format!("consumer '{id}' is not copied yet"));
         let local = local.ok_or_else(missing)?;
-        if !local.matched.contains(topic) || !self.is_copying(mirror, topic) {
+        if !local.matched.contains(topic) || !self.is_copying(mirror, topic) || self.is_local(mirror, id) {
             // The comparison has named it.
             return Ok(());
         }
@@ -230,6 +239,11 @@ impl Mirrors {
         mirror.reread(&self.service.view()).is_ok_and(|stored| stored.phase == mirror.phase)
     }
 
+    /// Whether this cluster's clients use a consumer, so that it is no copy (rule F14b).
+    pub(crate) fn is_local(&self, mirror: &Mirror, id: &SubscriptionId) -> bool {
+        self.service.view().is_local_consumer(id, mirror.token)
+    }
+
     async fn move_cursor(
         &self,
         mirror: &Mirror,
@@ -240,7 +254,11 @@ impl Mirrors {
     ) -> Result<CursorPosition, ServiceError> {
         let local = self.on_cursor(subscription, topic, partition, CursorAction::Report).await?;
         let offset = offset.min(local.end).max(local.start);
-        let may_move = || self.is_copying(mirror, topic) && self.is_in_phase(mirror);
+        let may_move = || {
+            self.is_copying(mirror, topic)
+                && self.is_in_phase(mirror)
+                && !self.is_local(mirror, &subscription.id)
+        };
         if offset == local.committed || is_in_use(&local) || !may_move() {
             return Ok(local);
         }

@@ -29,6 +29,9 @@ pub enum Difference {
     /// A local consumer differs in a way that the mirror does not overwrite.
     #[error("consumer '{0}' has another kind, other topics or other settings here; delete it here")]
     Consumer(SubscriptionId),
+    /// This cluster's clients use a consumer, so it does not follow the source's.
+    #[error("consumer '{0}' is used here, so its offsets are not copied; delete it here")]
+    LocalConsumer(SubscriptionId),
     /// A cursor has more ranges than are copied.
     #[error("consumer '{0}' has too many gaps between its acknowledgements; let it catch up")]
     Acknowledgements(SubscriptionId),
@@ -65,8 +68,13 @@ impl Comparison {
         };
         all.extend(survey.unlisted_dead_letters.iter().cloned().map(Difference::DeadLetters));
         all.extend(survey.with_hidden_consumers.iter().cloned().map(Difference::HiddenConsumers));
-        let consumers = survey.consumers.iter().filter(|one| differs(mirror, view, one));
-        all.extend(consumers.map(|one| Difference::Consumer(one.id.clone())));
+        for consumer in &survey.consumers {
+            if view.is_local_consumer(&consumer.id, mirror.token) {
+                all.push(Difference::LocalConsumer(consumer.id.clone()));
+            } else if differs(mirror, view, consumer) {
+                all.push(Difference::Consumer(consumer.id.clone()));
+            }
+        }
         let is_taken = |id: &&_| view.subscriptions.contains_key(*id) && !view.is_kafka_group(id);
         all.extend(
             survey.kafka.share_groups.iter().filter(is_taken).cloned().map(Difference::Consumer),

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use sprawl_core::cluster::metadata::{
-    CatalogChange, SettingKey, SettingScope, SettingValue, View, WriteMode,
+    CatalogChange, SettingKey, SettingScope, SettingUpdate, SettingValue, View, WriteMode,
 };
-use sprawl_core::cluster::topic::PARTITIONS_MAX;
+use sprawl_core::cluster::topic::{PARTITIONS_MAX, TopicConfig};
 use sprawl_core::ids::{ChangeIndex, SettingName, TopicName};
 use sprawl_core::small_limits::Limit;
 use sprawl_server_service::ServiceError;
@@ -47,6 +47,8 @@ impl Mirrors {
                     change.updates.extend(planned.updates);
                     change.topics.extend(planned.topics);
                 }
+                let marks = earlier_consumers(mirror, view, &change.topics);
+                change.updates.extend(marks);
             })
             .await?;
         }
@@ -93,6 +95,30 @@ impl Mirrors {
             })
             .await
     }
+}
+
+/// Marks the subscriptions as local that wait for one of `topics`, and that the mirror cannot have
+/// created, because they match none of its earlier copies (rule F14b).
+fn earlier_consumers(
+    mirror: &Mirror,
+    view: &View,
+    topics: &[(TopicName, TopicConfig)],
+) -> Vec<SettingUpdate> {
+    let names = topics.iter().map(|(name, _)| name);
+    let new: Vec<&TopicName> = names.filter(|name| !view.topics.contains_key(*name)).collect();
+    // After a failback, the former primary's consumers follow the new one.
+    if new.is_empty() || mirror.reverses.is_some() {
+        return Vec::new();
+    }
+    let links = mirror.links(view);
+    let mut marks = Vec::new();
+    for consumer in view.subscriptions.values() {
+        let matches = |name: &TopicName| consumer.topics.iter().any(|it| it.matches(name));
+        if new.iter().any(|name| matches(name)) && !links.iter().any(|link| matches(&link.topic)) {
+            marks.extend(view.local_consumer_mark(&consumer.id, mirror.token));
+        }
+    }
+    marks
 }
 
 /// The listed topics that exist here, but not as a mirror.

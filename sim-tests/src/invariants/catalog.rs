@@ -635,6 +635,9 @@ const MIRRORS: &[Invariant] = &[
     // before the request, and none that its client did not send. Checked: mirror, at the end, for
     // the messages that no TTL, retention or compaction removes.
     safety("SwitchoverKeepsAcks"),
+    // A mirror acknowledges nothing for a consumer that its own cluster uses. Checked: mirror,
+    // before a promotion that follows healing.
+    safety("MirrorLeavesLocalConsumer"),
     // A mirror that has reached its source never fails. Within 90 s of healing, it has all
     // partitions of the source, with the same ends. Checked: mirror.
     liveness("MirrorCatchesUp"),

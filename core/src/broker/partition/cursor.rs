@@ -275,8 +275,11 @@ impl Partition {
         if view.version < command.created {
             return Err(Refused::NotReady);
         }
-        // A queued command passes here again, so it cannot outlast a promotion (rule F14a).
-        if mirror.is_some_and(|token| self.write_mode(ctx) != WriteMode::Mirror(token)) {
+        // A queued command passes here again, so it cannot outlast a promotion (rule F14a), nor the
+        // first local use of its consumer (rule F14b).
+        if let Some(token) = mirror
+            && (self.write_mode(ctx) != WriteMode::Mirror(token) || view.is_local_consumer(id, token))
+        {
             return Err(Refused::Append(AppendError::NotMirrored));
         }
         let subscription = view.subscriptions.get(id).filter(|it| it.created == command.created);

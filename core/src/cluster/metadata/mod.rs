@@ -25,6 +25,7 @@ mod groups;
 mod inheritance;
 mod kafka_groups;
 mod legacy_digest;
+mod local_consumers;
 mod migration;
 mod mirrored;
 mod nodes;

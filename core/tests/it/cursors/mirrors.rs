@@ -3,7 +3,7 @@
 use sprawl_core::broker::log::{CommitStamp, CommittedOffset};
 use sprawl_core::cluster::metadata::WriteMode;
 use sprawl_core::error::AppendError;
-use sprawl_core::level::MIRROR_CURSORS_LEVEL;
+use sprawl_core::level::{MIRROR_CURSORS_LEVEL, SAFE_DEFAULTS_LEVEL};
 
 use super::*;
 
@@ -74,4 +74,24 @@ fn kafka_commit_of_a_mirror_keeps_the_order_of_the_coordinator() {
     assert_eq!(it.run(CursorAction::Read).committed, Offset(2));
     it.call(it.command(kafka_commit(6, 3)));
     assert_eq!(it.run(CursorAction::Read).committed, Offset(3));
+}
+
+#[test]
+fn mirror_cannot_move_a_consumer_that_is_used_here() {
+    for fixture in [Fixture::plain("----", usize::MAX), Fixture::group("----")] {
+        let mut it = fixture.mirrored();
+        it.node.unsynced.push_back(Unsynced::Change(Change::Raise { level: SAFE_DEFAULTS_LEVEL }));
+        it.node.sync();
+        let updates = it.node.view.local_consumer_marks(&subscription());
+        it.node.unsynced.push_back(Unsynced::Change(Change::Set { updates }));
+        it.node.sync();
+        assert_eq!(it.node.view.local_consumer_marks(&subscription()), []);
+        for action in [CursorAction::Acknowledge(vec![(Offset(0), Offset(4))]), kafka_commit(0, 4)] {
+            let outcome = position_of(it.call_as_mirror(action));
+            assert_eq!(outcome, Err(Refused::Append(AppendError::NotMirrored)));
+            assert_eq!(it.run(CursorAction::Read).committed, Offset(0));
+        }
+        // The mirror of a failback has another token.
+        assert!(!it.node.view.is_local_consumer(&subscription(), TOKEN + 1));
+    }
 }

@@ -93,6 +93,7 @@ impl Kafka {
         self.service.authorize(caller, Need::Group(Action::Consume, id.as_str()))?;
         let found = self.extend_group(caller, &id, topics).await?;
         self.store_group_id(&id, group).await;
+        self.service.mark_local_use(&id).await?;
         Ok(found)
     }
 

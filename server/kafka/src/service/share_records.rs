@@ -157,6 +157,7 @@ impl Kafka {
         let SharePartition { topic, id, subscription, .. } = partition;
         // The permission may have been revoked during the wait.
         self.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
+        self.service.mark_local_use(subscription).await?;
         self.start_share(caller, partition).await?;
         let Ok(count_max) = self.service.pull_allowance(caller, subscription, limits.count_max)
         else {

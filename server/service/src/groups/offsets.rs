@@ -143,6 +143,7 @@ impl Service {
             CursorFilter { group: Some(group), topic: Some(topic), partition: Some(partition) };
         for key in self.select_cursors(caller, Some(Action::Consume), &filter).await? {
             let member = self.check_committer(&key.subscription.id, generation, &member).await?;
+            self.mark_local_use(&key.subscription.id).await?;
             let action = CursorAction::Commit { offset, generation, member };
             if member.is_some() {
                 self.run_on_cursor(&key, action, Instant::now() + CHANGE_WAIT).await?;
@@ -173,6 +174,7 @@ impl Service {
         };
         self.check_no_kafka_members(id).await?;
         let plan = self.plan_reset(keys, position).await?;
+        self.mark_local_use(id).await?;
         let moves: Vec<CursorMove<'_>> = plan.iter().map(PlannedReset::as_move).collect();
         if self.move_kafka_offsets(id, &moves).await? {
             let keys = plan.into_iter().map(|reset| reset.key).collect();

@@ -203,6 +203,7 @@ impl Service {
         wait: Duration,
     ) -> Result<Vec<Delivered>, ServiceError> {
         let pull = async {
+            self.mark_local_use(id).await?;
             let messages = response::pulled(self.request(request, wait).await)?;
             self.release_unless_sendable(id, messages)
         };

@@ -5,6 +5,7 @@ pub mod append;
 pub mod consumer;
 pub mod delivery_settings;
 pub mod fetch;
+mod local_use;
 pub mod origin;
 mod prefetch;
 pub mod publish;

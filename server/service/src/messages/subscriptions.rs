@@ -111,8 +111,15 @@ impl Service {
         id: &SubscriptionId,
         request: ControlRequest,
     ) -> Result<Vec<TopicPattern>, ServiceError> {
+        let is_new = !self.view().subscriptions.contains_key(id);
         match self.control(request).await {
-            ControlResponse::Subscribed { topics } => Ok(topics),
+            ControlResponse::Subscribed { topics } => {
+                // Declaring a mirror's copy again, as a deployment tool does, is no use of it.
+                if is_new {
+                    self.mark_local_creation(id).await?;
+                }
+                Ok(topics)
+            }
             ControlResponse::Done | ControlResponse::Status(_) | ControlResponse::Resized(_) => {
                 panic!("wrong response type for a subscribe request")
             }

@@ -902,6 +902,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     job("table-keeps-default-retention", "–", "JobMatchesBatch"),
     // Every errors topic gets copies of the rejected rows.
     job("job-errors-show-rows", "F2g", "JobErrorsHideRows"),
+    // A mirror moves the cursor of a consumer that its own cluster uses.
+    mirror("mirror-moves-local-consumer", "F14b", "MirrorLeavesLocalConsumer"),
     // A switchover copies acknowledged ranges only if the floor is behind.
     mirror("switchover-drops-ack-ranges", "F19", "SwitchoverKeepsAcks"),
     // Compaction does not wait for open transactions in evicted segments.

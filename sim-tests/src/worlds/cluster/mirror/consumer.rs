@@ -71,7 +71,7 @@ impl Client {
         // The broker itself acknowledges the messages that it removes.
         let lasting = self.read_logs(Side::Target, "").await;
         for partition in world.partitions(Side::Target) {
-            let acks = self.read_target_acks(partition).await;
+            let acks = self.read_target_acks(&consumer_id(), partition).await;
             world.count(MirrorEvent::AckRangeCopied, acks.ranges.len() as u64);
             let state = world.state();
             for at in lasting.keys().filter(|at| at.0 == partition) {
@@ -151,7 +151,7 @@ impl Client {
             return None;
         }
         self.world.state().acks.sent.extend(&positions);
-        self.on_cursor(Side::Source, partition, CursorAction::Acknowledge(ranges)).await?;
+        self.on_cursor(&consumer_id(), Side::Source, partition, CursorAction::Acknowledge(ranges)).await?;
         let mut state = self.world.state();
         if !state.history.is_promotion_requested {
             state.acks.confirmed.extend(positions);
@@ -159,9 +159,9 @@ impl Client {
         Some(())
     }
 
-    async fn read_target_acks(&mut self, partition: PartitionKey) -> Acknowledgements {
+    pub(super) async fn read_target_acks(&mut self, id: &SubscriptionId, partition: PartitionKey) -> Acknowledgements {
         loop {
-            let response = self.on_cursor(Side::Target, partition, CursorAction::ReadAcks).await;
+            let response = self.on_cursor(id, Side::Target, partition, CursorAction::ReadAcks).await;
             if let Some(CommandResponse::Acks(acks)) = response {
                 return acks;
             }
@@ -169,13 +169,14 @@ impl Client {
         }
     }
 
-    async fn on_cursor(
+    pub(super) async fn on_cursor(
         &mut self,
+        id: &SubscriptionId,
         side: Side,
         partition: PartitionKey,
         action: CursorAction,
     ) -> Option<CommandResponse> {
-        let subscription = consumer_id();
+        let subscription = id.clone();
         let view = self.world.cluster(side).observer.newest_view();
         let created = view.subscriptions.get(&subscription)?.created;
         let request = format!("{side:?} {partition:?}: {action:?}");

@@ -12,6 +12,7 @@ mod faults;
 mod features;
 mod interruption;
 mod link;
+mod local_consumer;
 mod overtaking;
 mod plan;
 mod workload;
@@ -183,7 +184,10 @@ impl MirrorWorld {
         });
         let overtaken_after = self.plan.overtaken_ms.map(Duration::from_millis);
         let purge = overtaken_after.map(|after| tokio::spawn(self.client().overtake_mirror(after)));
-        self.client().inject_faults().await;
+        let mut injector = self.client();
+        let has_local = self.plan.has_local_consumer && promotion.is_none();
+        let local_use = has_local.then(|| tokio::spawn(self.client().use_local_consumer()));
+        injector.inject_faults().await;
         if let Some(purge) = purge
             && timeout(STEP_LIMIT, purge).await.is_err()
         {
@@ -193,6 +197,9 @@ impl MirrorWorld {
             self.state().is_publishing_paused = true;
             if timeout(STEP_LIMIT, admin.await_catch_up()).await.is_err() {
                 return self.findings.violated("MirrorCatchesUp", self.describe_delay());
+            }
+            if let Some(local_use) = local_use {
+                self.check_local_consumer(local_use).await;
             }
             self.state().is_publishing_paused = false;
             sleep(PROMOTED_TIME).await;
@@ -223,6 +230,18 @@ impl MirrorWorld {
         admin.check_due_times().await;
         if timeout(3 * STEP_LIMIT, admin.fail_back_and_check()).await.is_err() {
             let detail = "the logs could not be read around the failback".to_owned();
+            self.findings.violated("EveryRequestResolves", detail);
+        }
+    }
+
+    /// Waits until the target's client has used its subscription, and checks that.
+    async fn check_local_consumer(self: &Arc<Self>, local_use: tokio::task::JoinHandle<()>) {
+        let check = async {
+            local_use.await.expect("the client is not cancelled");
+            self.client().check_local_consumer().await;
+        };
+        if timeout(STEP_LIMIT, check).await.is_err() {
+            let detail = "the copy of a subscription cannot be used at the target".to_owned();
             self.findings.violated("EveryRequestResolves", detail);
         }
     }

@@ -108,6 +108,10 @@ pub(crate) struct MirrorPlan {
     /// Whether a subscription of the source acknowledges messages. Every seed sets it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_consumer: bool,
+    /// Whether a client of the target uses a copied subscription. It needs a promotion after
+    /// healing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_local_consumer: bool,
     /// The time in the fault phase at which a purge of the last topic overtakes the mirror. It
     /// needs a short retention, and a promotion after healing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -176,6 +180,7 @@ impl MirrorPlan {
                 .then(|| CHAOS_MS + features.log_range(1_000, 10_000)),
             has_transactions: features.percent(50),
             has_consumer: true,
+            has_local_consumer: promotion_ms.is_none(),
             overtaken_ms: None,
             diverges: features.percent(50),
             limits: SmallLimits::of_mirror(seed),
