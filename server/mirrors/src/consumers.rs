@@ -207,7 +207,10 @@ impl Mirrors {
         let local = self.service.view().subscriptions.get(id).cloned();
         let missing = || ServiceError::Unavailable(format!("consumer '{id}' is not copied yet"));
         let local = local.ok_or_else(missing)?;
-        if !local.matched.contains(topic) || !self.is_copying(mirror, topic) || self.is_local(mirror, id) {
+        if !local.matched.contains(topic)
+            || !self.is_copying(mirror, topic)
+            || self.is_local(mirror, id)
+        {
             // The comparison has named it.
             return Ok(());
         }

@@ -95,7 +95,7 @@ impl Mirrors {
             let view = self.service.view();
             let is_copy =
                 view.subscriptions.get(id).is_some_and(|it| reads_only_copies(mirror, &view, it))
-                && !self.is_local(mirror, id);
+                    && !self.is_local(mirror, id);
             let mut updates = settings_of(&view, id);
             if is_copy && updates != *wanted {
                 updates.retain(|(key, _)| wanted.iter().all(|(other, _)| other != key));
@@ -141,8 +141,10 @@ impl Mirrors {
         let (id, topic, number, commit) = entry;
         let view = self.service.view();
         let Some(group) = view.subscriptions.get(id) else { return Ok(()) };
-        let is_copy =
-            view.is_group(id) && mirror.owns(&view, topic) && group.matched.contains(topic) && !self.is_local(mirror, id);
+        let is_copy = view.is_group(id)
+            && mirror.owns(&view, topic)
+            && group.matched.contains(topic)
+            && !self.is_local(mirror, id);
         if !is_copy || commit.metadata.len() > OFFSET_METADATA_BYTES_MAX {
             return Ok(());
         }

@@ -278,7 +278,8 @@ impl Partition {
         // A queued command passes here again, so it cannot outlast a promotion (rule F14a), nor the
         // first local use of its consumer (rule F14b).
         if let Some(token) = mirror
-            && (self.write_mode(ctx) != WriteMode::Mirror(token) || view.is_local_consumer(id, token))
+            && (self.write_mode(ctx) != WriteMode::Mirror(token)
+                || view.is_local_consumer(id, token))
         {
             return Err(Refused::Append(AppendError::NotMirrored));
         }

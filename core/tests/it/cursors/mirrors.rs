@@ -86,7 +86,8 @@ fn mirror_cannot_move_a_consumer_that_is_used_here() {
         it.node.unsynced.push_back(Unsynced::Change(Change::Set { updates }));
         it.node.sync();
         assert_eq!(it.node.view.local_consumer_marks(&subscription()), []);
-        for action in [CursorAction::Acknowledge(vec![(Offset(0), Offset(4))]), kafka_commit(0, 4)] {
+        for action in [CursorAction::Acknowledge(vec![(Offset(0), Offset(4))]), kafka_commit(0, 4)]
+        {
             let outcome = position_of(it.call_as_mirror(action));
             assert_eq!(outcome, Err(Refused::Append(AppendError::NotMirrored)));
             assert_eq!(it.run(CursorAction::Read).committed, Offset(0));

@@ -20,7 +20,10 @@ impl Service {
     }
 
     /// Like [`Self::mark_local_use`], for a consumer that a client has just created.
-    pub(crate) async fn mark_local_creation(&self, id: &SubscriptionId) -> Result<(), ServiceError> {
+    pub(crate) async fn mark_local_creation(
+        &self,
+        id: &SubscriptionId,
+    ) -> Result<(), ServiceError> {
         if self.view().has_mirrored_topics() {
             self.await_view(|view| view.subscriptions.contains_key(id)).await;
         }

@@ -1,8 +1,10 @@
 """What a planned switchover carries over or refuses, and its recovery."""
 
+import json
 import threading
 from contextlib import closing, suppress
 
+import pytest
 from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import (
     AdminClient,
@@ -68,6 +70,58 @@ def test_settings_acknowledgements_and_dead_letters_are_carried_over(pair):
     publish(west, "orders", [50])
     assert [one["payload"] for one in drain(west, "s")] == ["50"]
     assert [one["payload"] for one in messages(west, "_dead.orders")] == ["1"]
+
+
+@pytest.mark.parametrize("first_use", ["created before the mirror", "pulled from its copy"])
+def test_local_subscription_is_left_alone_until_it_is_deleted(pair, first_use: str) -> None:
+    def pending(name: str) -> int | None:
+        status, text = west.request("GET", f"/subscriptions/{name}")
+        return json.loads(text)["pending"] if status == 200 else None
+
+    east, west = pair
+    east.create_topic("prices.eu")
+    for name in ("cache", "standby"):
+        east.call("POST", "/subscribe", {"id": name, "topics": ["prices.*"]})
+    if first_use == "created before the mirror":
+        west.call("POST", "/subscribe", {"id": "cache", "topics": ["prices.*"]})
+    create(west, [url(east)])
+    if first_use == "pulled from its copy":
+        wait_for("the subscription", lambda: pending("cache") == 0)
+        assert drain(west, "cache") == []
+    publish(east, "prices.eu", range(20))
+    wait_until_equal(east, west, "prices.eu")
+    for name in ("cache", "standby"):
+        assert len(drain(east, name)) == 20
+    wait_for("the acknowledgements", lambda: pending("standby") == 0)
+    assert pending("cache") == 20
+
+    status, text = west.request("POST", "/mirrors/dr/promote", {"dry_run": True})
+    assert (status, "'cache' is used here" in text) == (409, True), text
+    west.request("DELETE", "/subscriptions/cache")
+    wait_for("a new copy", lambda: pending("cache") == 0)
+    west.call("POST", "/mirrors/dr/promote")
+
+
+def test_local_kafka_group_keeps_its_offset(pair) -> None:
+    def commit(node, group: str, offset: int) -> None:
+        with closing(Consumer({"bootstrap.servers": node.address, "group.id": group})) as client:
+            client.commit(offsets=[TopicPartition("orders", 0, offset)], asynchronous=False)
+
+    def committed(group: str) -> list[int]:
+        status, text = west.request("GET", f"/offsets?group_id={group}")
+        return [one["offset"] for one in json.loads(text)["offsets"]] if status == 200 else []
+
+    east, west = pair
+    east.create_topic("orders")
+    publish(east, "orders", range(5))
+    create(west, [url(east)])
+    wait_until_equal(east, west, "orders")
+    commit(west, "cache", 1)
+    for offset in (4, 5):
+        for group in ("cache", "standby"):
+            commit(east, group, offset)
+        wait_for("the offset", lambda offset=offset: committed("standby") == [offset])
+    assert committed("cache") == [1]
 
 
 def test_keys_stay_in_order_across_a_split(pair):

@@ -151,7 +151,8 @@ impl Client {
             return None;
         }
         self.world.state().acks.sent.extend(&positions);
-        self.on_cursor(&consumer_id(), Side::Source, partition, CursorAction::Acknowledge(ranges)).await?;
+        self.on_cursor(&consumer_id(), Side::Source, partition, CursorAction::Acknowledge(ranges))
+            .await?;
         let mut state = self.world.state();
         if !state.history.is_promotion_requested {
             state.acks.confirmed.extend(positions);
@@ -159,9 +160,14 @@ impl Client {
         Some(())
     }
 
-    pub(super) async fn read_target_acks(&mut self, id: &SubscriptionId, partition: PartitionKey) -> Acknowledgements {
+    pub(super) async fn read_target_acks(
+        &mut self,
+        id: &SubscriptionId,
+        partition: PartitionKey,
+    ) -> Acknowledgements {
         loop {
-            let response = self.on_cursor(id, Side::Target, partition, CursorAction::ReadAcks).await;
+            let response =
+                self.on_cursor(id, Side::Target, partition, CursorAction::ReadAcks).await;
             if let Some(CommandResponse::Acks(acks)) = response {
                 return acks;
             }
