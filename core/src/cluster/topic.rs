@@ -114,8 +114,8 @@ pub enum Resize {
     },
 }
 
-/// The move of a range of slots between two partitions of a topic. With modulo routing, it names all
-/// slots and the last receiver, and moves the keys that the new partition count places elsewhere.
+/// The move of a range of slots between two partitions of a topic. With modulo routing, it names
+/// all slots and the last receiver, and moves the keys that the new count places elsewhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RangeMove {
     /// The number of the donor.

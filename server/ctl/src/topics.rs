@@ -44,8 +44,8 @@ pub(crate) enum Command {
     Create {
         #[command(flatten)]
         topic: TopicArgument,
-        /// The mapping of keys to partitions, for the life of the topic: range (the default), or
-        /// modulo as in Kafka
+        /// The mapping of keys to partitions, for the life of the topic: modulo as in Kafka (the
+        /// default), or range, which allows splits and merges
         #[arg(long, value_name = "MODE")]
         routing: Option<String>,
         #[command(flatten)]

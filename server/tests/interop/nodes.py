@@ -186,8 +186,8 @@ class Node:
     def partitions(self, topic):
         return self.get(f"/topics/{topic}")["partitions"]
 
-    def create_topic(self, name, partitions=1):
-        self.call("PUT", f"/topics/{name}", {"partitions": partitions})
+    def create_topic(self, name: str, partitions: int = 1, **settings: object) -> str:
+        self.call("PUT", f"/topics/{name}", {"partitions": partitions, **settings})
         wait_for(f"leaders of {name}", lambda: all(p["serving"] for p in self.partitions(name)))
         return name
 

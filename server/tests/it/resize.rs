@@ -218,7 +218,7 @@ fn tombstone_after_growth_removes_the_old_value_and_is_delivered_once() {
     };
     let payload_of = |message: &Value| message["payload"].as_str().unwrap_or_default().to_owned();
     for partition in 0..3 {
-        let path = format!("/topics/t/partitions/{partition}/messages?offset=0&max=1000");
+        let path = format!("/topics/t/messages?partition={partition}&offset=0&max=1000");
         for message in expect_ok(&get(at, &path))["messages"].as_array().expect("messages") {
             if deleted[key_of(message)]["partition"] != partition {
                 assert_eq!(old[key_of(message)]["partition"], partition, "{message}");

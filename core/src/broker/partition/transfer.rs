@@ -98,7 +98,7 @@ enum Step {
     Preparing,
     /// `Ceded` is appended, and not committed yet.
     Ceding,
-    /// Each receiver gets these commands. Once all have confirmed them, the donor reports to control.
+    /// Each receiver gets these commands. Once all have confirmed them, the donor reports.
     Sending(Vec<RangeCommand>),
 }
 

@@ -133,7 +133,7 @@ impl View {
         (self.level >= SAFE_DEFAULTS_LEVEL).then_some(owners)
     }
 
-    /// Returns whether any keys of the topic have moved or are moving, so that it may have barriers.
+    /// Returns whether any keys of the topic have moved or are moving, which leaves barriers.
     #[must_use]
     pub fn has_moved_ranges(&self, topic: &TopicName) -> bool {
         matches!(self.layout(topic), Some(Layout::Ranges(_) | Layout::Grown(_)))
@@ -308,8 +308,8 @@ impl View {
         }
     }
 
-    /// Returns the settings that give a new topic the default routing. It is stored, because a topic
-    /// without a layout has range routing.
+    /// Returns the settings that give a new topic the default routing. It is stored, because a
+    /// topic without a layout has range routing.
     fn default_routing_settings(&self, name: &TopicName) -> Vec<(SettingName, SettingValue)> {
         match self.default_routing(name) {
             Routing::Range => Vec::new(),

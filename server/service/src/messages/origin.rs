@@ -189,8 +189,8 @@ impl RecencySearch {
 }
 
 /// For a topic with modulo routing that has grown, returns the offset in each partition from which
-/// no key has moved. Kafka producers move keys at their own time, so no barrier marks it. The growth
-/// precedes every message of the last partition.
+/// no key has moved. Kafka producers move keys at their own time, so no barrier marks it. The
+/// growth precedes every message of the last partition.
 async fn settled_offsets(
     service: &Service,
     topic: &TopicName,

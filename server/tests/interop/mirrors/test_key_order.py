@@ -9,7 +9,7 @@ from test_switchover import drain
 
 def test_readers_of_a_copy_get_keys_in_order_across_moves(pair):
     east, west = pair
-    east.create_topic("orders", 1)
+    east.create_topic("orders", 1, routing="range")
     east.call("POST", "/subscribe", {"id": "s", "topics": ["orders"]})
     rows = [{"k": n % 20, "n": n} for n in range(1200)]
     batch = [{"topic": "orders", "key": str(row["k"]), "payload": json.dumps(row)} for row in rows]

@@ -74,6 +74,7 @@ def test_default_partitions_do_not_break_the_order_of_a_client(tmp_path, connect
 
 def test_backlog_keeps_the_order_of_a_key_across_a_split(tmp_path, connect, name):
     with MqttNode(tmp_path) as node:
+        node.create_topic("mqtt", routing="range")
         client = connect(name, persistent=True, to=node)
         client.subscribe("+")
         client.disconnect()

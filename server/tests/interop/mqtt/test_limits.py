@@ -56,7 +56,7 @@ def test_sessions_are_limited(tmp_path, dial):
 def test_backlog_and_retained_messages_cover_more_than_64_partitions(tmp_path, dial):
     with MqttNode(tmp_path, ["--mqtt-rules=big/#=big"]) as wide:
         wide.call("PUT", "/topics/big", {"partitions": 64})
-        wide.call("PUT", "/topics/mqtt", {"partitions": 1})
+        wide.call("PUT", "/topics/mqtt", {"partitions": 1, "routing": "range"})
         absent = dial(wide)
         client = dial(wide)
         absent.connect("absent", clean=False, SessionExpiryInterval=600)

@@ -38,7 +38,7 @@ def node(tmp_path_factory, postgres):
 
 @pytest.fixture
 def name(node):
-    topic = node.create_topic(next(NAMES))
+    topic = node.create_topic(next(NAMES), routing="range")
     yield topic
     node.request("DELETE", f"/connectors/{topic}")
 

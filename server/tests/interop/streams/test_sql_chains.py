@@ -149,8 +149,8 @@ def test_absurd_time_closes_no_window(node, name, condition, failed):
 
 
 def test_keys_stay_in_order_while_input_and_output_are_resized(node, name):
-    source = node.create_topic(f"{name}_in")
-    middle = f"{name}_m"
+    source = node.create_topic(f"{name}_in", routing="range")
+    middle = node.create_topic(f"{name}_m", routing="range")
     run(node, f"CREATE STREAM {middle} WITH (parallelism = 2) AS SELECT * FROM {source}")
     rows = [{"k": n % 20, "n": n} for n in range(900)]
     for first, action in [(0, "0/split"), (300, "1/merge"), (600, "0/split")]:

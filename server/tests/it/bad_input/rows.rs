@@ -158,7 +158,7 @@ const CONFIGURE: [(&str, u16, &str); 26] = [
     (r#"{"partitions":4294967296}"#, 400, "partitions: "),
     (r#"{"partitions":"2"}"#, 400, "partitions: "),
     (r#"{"routing":"random"}"#, 422, "routing: "),
-    (r#"{"routing":"modulo"}"#, 409, "routing is fixed"),
+    (r#"{"routing":"range"}"#, 409, "routing is fixed"),
     (r#"{"auto_split":"yes"}"#, 400, "auto_split: "),
     (r#"{"auto_split":[]}"#, 400, "auto_split: "),
     (r#"{"auto_split":{"colour":"red"}}"#, 400, "field 'colour'"),

@@ -83,8 +83,9 @@ pub(crate) struct Wishes {
     #[serde(default, deserialize_with = "given")]
     #[schema(value_type = Option<String>, pattern = "^(memory|disk|cloud)$")]
     tier: Option<Option<String>>,
-    /// The mapping of keys to partitions: by `range` of their hash, which allows splits and merges,
-    /// or by `modulo` as in Kafka. It is fixed when the topic is created.
+    /// The mapping of keys to partitions: by `modulo` as in Kafka, or by `range` of their hash,
+    /// which allows splits and merges. It is fixed when the topic is created. The default is
+    /// `modulo`, or `range` with `auto_split`.
     #[serde(default)]
     #[schema(pattern = "^(range|modulo)$")]
     routing: Option<String>,

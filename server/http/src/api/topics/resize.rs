@@ -26,7 +26,8 @@ pub(super) struct KeyRange {
     last: String,
 }
 
-/// An unfinished move of a key range.
+/// An unfinished move of a key range. While a topic with `modulo` routing grows, each old partition
+/// has one, which names all hashes and the last of the partitions that get its keys.
 #[derive(Serialize, ToSchema)]
 pub(super) struct PendingRangeMove {
     /// The partition that gives up the keys.

@@ -1,0 +1,55 @@
+"""Keys that Kafka producers and HTTP clients share."""
+
+import json
+
+import pytest
+from confluent_kafka.admin import NewPartitions
+from nodes import Node
+
+from clients import admin, deliver, producer, read_all, result
+
+KEYS = [f"user-{number}" for number in range(100)]
+JAVA_PARTITIONER = {"partitioner": "murmur2_random"}
+
+
+def produce(node: Node, topic: str, settings: dict[str, str] | None = None) -> dict[str, int]:
+    """Writes a value for each key, and returns their partitions."""
+    records = [{"key": key, "value": json.dumps({"id": key})} for key in KEYS]
+    reports = deliver(producer(node, settings), topic, records)
+    assert [report.error() for report in reports if report.error()] == []
+    return {report.key().decode(): report.partition() for report in reports}
+
+
+def publish(node: Node, topic: str, keys: list[str], payload: str) -> dict[str, int]:
+    """Publishes over HTTP, and returns the partition of each key."""
+    batch = [{"topic": topic, "key": key, "payload": payload} for key in keys]
+    stored = node.call("POST", "/publish/batch", batch)
+    return {key: one["partition"] for key, one in zip(keys, stored, strict=True)}
+
+
+def test_default_topic_places_keys_as_the_java_client_does(node: Node, name: str) -> None:
+    node.create_topic(name, 5)
+    assert publish(node, name, KEYS, "value") == produce(node, name, JAVA_PARTITIONER)
+    result(admin(node).create_partitions([NewPartitions(name, 7)]))
+    assert publish(node, name, KEYS, "value") == produce(node, name, JAVA_PARTITIONER)
+
+
+@pytest.mark.parametrize(("routing", "partitions"), [("modulo", 4), ("modulo", 7), ("range", 4)])
+def test_tombstones_remove_keys_that_the_default_partitioner_has_placed(
+    node: Node, name: str, routing: str, partitions: int
+) -> None:
+    node.call("PUT", f"/topics/{name}", {"partitions": 4, "compaction": True, "routing": routing})
+    placed = produce(node, name)
+    node.call("PATCH", f"/topics/{name}", {"partitions": partitions})
+    deleted = publish(node, name, KEYS[:60], "")
+    assert any(placed[key] != partition for key, partition in deleted.items())
+    # A single publish takes another path than a batch, and finds the partitions already searched.
+    for key in KEYS[60:80]:
+        deleted[key] = node.call("POST", "/publish", {"topic": name, "key": key})["partition"]
+
+    messages = read_all(node, name, partitions=partitions)
+    newest = {(one.key().decode(), one.partition()): one.value() for one in messages}
+    assert {key for (key, _), value in newest.items() if value} == set(KEYS[80:])
+    assert set(newest) == set(placed.items()) | set(deleted.items()), "no needless tombstones"
+    rows = node.call("POST", "/sql", {"sql": f'SELECT COUNT(*) AS n FROM "{name}"'})["rows"]
+    assert rows == [{"n": 20}]
