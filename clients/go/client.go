@@ -40,7 +40,8 @@ func (Secret) MarshalText() ([]byte, error) { return []byte("[redacted]"), nil }
 type Config struct {
 	// Nodes lists the URLs of the cluster's nodes. At least one is required.
 	Nodes []string
-	// Token is sent as a bearer token.
+	// Token is sent as a bearer token. The zero value sends none; one of only white space is
+	// invalid.
 	Token Secret
 	// CAFile names a PEM file of certificate authorities, which replace those of the system.
 	CAFile string

@@ -119,6 +119,8 @@ func TestInvalidSettingsAreRejectedWithoutShowingSecrets(t *testing.T) {
 	reject(NewClient(Config{Nodes: []string{"http://user:hunter2@node"}}))
 	reject(NewClient(Config{Nodes: nodes, Token: "hunter2\nx"}))
 	reject(client.NewProducer(ProducerConfig{DeliveryTimeout: 101 * time.Second}))
+	reject(NewClient(Config{Nodes: nodes, Token: " \n"}))
+	reject(client.NewProducer(ProducerConfig{Keyring: &Keyring{}}))
 	reject(client.NewProducer(ProducerConfig{MaxInFlight: 5}))
 	reject(client.Subscribe(testContext(t), ConsumerConfig{Subscription: "s", Group: "g"}))
 	equal(t, strings.Contains(fmt.Sprintf("%+v %#v", shown, shown), "hunter2"), false)

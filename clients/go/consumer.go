@@ -321,6 +321,8 @@ func (config *ConsumerConfig) validate() error {
 		return invalid("RetryDelay and MaxRetryDelay must be at most %v", maxNackDelay)
 	case min(config.SessionTimeout, config.MaxLease, config.MaxRetryDelay) < 0:
 		return invalid("durations must not be negative")
+	case config.Keyring.isEmpty():
+		return invalid("Keyring has no keys")
 	}
 	return config.settings().validate()
 }

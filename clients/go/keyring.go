@@ -92,6 +92,9 @@ func NewKeyring(keys ...Key) (*Keyring, error) {
 	return ring, nil
 }
 
+// isEmpty reports whether k is a zero value, which no constructor returns.
+func (k *Keyring) isEmpty() bool { return k != nil && len(k.ids) == 0 }
+
 // ParseKeyring parses lines of the form ID=BASE64. It ignores blank lines and # comments.
 func ParseKeyring(text []byte) (*Keyring, error) {
 	if !utf8.Valid(text) {

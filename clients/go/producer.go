@@ -92,6 +92,8 @@ func (c *Client) NewProducer(config ProducerConfig) (*Producer, error) {
 		return nil, invalid("DeliveryTimeout must be positive and at most %v", maxDeliveryTimeout)
 	case config.Linger >= config.DeliveryTimeout:
 		return nil, invalid("Linger must be shorter than DeliveryTimeout")
+	case config.Keyring.isEmpty():
+		return nil, invalid("Keyring has no keys")
 	}
 	prefix, err := randomID()
 	if err != nil {

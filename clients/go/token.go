@@ -15,10 +15,14 @@ const tokenCacheTime = time.Minute
 type tokenSource func(ctx context.Context, rejected *string) (string, error)
 
 func newTokenSource(config Config) (tokenSource, error) {
-	token, err := cleanToken(config.Token)
+	var token string
+	if config.Token != "" { // The zero value means that the field is not set.
+		var err error
+		if token, err = cleanToken(config.Token); err != nil {
+			return nil, err
+		}
+	}
 	switch {
-	case err != nil:
-		return nil, err
 	case config.TokenProvider == nil:
 		return func(context.Context, *string) (string, error) { return token, nil }, nil
 	case token != "":
@@ -53,6 +57,9 @@ func newTokenSource(config Config) (tokenSource, error) {
 
 func cleanToken(secret Secret) (string, error) {
 	token := strings.TrimSpace(string(secret))
+	if token == "" {
+		return "", invalid("the token is empty")
+	}
 	if strings.ContainsFunc(token, unicode.IsControl) {
 		return "", invalid("Token contains a control character")
 	}

@@ -10,6 +10,7 @@ import sys
 import threading
 import time
 from collections import Counter
+from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any
 from urllib.parse import urlsplit
@@ -78,6 +79,23 @@ def produce(client: sprawl.Client, settings: Settings) -> bool:
             )
             future.add_done_callback(functools.partial(report, index))
     return not failed.is_set()
+
+
+def unobserved(client: sprawl.Client, settings: Settings) -> bool:
+    def is_reported(finish: Callable[[], None]) -> bool:
+        try:
+            finish()
+        except sprawl.NotStored:
+            return True
+        return False
+
+    producer = client.producer()
+    producer.send(settings["topic"], settings["payload"])
+    flush = is_reported(producer.flush)
+    second_flush = is_reported(producer.flush)
+    producer.send(settings["topic"], settings["payload"])
+    emit(flush=flush, second_flush=second_flush, close=is_reported(producer.close))
+    return True
 
 
 def manage(client: sprawl.Client, settings: Settings) -> bool:
@@ -172,7 +190,8 @@ def bench(client: sprawl.Client, settings: Settings) -> bool:
 
 
 def main() -> int:
-    commands = {one.__name__: one for one in (admin, manage, produce, consume, work, bench)}
+    functions = (admin, manage, produce, unobserved, consume, work, bench)
+    commands = {one.__name__: one for one in functions}
     command = commands[sys.argv[1]]
     settings = json.loads(sys.argv[2])
     options = pick(settings, "token", "ca_cert", "client_cert", "client_key", "close_timeout")

@@ -31,6 +31,24 @@ def test_close_reports_unsent_messages_at_its_deadline(driver, proxy):
         assert sorted(line["index"] for line in producer.lines() if "error" in line) == [0, 1, 2]
 
 
+def test_flush_and_close_report_a_refused_message_once(driver, node, topic):
+    node.call("PATCH", f"/topics/{topic}", {"max_message_bytes": 1024})
+    lines = driver.run("unobserved", payload="x" * 2000)
+    assert lines == [{"flush": True, "second_flush": False, "close": True}]
+    assert node.payloads(topic) == []
+
+
+@pytest.mark.parametrize("option", ["token", "keyring"])
+def test_blank_credential_is_an_error(driver, node, topic, tmp_path, option):
+    keyring = tmp_path / "empty.keys"
+    keyring.touch()
+    blank = {"token": " ", "keyring": keyring}[option]
+    with driver.start("produce", count=1, keys=1, rate=0, **{option: blank}) as producer:
+        assert producer.wait() != 0
+        assert option in producer.log().lower()
+    assert node.payloads(topic) == []
+
+
 def test_close_reports_acks_and_handlers_at_its_deadline(driver, node, proxy, topic):
     publish(node, topic, "ab")
     proxy.pull_size = 2

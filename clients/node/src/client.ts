@@ -9,7 +9,7 @@ import { Transport, type ClientOptions } from "./transport.js";
 /** A connection to a cluster: administers topics, and creates producers and consumers. */
 export class Client {
   readonly #transport: Transport;
-  readonly #producers: ProducerOwner = { busy: new Set(), isClosed: false };
+  readonly #producers: ProducerOwner = { busy: new Set(), unreported: new Set(), isClosed: false };
   readonly #consumers = new Set<Consumer>();
 
   constructor(options: ClientOptions) {
@@ -91,6 +91,7 @@ export class Client {
   /**
    * Closes the consumers, then the producers that their handlers may use, then all connections.
    * Rejects with a `CloseError` if work remains after `timeoutMs`, by default `closeTimeoutMs`.
+   * Otherwise it rejects with the first failure of a message that no flush has reported.
    */
   async close(timeoutMs?: number): Promise<void> {
     const allowedMs = timeoutMs ?? this.#transport.closeTimeoutMs;
@@ -101,11 +102,12 @@ export class Client {
     const errors: unknown[] = [];
     const closeAll = (children: Iterable<Consumer | Producer>, ms?: number) =>
       Promise.all([...children].map((one) => one.close(ms).catch((e: unknown) => errors.push(e))));
-    for (const producer of this.#producers.busy) void producer.flush();
+    for (const producer of this.#producers.busy) void producer.drain();
     await closeAll(this.#consumers, timeoutMs);
     this.#producers.isClosed = true;
     await closeAll(this.#producers.busy, Math.max(0, Math.floor(deadline - performance.now())));
     this.#transport.close();
+    for (const failure of this.#producers.unreported) errors.push(failure.take());
     const late = errors.filter((error) => error instanceof CloseError);
     const sum = (field: "unsent" | "unsettled") => late.reduce((all, one) => all + one[field], 0);
     if (late[0]) throw new CloseError(sum("unsent"), sum("unsettled"), late[0].cause);

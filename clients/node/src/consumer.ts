@@ -3,6 +3,7 @@ import { types } from "node:util";
 
 import { decodePull } from "./codec.js";
 import { ClosedError, CloseError } from "./errors.js";
+import { checkKeyring } from "./keyring.js";
 import { isAbsent, Leases, TOKENS_MAX, type Lease } from "./leases.js";
 import { backoffMs, inRange, TIMER_MS_MAX, toError, within } from "./limits.js";
 import { describe, OutageLog } from "./log.js";
@@ -124,6 +125,7 @@ export class Consumer implements AsyncIterable<Message> {
     options: ConsumerOptions,
     onClose: () => void,
   ): Promise<Consumer> {
+    checkKeyring(options.keyring);
     const consumer = new Consumer(transport, options, onClose);
     const settings = subscriptions.namedSettings(options);
     try {

@@ -104,3 +104,9 @@ export class Keyring {
 function associatedData(header: Buffer, messageKey?: string | Uint8Array | null): Buffer {
   return messageKey == null ? header : Buffer.concat([header, Buffer.from(messageKey)]);
 }
+
+/** Rejects an option such as an empty path, which would otherwise turn encryption off. */
+export function checkKeyring(keyring: unknown): void {
+  if (keyring === undefined || keyring === null || keyring instanceof Keyring) return;
+  throw new TypeError("keyring must be a Keyring");
+}

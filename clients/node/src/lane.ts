@@ -4,6 +4,7 @@ import {
   ConnectionError,
   NotStoredError,
   OutcomeUnknownError,
+  type PublishError,
   TokenError,
 } from "./errors.js";
 import { backoffMs, toError } from "./limits.js";
@@ -54,7 +55,7 @@ export class Lane {
   constructor(
     private readonly transport: Transport,
     private readonly settings: LaneSettings,
-    private readonly onDone: (message: Pending) => void,
+    private readonly onDone: (message: Pending, error?: PublishError) => void,
   ) {
     this.#batchMessages = settings.batchMessages;
   }
@@ -209,17 +210,16 @@ export class Lane {
   }
 
   #fail(message: Pending, reason: string, cause: Error | undefined): void {
-    message.reject(
-      message.isAmbiguous
-        ? new OutcomeUnknownError(message.id, `message may be stored; ${reason}`, cause)
-        : new NotStoredError(message.id, `message not stored; ${reason}`, cause),
-    );
-    this.#finish(message);
+    const error = message.isAmbiguous
+      ? new OutcomeUnknownError(message.id, `message may be stored; ${reason}`, cause)
+      : new NotStoredError(message.id, `message not stored; ${reason}`, cause);
+    message.reject(error);
+    this.#finish(message, error);
   }
 
-  #finish(message: Pending): void {
+  #finish(message: Pending, error?: PublishError): void {
     this.#bytes -= message.item.length;
-    this.onDone(message);
+    this.onDone(message, error);
   }
 }
 

@@ -1,8 +1,15 @@
 import { randomBytes } from "node:crypto";
 
 import { encodeItem, type Published } from "./codec.js";
-import { BufferFullError, ClosedError, CloseError, NotStoredError } from "./errors.js";
-import type { Keyring } from "./keyring.js";
+import {
+  BufferFullError,
+  ClosedError,
+  CloseError,
+  NotStoredError,
+  type PublishError,
+} from "./errors.js";
+import { FirstFailure } from "./failures.js";
+import { checkKeyring, type Keyring } from "./keyring.js";
 import { Lane, type LaneSettings, type Pending } from "./lane.js";
 import { inRange, TIMER_MS_MAX, toError, within } from "./limits.js";
 import type { Transport } from "./transport.js";
@@ -54,6 +61,7 @@ export interface SendOptions {
 /** The client's record of its producers. It omits idle ones, so that they can be collected. */
 export interface ProducerOwner {
   readonly busy: Set<Producer>;
+  readonly unreported: Set<FirstFailure>;
   isClosed: boolean;
 }
 
@@ -65,6 +73,7 @@ export class Producer {
   readonly #lanes: Lane[];
   readonly #transport: Transport;
   readonly #owner: ProducerOwner;
+  readonly #failure: FirstFailure;
   readonly #idPrefix = randomBytes(12).toString("hex");
   #sequence = 0;
   #bufferedBytes = 0;
@@ -84,10 +93,12 @@ export class Producer {
       batchBytes: inRange("batchBytes", batchBytes, 1, 64 * MIB),
     };
     this.#bufferBytes = inRange("bufferBytes", bufferBytes, 1, Number.MAX_SAFE_INTEGER);
+    checkKeyring(options.keyring);
     this.#options = { ...options };
     this.#transport = transport;
     this.#owner = owner;
-    const release = (message: Pending) => this.#release(message);
+    this.#failure = new FirstFailure(owner.unreported);
+    const release = (message: Pending, error?: PublishError) => this.#release(message, error);
     this.#lanes = Array.from({ length: LANES }, () => new Lane(transport, this.#settings, release));
   }
 
@@ -104,12 +115,12 @@ export class Producer {
       if (this.#isClosed || this.#owner.isClosed) throw new ClosedError("the producer is closed");
       item = this.#encode(topic, payload, id, options);
     } catch (error) {
-      return Promise.reject(new NotStoredError(id, "message not stored", toError(error)));
+      return this.#refuse(new NotStoredError(id, "message not stored", toError(error)));
     }
     const charge = item.length + MESSAGE_OVERHEAD_BYTES;
     if (this.#bufferedBytes > 0 && this.#bufferedBytes + charge > this.#bufferBytes) {
       const reason = "message not stored; the buffer is full: await ready() before each send";
-      return Promise.reject(new BufferFullError(id, reason));
+      return this.#refuse(new BufferFullError(id, reason));
     }
     if (this.#bufferedBytes === 0) this.#owner.busy.add(this);
     this.#bufferedBytes += charge;
@@ -138,26 +149,45 @@ export class Producer {
       const promise = new Promise<void>((done) => (resolve = done));
       this.#room = { promise, resolve };
       // No further sends will fill the batches, so there is no reason to linger.
-      void this.flush();
+      void this.drain();
     }
     return this.#room.promise;
   }
 
-  /** Resolves when all earlier sends have a result. Each send reports its own failure. */
+  /**
+   * Waits until all earlier sends have a result. Rejects with the first `NotStoredError` or
+   * `OutcomeUnknownError` since the previous flush.
+   */
   async flush(): Promise<void> {
+    await this.drain();
+    const failure = this.#failure.take();
+    if (failure) throw failure;
+  }
+
+  /** Waits like `flush`, but leaves a failure for the next `flush` or `close` to report. */
+  async drain(): Promise<void> {
     await Promise.all(this.#lanes.map((lane) => lane.flush()));
   }
 
   /**
    * Rejects further sends, and flushes for up to `timeoutMs`, by default the client's
-   * `closeTimeoutMs`. Then fails the remaining messages, and rejects with a `CloseError`.
+   * `closeTimeoutMs`. Then fails the remaining messages, and rejects with a `CloseError`. Otherwise it
+   * rejects like `flush`.
    */
   async close(timeoutMs: number = this.#transport.closeTimeoutMs): Promise<void> {
     inRange("timeoutMs", timeoutMs, 0, TIMER_MS_MAX);
     this.#isClosed = true;
-    await within(timeoutMs, this.flush());
+    await within(timeoutMs, this.drain());
     const unsent = this.#lanes.reduce((sum, lane) => sum + lane.abandon(), 0);
-    if (unsent > 0) throw new CloseError(unsent, 0);
+    const failure = this.#failure.take();
+    if (unsent > 0) throw new CloseError(unsent, 0, failure);
+    if (failure) throw failure;
+  }
+
+  /** Fails a message that was never queued. */
+  #refuse(error: NotStoredError): Promise<never> {
+    if (!(error.cause instanceof ClosedError)) this.#failure.record(error);
+    return Promise.reject(error);
   }
 
   #encode(topic: string, payload: Payload, id: string, options: SendOptions): Buffer {
@@ -230,7 +260,8 @@ export class Producer {
     return this.#bufferedBytes <= this.#bufferBytes / 2;
   }
 
-  #release(message: Pending): void {
+  #release(message: Pending, error: PublishError | undefined): void {
+    if (error) this.#failure.record(error);
     this.#bufferedBytes -= message.item.length + MESSAGE_OVERHEAD_BYTES;
     if (this.#bufferedBytes === 0) this.#owner.busy.delete(this);
     if (this.#room && this.#hasRoom()) {

@@ -92,8 +92,7 @@ export class Transport {
     this.#credentials = new Credentials(token, options.tokenProvider, requestTimeoutMs);
     this.logger = options.logger ?? DEFAULT_LOGGER;
     this.publishOutages = new OutageLog(this.logger, "publishing");
-    const read = (path?: string) => (path === undefined ? undefined : readFileSync(path));
-    const files = { ca: read(caFile), cert: read(certFile), key: read(keyFile) };
+    const files = { ca: readPem(caFile), cert: readPem(certFile), key: readPem(keyFile) };
     this.#https = new https.Agent({
       keepAlive: true,
       timeout: IDLE_CONNECTION_MS,
@@ -254,6 +253,14 @@ function complete(
     });
     request.end(body);
   });
+}
+
+function readPem(path: string | undefined): Buffer | undefined {
+  if (path === undefined) return undefined;
+  if (path === "") throw new TypeError("caFile, certFile and keyFile must not be empty");
+  const content = readFileSync(path);
+  if (content.length === 0) throw new TypeError(`${path} is empty`);
+  return content;
 }
 
 function isCertificateError(error: unknown): boolean {

@@ -160,3 +160,22 @@ test("trace context is injected, and never overwrites a header", async (t) => {
   const headers = requests.map(({ messages }) => Object.fromEntries(messages[0].headers));
   assert.deepEqual(headers, [context, { TraceParent: "mine" }]);
 });
+
+test("close of the client reports the failure of an idle producer once", async (t) => {
+  const { url } = await mockNode(t, () => problem(403));
+  const client = new Client({ nodes: [url] });
+  await assert.rejects(client.producer().send("t", "x", { id: "lost" }), NotStoredError);
+  await assert.rejects(client.close(), { name: "NotStoredError", id: "lost" });
+  await client.close();
+});
+
+test("empty token, file name or keyring is rejected", async (t) => {
+  const nodes = [(await mockNode(t, storeAll)).url];
+  for (const option of ["token", "caFile", "certFile"]) {
+    assert.throws(() => new Client({ nodes, [option]: "" }), TypeError);
+  }
+  const client = new Client({ nodes });
+  assert.throws(() => client.producer({ keyring: "" }), /must be a Keyring/);
+  const options = { topics: ["t"], subscription: "s", keyring: "" };
+  await assert.rejects(client.consumer(options), /must be a Keyring/);
+});

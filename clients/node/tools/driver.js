@@ -44,6 +44,21 @@ async function produce(client, { topic, count, keys, rate, traceparent, keyring,
   }
 }
 
+async function unobserved(client, { topic, payload }) {
+  const isReported = (finished) =>
+    finished.then(
+      () => false,
+      (error) => error instanceof NotStoredError,
+    );
+  const producer = client.producer();
+  const send = () => producer.send(topic, payload).catch(() => {});
+  send();
+  const flush = await isReported(producer.flush());
+  const secondFlush = await isReported(producer.flush());
+  send();
+  print({ flush, second_flush: secondFlush, close: await isReported(producer.close()) });
+}
+
 async function manage(client, { topic, partitions, subscription, max_deliver, seek }) {
   await client.createTopic(topic, { partitions });
   await client.updateSubscription(subscription, { maxDeliver: max_deliver });
@@ -110,9 +125,9 @@ async function bench(client, { topic, seconds, keyring }) {
   print({ messages, seconds: (performance.now() - start) / 1000 });
 }
 
-const command = { admin, manage, produce, consume, work, bench }[process.argv[2]];
+const command = { admin, manage, produce, unobserved, consume, work, bench }[process.argv[2]];
 if (!command || process.argv.length !== 4) {
-  console.error("usage: driver.js admin|manage|produce|consume|work|bench JSON");
+  console.error("usage: driver.js COMMAND JSON");
   process.exit(2);
 }
 const settings = JSON.parse(process.argv[3], (_, value) => value ?? undefined);

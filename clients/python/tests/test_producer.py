@@ -1,6 +1,7 @@
 """Batching, retries, key order, failure types and backpressure."""
 
 import asyncio
+import gc
 import threading
 from functools import partial
 from unittest import mock
@@ -13,10 +14,12 @@ from sprawl import (
     AsyncClient,
     Client,
     ClosedError,
+    ConsumerOptions,
     Keyring,
     NotStored,
     OutcomeUnknown,
     ProducerOptions,
+    PublishError,
     Receipt,
 )
 from sprawl._aio import _Mailbox
@@ -24,11 +27,17 @@ from sprawl._aio import _Mailbox
 
 def publish(client, keys, **options):
     """Sends one batch with the ids a, b, c…, and returns the type of each message's error."""
-    with client.producer(ProducerOptions(linger=20, **options)) as producer:
-        futures = [
-            producer.send("t", "secret", key=key, id=chr(ord("a") + index))
-            for index, key in enumerate(keys)
-        ]
+    producer = client.producer(ProducerOptions(linger=20, **options))
+    futures = [
+        producer.send("t", "secret", key=key, id=chr(ord("a") + index))
+        for index, key in enumerate(keys)
+    ]
+    reported = None
+    try:
+        producer.close()
+    except PublishError as error:
+        reported = error
+    assert reported is next(filter(None, (future.exception() for future in futures)), None)
     return [future.exception() and type(future.exception()) for future in futures]
 
 
@@ -79,7 +88,8 @@ def test_new_messages_do_not_join_a_retry_and_all_space_is_returned(node, client
 
     node.script("batch", send_more_and_refuse)
     first = [producer.send("t", "x", id=id, key="k") for id in "abc"]
-    producer.flush()
+    with pytest.raises(NotStored):
+        producer.flush()
     assert [first[0].result().id, first[1].exception().id, first[2].result().id] == ["a", "b", "c"]
     producer.flush()
     assert futures[0].result(0).id == "d"
@@ -93,7 +103,8 @@ def test_only_old_messages_expire(node, client, skip_time):
         old = producer.send("t", "x", id="old")
         skip_time(61)
         new = producer.send("t", "x", id="new")
-    producer.flush()
+    with pytest.raises(NotStored):
+        producer.flush()
     assert (type(old.exception(0)), old.exception(0).id) == (NotStored, "old")
     assert new.result(0).id == "new"
 
@@ -102,6 +113,27 @@ def test_failures_have_the_generated_ids(node, client):
     node.script("batch", problem(403))
     error = client.producer().send("t", "x").exception()
     assert node.batches() == [[error.id]]
+    with pytest.raises(NotStored):
+        client.close()
+
+
+def test_client_reports_the_failure_of_a_dropped_producer_once(node, client):
+    node.script("batch", problem(403))
+    client.producer().send("t", "x", id="lost").exception()
+    wait_for(lambda: gc.collect() is not None and not client._children)
+    with pytest.raises(NotStored) as raised:
+        client.close()
+    assert raised.value.id == "lost"
+    client.close()
+
+
+def test_empty_keyring_or_file_name_is_rejected(node):
+    for options in (ProducerOptions, ConsumerOptions):
+        with pytest.raises(TypeError, match="keyring must be a Keyring"):
+            options(keyring="")
+    for name in ("token", "ca_cert", "client_cert", "client_key"):
+        with pytest.raises(ValueError, match="empty"):
+            Client(node.url, **{name: ""})
 
 
 def test_threads_that_share_a_producer_get_their_own_receipts_in_order(node, client):
@@ -133,6 +165,8 @@ def test_refusal_after_an_ambiguous_attempt_is_unknown(node, client):
     error = client.producer().send("t", "x", id="a").exception()
     assert isinstance(error, OutcomeUnknown)
     assert (error.id, error.status, error.type) == ("a", 403, "urn:sprawl:problem:test")
+    with pytest.raises(OutcomeUnknown):
+        client.close()
 
 
 @pytest.mark.parametrize(
@@ -150,12 +184,16 @@ def test_only_a_refusal_proves_that_nothing_was_stored(
     future = client.producer(ProducerOptions(delivery_timeout=30)).send("t", "x")
     assert isinstance(future.exception(), expected)
     assert len(node.requests) == 1
+    with pytest.raises(expected):
+        client.close()
 
 
 def test_refused_connections_end_as_not_stored():
     with refusing_url() as url, Client(url) as client:
         future = client.producer(ProducerOptions(delivery_timeout=0.3)).send("t", "x")
         assert isinstance(future.exception(), NotStored)
+        with pytest.raises(NotStored):
+            client.close()
 
 
 def test_413_halves_the_batch_until_one_message_fails(node, client):
@@ -236,7 +274,8 @@ def test_async_sends_keep_their_order_under_backpressure(node):
             sends = [producer.send("t", "x", key="k", id=str(n)) for n in range(20)]
             futures = await asyncio.gather(*sends)
             futures[-1].cancel()
-            await producer.flush()
+            with pytest.raises(NotStored):
+                await producer.flush()
             assert isinstance(futures[0].exception(), NotStored)
             assert [f.result().id for f in futures[1:-1]] == [str(n) for n in range(1, 19)]
 

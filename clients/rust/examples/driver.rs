@@ -51,6 +51,7 @@ struct Options {
     concurrency: Option<usize>,
     retry_delay: Option<f64>,
     handler: String,
+    payload: String,
 }
 
 struct Driver {
@@ -73,13 +74,14 @@ async fn main() -> ExitCode {
 }
 
 async fn run() -> Outcome {
-    const USAGE: &str = "usage: driver admin|produce|consume|work|manage|bench JSON";
+    const USAGE: &str = "usage: driver COMMAND JSON";
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [command, options] = arguments.as_slice() else { return Err(USAGE.into()) };
     let driver = Driver::new(serde_json::from_str(options)?)?;
     match command.as_str() {
         "admin" => driver.admin().await,
         "produce" => driver.produce().await,
+        "unobserved" => driver.unobserved().await,
         "consume" => driver.consume().await,
         "work" => driver.work().await,
         "manage" => driver.manage().await,
@@ -157,6 +159,21 @@ impl Driver {
         let closed = producer.close().await;
         printer.await?;
         Ok(closed?)
+    }
+
+    async fn unobserved(&self) -> Outcome {
+        let is_reported = |result: Result<(), PublishError>| {
+            matches!(result, Err(PublishError::NotStored { .. }))
+        };
+        let message = || Message::new(&self.options.topic, self.options.payload.clone());
+        let producer = self.producer()?;
+        drop(producer.send(message()).await?);
+        let flush = is_reported(producer.flush().await);
+        let second_flush = is_reported(producer.flush().await);
+        drop(producer.send(message()).await?);
+        let close = is_reported(producer.close().await);
+        println!("{}", json!({"flush": flush, "second_flush": second_flush, "close": close}));
+        Ok(())
     }
 
     async fn manage(&self) -> Outcome {

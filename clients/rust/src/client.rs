@@ -41,7 +41,7 @@ pub struct Client {
 #[must_use]
 pub struct ClientBuilder {
     nodes: Vec<String>,
-    token: String,
+    token: Option<String>,
     token_provider: Option<TokenProvider>,
     files: TlsFiles,
     tls: Option<rustls::ClientConfig>,
@@ -60,7 +60,7 @@ impl Client {
     pub fn builder(nodes: impl IntoIterator<Item = impl Into<String>>) -> ClientBuilder {
         ClientBuilder {
             nodes: nodes.into_iter().map(Into::into).collect(),
-            token: String::new(),
+            token: None,
             token_provider: None,
             files: TlsFiles::default(),
             tls: None,
@@ -156,9 +156,9 @@ impl Client {
 }
 
 impl ClientBuilder {
-    /// Sets the bearer token.
+    /// Sets the bearer token, which must not be empty.
     pub fn token(self, token: impl Into<String>) -> Self {
-        Self { token: token.into(), ..self }
+        Self { token: Some(token.into()), ..self }
     }
 
     /// Sets a callback that returns the bearer token. The client keeps a token for 60 s, or until
@@ -214,7 +214,7 @@ impl ClientBuilder {
     /// [`Error::Invalid`] for an invalid setting or file.
     pub fn build(self) -> Result<Client, Error> {
         let Self { request_timeout, retry_timeout, close_timeout, .. } = self;
-        let has_one_token = self.token.is_empty() || self.token_provider.is_none();
+        let has_one_token = self.token.is_none() || self.token_provider.is_none();
         require(has_one_token, format_args!("token_provider excludes token"))?;
         require(!self.nodes.is_empty(), format_args!("the list of nodes is empty"))?;
         require(!request_timeout.is_zero(), format_args!("request_timeout must be positive"))?;
@@ -228,7 +228,7 @@ impl ClientBuilder {
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         let http = reqwest::Client::builder()
             .user_agent(concat!("sprawl-rust/", env!("CARGO_PKG_VERSION")))
-            .default_headers(authorization(self.token.trim())?)
+            .default_headers(authorization(self.token.as_deref())?)
             .tls_backend_preconfigured(tls)
             .connect_timeout(CONNECT_TIMEOUT)
             .pool_idle_timeout(IDLE_TIMEOUT)
@@ -268,11 +268,9 @@ fn base_url(number: usize, text: &str) -> Result<String, Error> {
     Ok(url.as_str().trim_end_matches('/').to_owned())
 }
 
-fn authorization(token: &str) -> Result<HeaderMap, Error> {
-    if token.is_empty() {
-        return Ok(HeaderMap::new());
-    }
-    Ok(HeaderMap::from_iter([(AUTHORIZATION, bearer(token)?)]))
+fn authorization(token: Option<&str>) -> Result<HeaderMap, Error> {
+    let Some(token) = token else { return Ok(HeaderMap::new()) };
+    Ok(HeaderMap::from_iter([(AUTHORIZATION, bearer(token.trim())?)]))
 }
 
 impl fmt::Debug for Client {

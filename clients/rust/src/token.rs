@@ -53,6 +53,9 @@ impl TokenCache {
 
 /// Returns the `Authorization` header of a token.
 pub(crate) fn bearer(token: &str) -> Result<HeaderValue, Error> {
+    if token.is_empty() {
+        return Err(Error::Invalid("the token is empty".to_owned()));
+    }
     let mut value = HeaderValue::try_from(format!("Bearer {token}"))
         .map_err(|_| Error::Invalid("the token contains a control character".to_owned()))?;
     value.set_sensitive(true);

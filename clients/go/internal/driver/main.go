@@ -41,7 +41,7 @@ type options struct {
 	Backoff                     []float64
 	Seek                        json.Number
 	Concurrency                 int
-	Handler                     string
+	Handler, Payload            string
 }
 
 type driver struct {
@@ -67,10 +67,10 @@ func run(args []string) (err error) {
 	var d driver
 	commands := map[string]func(context.Context) error{
 		"admin": d.admin, "produce": d.produce, "consume": d.consume, "bench": d.bench,
-		"work": d.work, "manage": d.manage,
+		"work": d.work, "manage": d.manage, "unobserved": d.unobserved,
 	}
 	if len(args) != 2 || commands[args[0]] == nil {
-		return errors.New("usage: driver admin|produce|consume|work|manage|bench JSON")
+		return errors.New("usage: driver COMMAND JSON")
 	}
 	if err := json.Unmarshal([]byte(args[1]), &d.options); err != nil {
 		return err
@@ -133,6 +133,25 @@ func (d *driver) admin(ctx context.Context) error {
 		return errors.New("the list lacks the topic, or has the deleted one")
 	}
 	return emit(object{"topic": d.Topic, "partitions": d.Partitions})
+}
+
+func (d *driver) unobserved(ctx context.Context) error {
+	producer, err := d.client.NewProducer(sprawl.ProducerConfig{})
+	if err != nil {
+		return err
+	}
+	message := sprawl.Message{Topic: d.Topic, Payload: []byte(d.Payload)}
+	if _, err := producer.Send(ctx, message); err != nil {
+		return err
+	}
+	reported := object{}
+	reported["flush"] = errors.Is(producer.Flush(ctx), sprawl.ErrNotStored)
+	reported["second_flush"] = errors.Is(producer.Flush(ctx), sprawl.ErrNotStored)
+	if _, err := producer.Send(ctx, message); err != nil {
+		return err
+	}
+	reported["close"] = errors.Is(producer.Close(ctx), sprawl.ErrNotStored)
+	return emit(reported)
 }
 
 func (d *driver) produce(ctx context.Context) error {

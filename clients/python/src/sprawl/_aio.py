@@ -19,7 +19,7 @@ from ._dispatch import CALLS_PER_YIELD
 from ._fork import ProcessLocal
 from ._message import Message
 from ._options import ConsumerOptions, ProducerOptions, deadline_after
-from ._producer import Producer, buffer_timeout, delay_until
+from ._producer import Producer, delay_until
 from ._records import Outcome
 from ._subscription import Json, Position
 
@@ -75,11 +75,18 @@ class AsyncProducer(ProcessLocal):
                 await asyncio.sleep(0)
             try_queue = functools.partial(producer._try_queue, head, payload, order_key, recipient)
             if not await producer._changed.until(try_queue, producer._options.delivery_timeout):
-                future.set_exception(buffer_timeout(head))
+                future.set_exception(producer._buffer_timeout(head))
         return future
 
     async def flush(self) -> None:
-        """Waits until every earlier message has its outcome. Failures are in the futures."""
+        """Waits until every earlier message has its outcome.
+
+        Raises the first `NotStored` or `OutcomeUnknown` since the previous flush.
+        """
+        await self._await_outcomes()
+        self._producer._report_failure()
+
+    async def _await_outcomes(self) -> None:
         self._enter_process()
         async with self._admission:
             is_done = self._producer._begin_flush()
@@ -87,12 +94,12 @@ class AsyncProducer(ProcessLocal):
         self._mailbox.resolve_futures()
 
     async def close(self, timeout: float | None = None) -> None:
-        """Flushes, and raises `CloseError` if messages remain after `timeout` seconds."""
+        """Works like `flush`, but raises `CloseError` if messages remain after `timeout`."""
         self._enter_process()
         deadline = deadline_after(timeout, self._producer._close_timeout)
         # Sends that wait for buffer space come first.
         with contextlib.suppress(asyncio.TimeoutError):
-            await asyncio.wait_for(self.flush(), deadline - time.monotonic())
+            await asyncio.wait_for(self._await_outcomes(), deadline - time.monotonic())
         try:
             await asyncio.to_thread(self._producer._close, deadline)
         finally:

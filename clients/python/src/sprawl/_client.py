@@ -13,6 +13,7 @@ from . import _subscription
 from ._consumer import Consumer
 from ._credentials import Credentials
 from ._errors import ApiError, CloseError, SprawlError, close_error
+from ._failures import ClientFailures
 from ._fork import ProcessLocal
 from ._options import (
     DURATION_SECONDS_MAX,
@@ -60,6 +61,10 @@ class Client(ProcessLocal):
         check_range("timeout", timeout, 0.001, DURATION_SECONDS_MAX)
         check_range("retry_timeout", retry_timeout, 0, DURATION_SECONDS_MAX)
         check_range("close_timeout", close_timeout, 0, DURATION_SECONDS_MAX)
+        files = {"ca_cert": ca_cert, "client_cert": client_cert, "client_key": client_key}
+        for name, path in files.items():
+            if path is not None and not os.fspath(path):
+                raise ValueError(f"{name} is empty; name a file, or pass None")
         if client_key and not client_cert:
             raise ValueError("client_key needs client_cert")
         tls = None
@@ -72,6 +77,7 @@ class Client(ProcessLocal):
             urls, Credentials(token, token_provider), tls, timeout, retry_timeout
         )
         self._senders = Senders()
+        self._failures = ClientFailures()
         self._close_timeout = close_timeout
         self._children: weakref.WeakSet[Producer | Consumer] = weakref.WeakSet()
 
@@ -82,7 +88,9 @@ class Client(ProcessLocal):
         """Creates a producer."""
         self._transport.check_open()
         options = options or ProducerOptions()
-        return self._adopt(Producer(self._transport, self._senders, options, self._close_timeout))
+        return self._adopt(
+            Producer(self._transport, self._senders, options, self._close_timeout, self._failures)
+        )
 
     def subscribe(
         self, id: str, topics: str | Sequence[str], options: ConsumerOptions | None = None
@@ -140,6 +148,7 @@ class Client(ProcessLocal):
         """Closes the client's consumers, then its producers, then its connections.
 
         Raises `CloseError` if work remains after `timeout` seconds, by default `close_timeout`.
+        Otherwise it raises the first failure of a message that no `flush` has reported.
         """
         deadline = deadline_after(timeout, self._close_timeout)
         for producer in self._children_of(Producer):
@@ -161,6 +170,7 @@ class Client(ProcessLocal):
             close_all(Producer)
         finally:
             self._transport.close()
+        errors.extend(self._failures.take())
         if late := [error for error in errors if isinstance(error, CloseError)]:
             unsent = sum(e.unsent for e in late)
             unsettled = sum(e.unsettled for e in late)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 
 from ._codec import Receipt, decode_results, encode_batch
 from ._errors import RequestError, TransportError
+from ._failures import FirstFailure
 from ._options import ProducerOptions
 from ._records import Fields, Outcome, Recipient, Record, Records
 from ._senders import Senders
@@ -35,10 +36,12 @@ class Lane:
         options: ProducerOptions,
         lock: "threading.RLock",
         on_done: Callable[[int, int], None],
+        first_failure: FirstFailure,
     ) -> None:
         self._transport = transport
         self._options = options
         self._on_done = on_done
+        self._first_failure = first_failure
         self._changed = threading.Condition(lock)
         self._queue = Records()
         # The number of messages at the start of the queue that have had an attempt.
@@ -134,6 +137,8 @@ class Lane:
         self._finished = finished
         resolving.lane = self
         for recipient, outcome in zip(finished.recipients(), outcomes, strict=True):
+            if not isinstance(outcome, Receipt):
+                self._first_failure.record(outcome)
             recipient.resolve(outcome)
         resolving.lane = None
         self._finished = Records()

@@ -26,6 +26,12 @@ def check_range(name: str, value: float, low: float, high: float = math.inf) -> 
         raise ValueError(f"{name} must be {bounds}; got {value}")
 
 
+def check_keyring(keyring: object) -> None:
+    """Rejects a value such as an empty path, which would otherwise turn encryption off."""
+    if keyring is not None and not isinstance(keyring, Keyring):
+        raise TypeError(f"keyring must be a Keyring or None; got {type(keyring).__name__}")
+
+
 def deadline_after(timeout: float | None, default: float) -> float:
     timeout = default if timeout is None else timeout
     check_range("timeout", timeout, 0, DURATION_SECONDS_MAX)
@@ -54,6 +60,7 @@ class ProducerOptions:
     inject_trace: Callable[[dict[str, str]], object] | None = None
 
     def __post_init__(self) -> None:
+        check_keyring(self.keyring)
         check_range("delivery_timeout", self.delivery_timeout, 0.001, DELIVERY_SECONDS_MAX)
         check_range("linger", self.linger, 0, self.delivery_timeout / 2)
         check_range("batch_messages", self.batch_messages, 1, BATCH_MESSAGES_MAX)
@@ -91,6 +98,7 @@ class ConsumerOptions:
     allow_plaintext: bool = False
 
     def __post_init__(self) -> None:
+        check_keyring(self.keyring)
         check_range("prefetch", self.prefetch, 1, PULL_MESSAGES_MAX)
         check_range("poll_wait", self.poll_wait, 0.01, PULL_WAIT_SECONDS_MAX)
         check_range("unsettled_messages", self.unsettled_messages, 1)

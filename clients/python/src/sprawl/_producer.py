@@ -13,6 +13,7 @@ from datetime import datetime
 
 from ._codec import Receipt, decode_id, encode_head, encode_id
 from ._errors import ClosedError, NotStored, close_error
+from ._failures import ClientFailures, FirstFailure
 from ._fork import ProcessLocal
 from ._future import ReceiptFuture
 from ._lane import Lane, resolving
@@ -30,12 +31,18 @@ class Producer(ProcessLocal):
     """Publishes messages in batches. Safe to share between threads, and to use after a fork."""
 
     def __init__(
-        self, transport: Transport, senders: Senders, options: ProducerOptions, close_timeout: float
+        self,
+        transport: Transport,
+        senders: Senders,
+        options: ProducerOptions,
+        close_timeout: float,
+        client_failures: ClientFailures,
     ) -> None:
         self._transport = transport
         self._senders = senders
         self._options = options
         self._close_timeout = close_timeout
+        self._client_failures = client_failures
         self._is_closed = False
         self._enter_process()
 
@@ -47,8 +54,9 @@ class Producer(ProcessLocal):
         self._id_format = os.urandom(12).hex().encode() + b"-%x"
         self._id_numbers = itertools.count()
         self._sequence = self._buffered_messages = self._buffered_bytes = 0
+        self._failure = FirstFailure(self._client_failures)
         self._lanes = [
-            Lane(self._transport, self._senders, self._options, lock, self._on_done)
+            Lane(self._transport, self._senders, self._options, lock, self._on_done, self._failure)
             for _ in range(LANES)
         ]
 
@@ -86,19 +94,24 @@ class Producer(ProcessLocal):
                 self._options.delivery_timeout,
             )
         if not is_queued:
-            future.resolve(buffer_timeout(head))
+            future.resolve(self._buffer_timeout(head))
         return future
 
     def flush(self) -> None:
-        """Waits until every earlier message has its outcome. Failures are in the futures."""
+        """Waits until every earlier message has its outcome.
+
+        Raises the first `NotStored` or `OutcomeUnknown` since the previous flush.
+        """
         is_done = self._begin_flush()
         with self._changed:
             self._changed.wait_for(is_done)
+        self._report_failure()
 
     def close(self, timeout: float | None = None) -> None:
         """Flushes for up to `timeout` seconds, by default the client's `close_timeout`.
 
-        Then fails the remaining messages, and raises `CloseError` if there were any.
+        Then fails the remaining messages, and raises `CloseError` if there were any. Otherwise it
+        raises like `flush`.
         """
         self._close(deadline_after(timeout, self._close_timeout))
 
@@ -118,7 +131,19 @@ class Producer(ProcessLocal):
         if failures:
             with self._changed:
                 self._changed.notify_all()
-            raise close_error(unsent=len(failures))
+            raise close_error(unsent=len(failures)) from self._failure.take()
+        self._report_failure()
+
+    def _report_failure(self) -> None:
+        if error := self._failure.take():
+            raise error
+
+    def _buffer_timeout(self, head: bytes) -> NotStored:
+        """Returns the failure of a message that found no space, and keeps it for `flush`."""
+        error = NotStored("the producer's buffer stayed full until the delivery timeout")
+        error.id = decode_id(head)
+        self._failure.record(error)
+        return error
 
     def _encode(
         self,
@@ -214,12 +239,6 @@ def delay_until(deliver_at: datetime | float, delay: float | None) -> float | No
     due = deliver_at.timestamp() if isinstance(deliver_at, datetime) else deliver_at
     remaining = due - time.time()
     return None if remaining <= 0 else remaining
-
-
-def buffer_timeout(head: bytes) -> NotStored:
-    error = NotStored("the producer's buffer stayed full until the delivery timeout")
-    error.id = decode_id(head)
-    return error
 
 
 def _payload_bytes(payload: object, key: str | None) -> bytes:

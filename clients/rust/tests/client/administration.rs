@@ -110,6 +110,8 @@ async fn invalid_settings_are_rejected_without_a_request_or_a_secret() {
         Client::new([node.url.replace("//", "//user:hush@")]).err(),
         Client::new([format!("{}/?token=hush", node.url)]).err(),
         builder().token("hush\nhush").build().err(),
+        builder().token("").build().err(),
+        builder().ca_file("").build().err(),
         builder().request_timeout(Duration::ZERO).build().err(),
         builder().ca_file(not_pem).build().err(),
         builder().ca_file(format!("{not_pem}.missing")).build().err(),

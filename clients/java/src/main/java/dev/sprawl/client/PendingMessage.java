@@ -15,13 +15,15 @@ final class PendingMessage {
   final OrderKey orderKey;
   final byte[] encoded;
   final long createdAt = System.nanoTime();
+  private final FirstFailure firstFailure;
   long sequence;
   boolean ambiguous;
   Problem lastProblem;
 
-  PendingMessage(OutgoingMessage message, String id, byte[] encoded) {
+  PendingMessage(OutgoingMessage message, String id, byte[] encoded, FirstFailure firstFailure) {
     this.id = id;
     this.encoded = encoded;
+    this.firstFailure = firstFailure;
     orderKey = message.key == null ? null : new OrderKey(message.topic, message.key);
   }
 
@@ -30,7 +32,9 @@ final class PendingMessage {
   }
 
   void fail(Problem problem) {
-    future.completeExceptionally(
-        ambiguous ? new OutcomeUnknownException(id, problem) : new NotStoredException(id, problem));
+    PublishException failure =
+        ambiguous ? new OutcomeUnknownException(id, problem) : new NotStoredException(id, problem);
+    firstFailure.record(failure);
+    future.completeExceptionally(failure);
   }
 }

@@ -29,6 +29,7 @@ public final class Producer implements AutoCloseable {
   private final TraceInjector traceInjector;
   private final Lane.Limits limits;
   private final BufferBudget budget;
+  private final FirstFailure firstFailure;
   private final List<Lane> lanes = new ArrayList<>();
   private final String idPrefix = UUID.randomUUID().toString().replace("-", "") + "-";
   private final AtomicLong nextId = new AtomicLong();
@@ -37,6 +38,7 @@ public final class Producer implements AutoCloseable {
 
   private Producer(Builder options) {
     client = options.client;
+    firstFailure = new FirstFailure(client.unreportedFailures());
     keyring = options.keyring;
     traceInjector = options.traceInjector;
     limits = new Lane.Limits(options.batchMessages, options.batchBytes, options.linger.toNanos(),
@@ -78,18 +80,23 @@ public final class Producer implements AutoCloseable {
     return pending.future;
   }
 
-  /** Waits until every message sent so far is stored or has failed. Futures report failures. */
+  /**
+   * Waits until every message sent so far is stored or has failed.
+   *
+   * @throws PublishException the first failure since the previous flush
+   */
   public void flush() {
     rejectCallback("flush");
     long[] targets = lanes.stream().mapToLong(Lane::beginFlush).toArray();
     for (int index = 0; index < targets.length; index++) {
       lanes.get(index).awaitFlush(targets[index]);
     }
+    reportFailure();
   }
 
   /**
    * Rejects further messages, and flushes for at most the client's close timeout. Then it fails the
-   * remaining messages, and throws {@link CloseException}.
+   * remaining messages, and throws {@link CloseException}. Otherwise it throws like {@link #flush}.
    */
   @Override
   public void close() {
@@ -103,7 +110,20 @@ public final class Producer implements AutoCloseable {
     long unsent = lanes.stream().mapToLong(lane -> lane.awaitClose(deadline.withGrace())).sum();
     client.unregister(this);
     if (unsent > 0) {
-      throw new CloseException(unsent, 0);
+      CloseException late = new CloseException(unsent, 0);
+      PublishException first = firstFailure.take();
+      if (first != null) {
+        late.addSuppressed(first);
+      }
+      throw late;
+    }
+    reportFailure();
+  }
+
+  private void reportFailure() {
+    PublishException failure = firstFailure.take();
+    if (failure != null) {
+      throw failure;
     }
   }
 
@@ -120,7 +140,8 @@ public final class Producer implements AutoCloseable {
     } else if (keyring != null) {
       payload = keyring.encrypt(payload, BatchWriter.bytes(message.key));
     }
-    return new PendingMessage(message, id, BatchWriter.item(message, id, headers, payload));
+    byte[] encoded = BatchWriter.item(message, id, headers, payload);
+    return new PendingMessage(message, id, encoded, firstFailure);
   }
 
   /** Adds trace context. A message with its own parent gets none, so traces are never mixed. */

@@ -21,6 +21,7 @@ public final class SprawlClient implements AutoCloseable {
   private final Set<Consumer> consumers = new LinkedHashSet<>();
   // Weak, so that an idle producer that the application has dropped is collected.
   private final Set<Producer> producers = Collections.newSetFromMap(new WeakHashMap<>());
+  private final FirstFailure.Registry unreportedFailures = new FirstFailure.Registry();
   private boolean closed;
 
   private SprawlClient(Transport transport, Duration closeTimeout) {
@@ -65,7 +66,8 @@ public final class SprawlClient implements AutoCloseable {
 
   /**
    * Closes the consumers, and then the producers, which handlers may still use. They share one
-   * close timeout, after which this throws {@link CloseException}.
+   * close timeout, after which this throws {@link CloseException}. Otherwise it throws the first
+   * {@link PublishException} that no flush has reported.
    */
   @Override
   public void close() {
@@ -92,6 +94,7 @@ public final class SprawlClient implements AutoCloseable {
       }
     }
     transport.disconnect();
+    failures.addAll(unreportedFailures.take());
     if (unsent + unsettled > 0) {
       failures.add(0, new CloseException(unsent, unsettled));
     }
@@ -104,6 +107,10 @@ public final class SprawlClient implements AutoCloseable {
 
   Transport transport() {
     return transport;
+  }
+
+  FirstFailure.Registry unreportedFailures() {
+    return unreportedFailures;
   }
 
   Deadline closeDeadline() {

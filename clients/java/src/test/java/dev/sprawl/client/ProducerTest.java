@@ -36,11 +36,15 @@ class ProducerTest {
   /** Sends messages with ids 0, 1, and so on in one batch, and waits for their outcomes. */
   private static List<CompletableFuture<PublishResult>> batch(MockNode node, String... keys) {
     List<CompletableFuture<PublishResult>> futures = new ArrayList<>();
+    boolean reported = false;
     try (Producer producer = producer(node.url()).maxInFlight(1).build()) {
       for (String key : keys) {
         futures.add(producer.send(message(Integer.toString(futures.size()), key)));
       }
+    } catch (PublishException e) {
+      reported = true;
     }
+    assertEquals(futures.stream().anyMatch(CompletableFuture::isCompletedExceptionally), reported);
     assertTrue(futures.stream().allMatch(CompletableFuture::isDone));
     return futures;
   }
@@ -136,6 +140,17 @@ class ProducerTest {
       var error = failure(NotStoredException.class, producer.send("t", "secret"));
       assertTrue(error.detail().contains("delivery timeout"));
       assertFalse(error.toString().contains("secret"));
+      assertEquals(error, assertThrows(NotStoredException.class, producer::flush));
+    }
+  }
+
+  @Test
+  void closeOfTheClientReportsAnUnreportedFailureOnce() throws IOException {
+    try (MockNode node = MockNode.storingAfter(MockNode.results(422))) {
+      SprawlClient client = SprawlClient.create(node.url());
+      var error = failure(NotStoredException.class, client.producer().build().send("t", "x"));
+      assertEquals(error, assertThrows(NotStoredException.class, client::close));
+      client.close();
     }
   }
 

@@ -55,7 +55,7 @@ public final class Driver {
 
   /** Runs one command, and exits with 0 only if it succeeded. */
   public static void main(String[] arguments) throws Exception {
-    require(arguments.length == 2, "usage: Driver admin|produce|consume|work|manage|bench JSON");
+    require(arguments.length == 2, "usage: Driver COMMAND JSON");
     JsonNode options = MAPPER.readTree(arguments[1]);
     List<String> nodes = new ArrayList<>();
     options.get("nodes").forEach(node -> nodes.add(node.asText()));
@@ -84,6 +84,7 @@ public final class Driver {
       switch (arguments[0]) {
         case "admin" -> driver.admin();
         case "produce" -> driver.produce();
+        case "unobserved" -> driver.unobserved();
         case "consume" -> driver.consume();
         case "work" -> driver.work();
         case "manage" -> driver.manage();
@@ -163,6 +164,25 @@ public final class Driver {
       throw e;
     }
     require(failures.get() == 0, failures + " messages failed");
+  }
+
+  private void unobserved() {
+    String payload = options.get("payload").asText();
+    Producer producer = producer();
+    producer.send(topic, payload);
+    boolean flush = isReported(producer::flush);
+    boolean secondFlush = isReported(producer::flush);
+    producer.send(topic, payload);
+    print("flush", flush, "second_flush", secondFlush, "close", isReported(producer::close));
+  }
+
+  private static boolean isReported(Runnable finish) {
+    try {
+      finish.run();
+      return false;
+    } catch (NotStoredException e) {
+      return true;
+    }
   }
 
   private void manage() {
