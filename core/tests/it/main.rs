@@ -34,6 +34,7 @@ mod raft_model;
 mod redrive;
 mod replication;
 mod resize;
+mod restore;
 mod retention;
 mod retry_retention;
 mod safe_defaults;

@@ -34,7 +34,7 @@ pub(crate) fn options() -> ShardOptions {
     ShardOptions { cache_bytes: 0, archive: Some(archive), ..ShardOptions::default() }
 }
 
-fn publish(node: &mut Node, ids: std::ops::Range<u32>) {
+pub(crate) fn publish(node: &mut Node, ids: std::ops::Range<u32>) {
     for id in ids {
         node.publish(&format!("id-{id}"));
         node.sync();
@@ -50,7 +50,7 @@ pub(crate) fn advance(node: &mut Node, seconds: u64) {
 }
 
 /// Fetches from `from` to the end of the log, and returns the offsets.
-fn read_from(node: &mut Node, mut from: Offset) -> Vec<Offset> {
+pub(crate) fn read_from(node: &mut Node, mut from: Offset) -> Vec<Offset> {
     let mut found = Vec::new();
     loop {
         let Some(Response::Fetched { records, next, end, .. }) = node.fetch(from) else {
@@ -69,7 +69,7 @@ pub(crate) fn status(node: &Node) -> PartitionStatus {
     all.find(|one| one.topic == topic()).expect("topic exists")
 }
 
-fn offsets_below(count: u64) -> Vec<Offset> {
+pub(crate) fn offsets_below(count: u64) -> Vec<Offset> {
     (0..count).map(Offset).collect()
 }
 
@@ -646,7 +646,7 @@ fn archived_topic_is_restored_in_another_cluster() {
     assert_eq!(published(node.responses.get(&again)), Some((100, false)));
     let mut node = node.crash_with(options());
     assert_eq!(read_from(&mut node, Offset(0)), offsets_below(101));
-    // The new cluster uploads its own segments, and leaves the inherited objects in place.
+    // The new cluster uploads its own segments, and leaves the source's objects in place.
     publish(&mut node, 200..300);
     advance(&mut node, 200);
     let second = node.disk.cluster;
@@ -655,11 +655,7 @@ fn archived_topic_is_restored_in_another_cluster() {
     assert_eq!(read_from(&mut node, Offset(0)), offsets_below(201));
     let mut node = Node::start_with(only_objects(node.disk), options());
     assert_eq!(restore(&mut node, second).end, Offset(201));
-    assert_eq!(
-        read_from(&mut node, Offset(50)),
-        offsets_below(201)[50..],
-        "read from both clusters' objects"
-    );
+    assert_eq!(read_from(&mut node, Offset(50)), offsets_below(201)[50..]);
     let topic = topic();
     node.request(Request::Trim { topic, partition: 0, below: Offset(201) });
     node.sync();

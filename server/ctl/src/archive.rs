@@ -248,7 +248,7 @@ async fn restore_topics(
                 }
                 if let Some(count @ 1..) = result.aborted {
                     notes.push(format!(
-                        "{topic}: {count} messages aborted, because their transactions are not whole"
+                        "{topic}: {count} messages of incomplete transactions were aborted"
                     ));
                 }
                 if !lost {

@@ -11,7 +11,7 @@ use sprawl_core::broker::ArchiveOptions;
 use sprawl_core::broker::log::Segment;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::remote::Origin;
-use sprawl_core::ids::PartitionId;
+use sprawl_core::ids::{ClusterId, PartitionId};
 use sprawl_core::small_limits::Limit;
 use sprawl_io::archive::Archive;
 use sprawl_io::archive::objects::{LISTED_MAX, ObjectError, ObjectFuture, ObjectStore};
@@ -44,6 +44,8 @@ pub(crate) struct SimObjectStore {
 #[derive(Debug)]
 struct StoreState {
     objects: BTreeMap<String, Bytes>,
+    /// The objects at an earlier moment, if a check has asked for them.
+    snapshot: Option<BTreeMap<String, Bytes>>,
     /// Objects that redirected handles wrote to the wrong store.
     wrong_store: BTreeMap<String, Bytes>,
     /// Segments already considered for a simulated loss. Each is considered only once.
@@ -58,6 +60,7 @@ impl StoreState {
     fn new(rng: SimRng) -> Self {
         Self {
             objects: BTreeMap::new(),
+            snapshot: None,
             wrong_store: BTreeMap::new(),
             loss_sampled: BTreeSet::new(),
             delayed_puts: Vec::new(),
@@ -131,6 +134,26 @@ impl SimObjectStore {
         let objects = backups.map(|(name, content)| (name.clone(), content.clone())).collect();
         let state = StoreState { objects, healed: true, ..StoreState::new(inner.rng.clone()) };
         Self { findings, inner: Arc::new(Mutex::new(state)), ..self.clone() }
+    }
+
+    /// Remembers the objects that the loss of the whole cluster would leave at this moment.
+    pub(crate) fn take_snapshot(&self) {
+        let mut inner = self.lock();
+        inner.snapshot = Some(inner.objects.clone());
+    }
+
+    /// Returns a faultless store that has the objects of the snapshot, if one was taken.
+    pub(crate) fn with_snapshot(&self, findings: Findings) -> Option<Self> {
+        let inner = self.lock();
+        let objects = inner.snapshot.clone()?;
+        let state = StoreState { objects, healed: true, ..StoreState::new(inner.rng.clone()) };
+        Some(Self { findings, inner: Arc::new(Mutex::new(state)), ..self.clone() })
+    }
+
+    /// Deletes a cluster's whole archive, as its operator might.
+    pub(crate) fn delete_archive(&self, cluster: ClusterId) {
+        let prefix = format!("{cluster}/");
+        self.lock().objects.retain(|name, _| !name.starts_with(&prefix));
     }
 
     /// Returns the names of the complete backups.

@@ -592,8 +592,9 @@ const ARCHIVE: &[Invariant] = &[
     safety("RestoreIsAPrefix"),
     // A partition that replaces a lost one, or is restored to a point in time, has the archived
     // messages up to that point. It hides those of open and aborted transactions. Its subscription
-    // gets exactly the unacknowledged messages and the new ones. Checked: final check, on new
-    // machines, in one seed of six.
+    // gets exactly the unacknowledged messages and the new ones. In a new cluster, this survives a
+    // power failure, the deletion of the source's archive, and a retention that the messages have
+    // already passed. Checked: final check, on new machines, in one seed of six.
     safety("RecoveryMatchesArchive"),
     // If local retention would keep archived data for long, a full disk regains space within 400 s,
     // and every partition regains its replicas. Checked: final check with an object store.
@@ -717,8 +718,10 @@ const KAFKA: &[Invariant] = &[
     // response.
     safety("ReadsOnlyCommitted"),
     // If a commit was acknowledged, or any record or offset of the transaction was visible, all its
-    // records in uncompacted topics are read back, unless they were trimmed. Checked: kafka, at the
+    // records in uncompacted topics are read back, unless they were trimmed. A restore from the
+    // archive, as it was during the workload, shows all of them or none. Checked: kafka, at the
     // end.
+    // Exempt: That restore, after a rolling upgrade or with merged segments.
     safety("TransactionIsAtomic"),
     // A committed transaction's record in a compacted topic is read back, unless a later committed
     // record has its key. No value outlasts its tombstone. Checked: kafka, at the end.

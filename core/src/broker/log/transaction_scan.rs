@@ -250,8 +250,9 @@ pub(super) mod tests {
     use super::MarkerKind::{Begin, Commit};
     use super::*;
     use crate::broker::log::{
-        BatchPosition, Body, ControlRecord, ExtendedMessage, Header, StateDelta, Timing,
-        TransactionMarker, WriterBatch, WriterSequence,
+        BatchPosition, Body, Compaction, CompactionOptions, CompactionScans, ControlRecord,
+        ExtendedMessage, Header, StateDelta, Timing, TransactionMarker, WriterBatch,
+        WriterSequence,
     };
     use crate::ids::{ClusterId, Epoch, KafkaProducer, Offset, PartitionId};
 
@@ -320,7 +321,10 @@ pub(super) mod tests {
 
         pub(crate) fn run(&self, scan: &mut impl SegmentScan) {
             while let Some((_, segment)) = scan.next_segment() {
-                for record in &self.records[segment.first.0 as usize - 1..segment.last.0 as usize] {
+                let entries = segment.first..=segment.last;
+                for record in
+                    self.records.iter().filter(|one| entries.contains(&one.header().index))
+                {
                     scan.see(&segment, record).expect("a valid entry");
                 }
             }
@@ -379,5 +383,28 @@ pub(super) mod tests {
         log.mark(1, 2, Commit);
         log.write(2);
         assert!(log.aborted_by_restore(None).is_empty());
+    }
+
+    #[test]
+    fn merged_segment_keeps_the_markers_that_the_scan_needs() {
+        let mut log = archived_inside_a_transaction();
+        let inside = log.state.time;
+        log.mark(1, 2, Commit);
+        log.write(2);
+        log.archive();
+        let segments: Vec<Segment> = log.state.archive.segments().copied().collect();
+        let Segment { last, end, to, .. } = segments[segments.len() - 1];
+        let merged = Segment { last, end, to, messages: end.0, compaction: 1, ..segments[0] };
+        log.append(&Body::Note(ControlRecord::Compacted { segments: vec![merged] }));
+
+        let options = CompactionOptions { by_key: false, end, now: to, forgets: None };
+        let mut merge = CompactionScans::new(Compaction::new(options), HOME.partition);
+        let kept = log.records.iter().flat_map(|one| merge.survivors(one).expect("a valid entry"));
+        log.records = kept.collect();
+        assert_eq!(log.aborted_by_restore(Some(inside)), [1, 3]);
+
+        // Without markers, committed transactions must not appear open.
+        log.records.retain(|record| record.header().is_message);
+        assert!(log.aborted_by_restore(Some(inside)).is_empty());
     }
 }

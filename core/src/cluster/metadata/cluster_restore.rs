@@ -255,6 +255,7 @@ mod tests {
         assert_eq!(identity(&view), identity(&source));
         assert!(view.partitions.values().all(|one| one.origin.is_some_and(|it| it.is_in_backup())));
         assert!(view.topics.values().all(|topic| topic.config.retention.is_none()));
+        assert!(view.topics.keys().all(|topic| view.restore_time(topic) == Some(WallTime(9))));
         let view = View::restore(&view.snapshot()).expect("the view is consistent");
         assert_eq!((view.log_index(), view.change_index(21)), (20, ChangeIndex(503)));
     }

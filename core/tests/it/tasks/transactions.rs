@@ -111,6 +111,22 @@ fn repeated_requests_send_no_further_markers() {
 }
 
 #[test]
+fn commit_names_the_next_partition_if_there_are_several() {
+    let mut fixture = Fixture::new();
+    assert_eq!([fixture.add(0, 0), fixture.end(0, Outcome::Commit)], [Done; 2]);
+    assert_eq!([fixture.add(0, 0), fixture.add(0, 1), fixture.end(0, Outcome::Abort)], [Done; 3]);
+    assert_eq!([fixture.add(0, 0), fixture.add(0, 1), fixture.end(0, Outcome::Commit)], [Done; 3]);
+    let ids = [0, 1].map(|number| fixture.cluster.partition("t", number).id);
+    let mut peers = Vec::new();
+    for (partition, command) in fixture.cluster.env.tasks.commands.drain(..) {
+        if let Command::MarkerWithPeer(marker, peer) = command {
+            peers.push((partition, marker.number, peer));
+        }
+    }
+    assert_eq!(peers, [(0, 3, ids[1]), (1, 3, ids[0])]);
+}
+
+#[test]
 fn no_marker_leaves_before_the_outcome_is_committed() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.add(0, 0), Done);

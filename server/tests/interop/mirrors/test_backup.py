@@ -2,10 +2,12 @@
 
 import json
 import re
+import shutil
 import subprocess
 import time
 
 import pytest
+from confluent_kafka import Producer
 from mirroring import create, messages, publish, url, wait_until_equal
 from nodes import ADMIN_TOKEN, AUTHENTICATION, BINARIES, Node, running_cluster, wait_for
 
@@ -150,6 +152,54 @@ def test_restore_reports_the_time_of_its_newest_message(tmp_path, store):
     with Node(tmp_path, store, name="new") as new:
         assert restore(new, backup, "orders")[1]["newest_message"] == newest
         assert restore(new, backup, "cut", until=newest)[1]["newest_message"] == last_before_cut
+
+
+def test_restored_topic_outlives_the_archive_of_its_source(tmp_path, store):
+    with Node(tmp_path, store, name="old") as old:
+        until = publish_apart(old, "orders", range(3))
+        original = messages(old, "orders")
+        publish(old, "orders", range(3, 6))
+        backup = old.call("POST", "/backup")
+    with Node(tmp_path, store, name="new") as new:
+        ctl(new, "restore", "--archive", "--until", until)
+        left = new.call("POST", "/store/archives/copy-status", {"topic": "orders"})
+        assert left == {"partitions_left": 0, "bytes_left": 0, "problem": None}
+        [source] = tmp_path.glob(f"*/{backup['cluster_id']}")
+        shutil.rmtree(source)
+        new.kill()
+        new.start()
+        new.wait_until_ready()
+        assert messages(new, "orders") == original
+
+
+def test_transaction_that_one_topic_has_not_archived_is_aborted_in_the_other(tmp_path, store):
+    def transfer(producer, name):
+        producer.begin_transaction()
+        for topic in "debits", "credits":
+            producer.produce(topic, name)
+        producer.commit_transaction(30)
+
+    def payloads(node, topic):
+        return [one["payload"] for one in messages(node, topic)]
+
+    with Node(tmp_path, store, name="old") as old:
+        old.create_topic("debits")
+        old.create_topic("credits")
+        producer = Producer({"bootstrap.servers": old.address, "transactional.id": "bank"})
+        producer.init_transactions(30)
+        transfer(producer, "whole")
+        backup = old.call("POST", "/backup")
+        [source] = tmp_path.glob(f"*/{backup['cluster_id']}")
+        # Partition ids rise, so the last folder is that of the credits.
+        credits = max((source / "state").iterdir())
+        shutil.copytree(credits, tmp_path / "earlier")
+        transfer(producer, "partial")
+        old.call("POST", "/backup")
+    shutil.rmtree(credits)
+    shutil.copytree(tmp_path / "earlier", credits)
+    with Node(tmp_path, store, name="new") as new:
+        assert "debits: 1 messages of incomplete" in ctl(new, "restore", "--archive")
+        assert [payloads(new, "debits"), payloads(new, "credits")] == [["whole"], ["whole"]]
 
 
 def test_restore_until_warns_of_a_topic_whose_messages_are_all_later(tmp_path, store):

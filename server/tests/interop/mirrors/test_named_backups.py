@@ -141,7 +141,7 @@ def test_backup_of_format_1_restores(tmp_path, store):
     fixture = ROOT / "server/tests/fixtures/backup-1"
     shutil.copytree(fixture, tmp_path / "objects", dirs_exist_ok=True)
     with Node(tmp_path, store) as node:
-        ctl(node, "restore", "--backup", "fixture", "--retention", "36500d")
+        ctl(node, "restore", "--backup", "fixture")
         assert [int(one["payload"]) for one in messages(node, "orders")] == list(range(20))
         assert consume(node, 15) == list(range(5, 20))
         sell(node, 2)

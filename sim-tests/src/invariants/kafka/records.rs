@@ -192,6 +192,14 @@ impl RecordHistory {
         }
     }
 
+    /// Returns the ids of the records that were acknowledged with one of these offsets.
+    pub(crate) fn stored_at(&self, offsets: &BTreeSet<(TopicPartition, i64)>) -> BTreeSet<u64> {
+        let is_there = |one: &ProducedRecord| {
+            one.offset.is_some_and(|offset| offsets.contains(&(one.partition, offset)))
+        };
+        (0..).zip(&self.records).filter(|(_, one)| is_there(one)).map(|(id, _)| id).collect()
+    }
+
     /// Returns the ids of the records of a partition that are known to be committed.
     pub(crate) fn committed(&self, partition: TopicPartition) -> impl Iterator<Item = u64> {
         let is_wanted = move |one: &ProducedRecord| one.partition == partition && self.is_due(one);
@@ -308,7 +316,7 @@ impl RecordHistory {
         let offset_of = |of: TransactionIndex| offsets.get(&self.transactions[of.0].producer);
         for (id, of) in &lost {
             if kept.iter().any(|(_, other)| other == of) || offset_of(*of) == Some(&of.offset()) {
-                let detail = format!("a backup has transaction {} without its record {id}", of.0);
+                let detail = format!("a restore has transaction {} without its record {id}", of.0);
                 findings.violated("TransactionIsAtomic", detail);
             }
         }

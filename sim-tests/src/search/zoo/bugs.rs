@@ -869,6 +869,29 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     ageing("trim-drops-first-delay-timer", "S8", "AtLeastOnce"),
     // A seek by time skips an evicted segment that ends exactly at that time.
     ageing("time-seek-skips-segment-end", "–", "NoSkip"),
+    // A restored partition never copies the segments of its source.
+    cluster("restore-reads-in-place", "O6a", "RecoveryMatchesArchive", &["lean", "recovery"]),
+    // Retention counts the age of restored messages from their timestamps.
+    cluster(
+        "restored-messages-keep-their-age",
+        "O16",
+        "RecoveryMatchesArchive",
+        &["lean", "recovery"],
+    ),
+    // A restore aborts a transaction only in the partitions whose end cuts it short.
+    cluster(
+        "partitions-are-restored-alone",
+        "O15",
+        "TransactionIsAtomic",
+        &["few-nodes", "kafka", "object-store"],
+    ),
+    // A commit does not name another partition of its transaction.
+    cluster(
+        "commit-names-no-peer",
+        "O15",
+        "TransactionIsAtomic",
+        &["few-nodes", "kafka", "object-store"],
+    ),
     // A restore does not abort the transactions that were open at its cut.
     cluster(
         "restore-commits-open-transactions",

@@ -124,6 +124,7 @@ pub(super) async fn run(world: &mut World) {
         restore::destroy_and_restore(world).await;
     }
     backup_restores::restore_each(world).await;
+    super::recovery::transactions::check(world).await;
     super::recovery::run(world).await;
 }
 

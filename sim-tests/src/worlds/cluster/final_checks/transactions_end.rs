@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::drain::Drain;
 use super::{CONVERGE_LIMIT, DRAIN_LIMIT, wait_until};
 use crate::worlds::cluster::kafka_plan::KafkaPlan;
+use crate::worlds::cluster::recovery;
 use crate::worlds::cluster::world::World;
 
 /// Time for which the workload goes on in the healed cluster.
@@ -18,6 +19,7 @@ pub(super) async fn stop_workload(world: &mut World) {
     let limit = world.began.elapsed() + CONVERGE_LIMIT;
     let is_set_up = wait_until(world, limit, |_| kafka.is_set_up()).await;
     super::keep_active(world, HEALED_ACTIVITY).await;
+    recovery::transactions::take_snapshot(world);
     if world.plan.kafka.as_ref().is_some_and(KafkaPlan::has_deadlines) {
         world.make_links_reliable();
     }

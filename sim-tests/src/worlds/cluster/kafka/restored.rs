@@ -1,4 +1,4 @@
-//! The check of transactions and offsets in a restored backup.
+//! The check of transactions and offsets in a restored backup or archive.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,6 +28,17 @@ impl KafkaWorkload {
         let restored =
             Self { endpoints: endpoints.clone(), observer: observer.clone(), ..self.clone() };
         clients.spawn(Client::new(&restored, FIRST_STREAM).check_restored(due.clone()))
+    }
+
+    /// Checks that partitions that were restored from the archive show only whole transactions.
+    pub(in crate::worlds::cluster) fn check_restored_archive(
+        &self,
+        partitions: &[TopicPartition],
+        visible: &BTreeSet<(TopicPartition, i64)>,
+    ) {
+        let records = &self.state().records;
+        let present = records.stored_at(visible);
+        records.check_restored(partitions, &present, &BTreeMap::new(), &self.findings);
     }
 
     /// Returns the partitions that are neither compacted nor trimmed.

@@ -1,9 +1,12 @@
 //! RecoveryMatchesArchive: a partition that is recovered from the object store has its committed
 //! messages, hides the uncommitted ones, and delivers exactly those that were not acknowledged.
+//! A new cluster keeps them although they are older than its retention, and although the source's
+//! archive is deleted.
 //!
 //! The scenario runs last, on new machines without faults, so that the expected result is exact.
 
 mod cluster;
+pub(super) mod transactions;
 mod workload;
 
 use std::sync::Arc;
@@ -12,11 +15,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::remote::RemotePartition;
 use sprawl_core::time::WallTime;
 use sprawl_io::archive::ArchivedTopic;
 use tokio::time::sleep;
 
-use self::cluster::{Cluster, retry, topic_name};
+use self::cluster::{BACKOFF, Cluster, retry, topic_name};
 use self::workload::Workload;
 use super::ClusterPlan;
 use super::machine::{Machine, MachineState};
@@ -26,14 +30,20 @@ use crate::env::object_store::SimObjectStore;
 use crate::invariants::wording;
 use crate::plan::{ObjectStorePlan, SimRng};
 
-/// RNG streams of the workload, the network and the object store.
+/// RNG streams of the workload, the network, the object store and the power failure.
 const WORKLOAD_STREAM: u64 = 78_500;
 const NET_STREAM: u64 = 78_501;
 const STORE_STREAM: u64 = 78_502;
+const POWER_STREAM: u64 = 78_503;
 /// The size of a cluster that loses its quorum.
 const NODES: usize = 3;
 /// The time for two passes of the object store's garbage collector.
 const COLLECTION_TIME: Duration = Duration::from_secs(11);
+/// The retention of a topic in a new cluster. It outlasts the checks, but has passed for every
+/// message when the restore begins.
+const RETENTION: Duration = Duration::from_secs(120);
+/// The time in which retention would have removed an expired message.
+const TRIM_TIME: Duration = Duration::from_secs(2);
 
 /// The way in which a partition is lost and recovered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +91,13 @@ pub(super) async fn run(world: &World) {
     }
 }
 
+/// Returns the number of a recovery's first machine. Earlier checks have used two numbers, and at
+/// most one for each backup.
+fn first_machine(world: &World) -> usize {
+    let backups = world.backups.as_ref().map_or(0, |it| it.state().requested.len());
+    world.machines.len() + 2 + backups
+}
+
 /// The clusters of a recovery, with their network and their object store.
 struct Scenario<'a> {
     world: &'a World,
@@ -110,10 +127,7 @@ impl<'a> Scenario<'a> {
         // A store resets the tier checker of its findings, so it must not get the world's.
         let findings = world.findings.for_cluster("the object store of the recovery");
         let store = SimObjectStore::new(plan, rng, world.began, findings);
-        // Earlier checks have used two numbers, and at most one for each backup.
-        let backups = world.backups.as_ref().map_or(0, |it| it.state().requested.len());
-        let next_machine = world.machines.len() + 2 + backups;
-        Self { world, net, store, next_machine, clusters: Vec::new() }
+        Self { world, net, store, next_machine: first_machine(world), clusters: Vec::new() }
     }
 
     async fn lose_quorum(&mut self, mut workload: Workload) -> Result<(), String> {
@@ -139,15 +153,25 @@ impl<'a> Scenario<'a> {
         await_archived(&original, workload.end()).await?;
         let view = original.node()?.view();
         original.kill();
+        sleep(RETENTION).await;
 
         let cluster = self.start_cluster("the cluster that restores", 1);
         cluster.await_ready().await?;
         let until = workload.pick_time();
-        let archived = retry("read the archive", || read_archive(&cluster, &view, until)).await?;
+        let mut archived =
+            retry("read the archive", || read_archive(&cluster, &view, until)).await?;
+        archived.config.retention = Some(RETENTION);
         if let Some(until) = until {
             workload.cut(until, end_of(&archived))?;
         }
         cluster.control(archived.request()).await?;
+
+        let mut rng = SimRng::new(self.world.plan.seed, POWER_STREAM);
+        sleep(Duration::from_millis(rng.log_range(1, 2_000))).await;
+        cluster.machines[0].restart(true, BACKOFF);
+        await_copied(&cluster).await?;
+        self.store.delete_archive(view.cluster.ok_or("the lost cluster has no id")?);
+        sleep(TRIM_TIME).await;
         workload.check_recovered(&cluster).await
     }
 
@@ -179,6 +203,24 @@ async fn await_archived(cluster: &Cluster, end: u64) -> Result<(), String> {
         let view = cluster.node()?.view();
         let archived = end_of(&read_archive(cluster, &view, None).await?);
         if archived == end { Ok(()) } else { Err(format!("it ends at {archived}, not at {end}")) }
+    })
+    .await
+}
+
+/// Waits until the restored topic needs nothing of its source's archive.
+async fn await_copied(cluster: &Cluster) -> Result<(), String> {
+    retry("copy the objects of the source", || async move {
+        let node = cluster.node()?;
+        let view = node.view();
+        let archive = node.archive().ok_or("the node has no object store")?;
+        let own = view.cluster.ok_or("the node has no metadata")?;
+        let partition = view.partition_number(&topic_name(), 0).ok_or("the topic is missing")?;
+        let Some(origin) = partition.origin else { return Ok(()) };
+        let home = RemotePartition { cluster: own, partition: partition.id };
+        match archive.bytes_to_copy(home, origin).await.map_err(|error| error.to_string())? {
+            None => Ok(()),
+            Some(bytes) => Err(format!("{bytes} bytes are left")),
+        }
     })
     .await
 }
