@@ -91,7 +91,7 @@ impl View {
     /// Records that a new topic has marks for its own limits. A topic that is restored or mirrored
     /// has this record only if its source had it.
     pub(super) fn start_inheriting(&mut self, name: &TopicName) {
-        if self.level >= DEFAULTS_LEVEL && self.is_heir(name) {
+        if self.level >= DEFAULTS_LEVEL && self.is_kafka_topic(name) {
             self.put_setting(inheritance_key(name), Some(SettingValue::Flag(true)));
         }
     }
@@ -116,14 +116,14 @@ impl View {
 
     /// Whether a Kafka client has created the topic. Below level 11, any request that named modulo
     /// routing counted as one.
-    fn is_heir(&self, name: &TopicName) -> bool {
+    fn is_kafka_topic(&self, name: &TopicName) -> bool {
         let inherits = self.settings.get(&inheritance_key(name)).map(|value| &**value);
         self.routing(name) == Routing::Modulo && inherits != Some(&SettingValue::Flag(false))
     }
 
     fn follows_defaults(&self, topic: &Topic) -> bool {
         // A mirror has the settings of its source.
-        self.is_heir(&topic.name)
+        self.is_kafka_topic(&topic.name)
             && self.write_mode(&topic.name) == WriteMode::Writable
             && !topic.name.is_internal()
     }
