@@ -12,7 +12,7 @@ use crate::client::{Client, RetryingClient};
 use crate::decode::DecodeOption;
 use crate::envelope::DecryptionOptions;
 use crate::models;
-use crate::output::{self, Format};
+use crate::output::Format;
 use crate::reader::{LAST_MESSAGES_MAX, Reader};
 
 /// The time for which a failed request is retried.
@@ -80,16 +80,9 @@ pub(crate) async fn fetch(
         // Ignore messages published after the first read, or the command would never end on a
         // busy topic.
         while left > 0 && !reader.is_done() {
-            let wanted = reader.next;
-            let messages = reader.read(&node, left, wait.take().unwrap_or_default()).await?;
-            // Offset 0 stands for the oldest message that is left.
-            if wanted > 0 && reader.start > wanted {
-                let last = reader.start - 1;
-                output::warn(&format!(
-                    "the offsets {wanted} to {last} of {topic}/{partition} have been deleted"
-                ));
-                is_complete = false;
-            }
+            let wait = wait.take().unwrap_or_default();
+            let (messages, is_gapless) = reader.read_checked(&node, left, wait).await?;
+            is_complete &= is_gapless;
             for message in messages {
                 decryptor.print(message, format)?;
                 left = left.saturating_sub(1);

@@ -11,7 +11,7 @@ use sprawl_core::ids::TopicName;
 
 use crate::client::RetryingClient;
 use crate::decode::DecodeOption;
-use crate::models;
+use crate::{models, output};
 
 /// The maximum of `--last`, whose messages are held in memory.
 pub(crate) const LAST_MESSAGES_MAX: u64 = 100_000;
@@ -26,7 +26,7 @@ pub(crate) struct Reader {
     /// The next offset to read.
     pub(crate) next: u64,
     /// The start of the partition when the last page was read.
-    pub(crate) start: u64,
+    start: u64,
     /// The end of the partition when the first page was read.
     end: Option<u64>,
     /// The partition id from the previous page. It is sent with each read, so that the read fails
@@ -110,6 +110,28 @@ impl Reader {
     /// Whether the reader has read every message that existed at its first read.
     pub(crate) fn is_done(&self) -> bool {
         self.end.is_some_and(|end| self.next >= end)
+    }
+
+    /// Reads like [`Self::read`]. Also returns whether the page starts where it should, and warns if
+    /// retention or a purge has overtaken the reader.
+    pub(crate) async fn read_checked(
+        &mut self,
+        node: &RetryingClient,
+        max: u64,
+        wait: Duration,
+    ) -> anyhow::Result<(Vec<Value>, bool)> {
+        let wanted = self.next;
+        let messages = self.read(node, max, wait).await?;
+        // Offset 0 stands for the oldest message that is left.
+        let has_gap = wanted > 0 && self.start > wanted;
+        if has_gap {
+            let Self { topic, partition, start, .. } = &*self;
+            let last = start - 1;
+            output::warn(&format!(
+                "the offsets {wanted} to {last} of {topic}/{partition} have been deleted"
+            ));
+        }
+        Ok((messages, !has_gap))
     }
 
     /// Reads up to `max` messages, and waits up to `wait` for the first.

@@ -74,21 +74,24 @@ pub(crate) async fn tail(
 ) -> anyhow::Result<bool> {
     let mut decryptor = arguments.decryption.load()?;
     let node = client.with_retries(RETRY_TIMEOUT);
+    let mut is_complete = true;
     tokio::select! {
         biased;
         interrupted = tokio::signal::ctrl_c() => {
             interrupted.context("cannot install a signal handler")?;
         }
-        ended = follow(&node, arguments, &mut decryptor, output) => ended?,
+        ended = follow(&node, arguments, &mut decryptor, output, &mut is_complete) => ended?,
     }
-    Ok(decryptor.accepted_all())
+    Ok(is_complete && decryptor.accepted_all())
 }
 
+/// Clears `is_complete` if messages are deleted before they can be read.
 async fn follow(
     node: &RetryingClient,
     arguments: Arguments,
     decryptor: &mut Decryptor,
     output: Format,
+    is_complete: &mut bool,
 ) -> anyhow::Result<()> {
     let format = arguments.format.unwrap_or(output);
     let topic = arguments.topic.name()?;
@@ -116,13 +119,15 @@ async fn follow(
             && let Some(reader) = idle.pop_front()
         {
             let mut reader = reader.decoding(arguments.decode);
-            requests.push(async move { (reader.read(node, left, wait).await, reader) });
+            requests.push(async move { (reader.read_checked(node, left, wait).await, reader) });
         }
         let Ok(next) = timeout_at(checked + GROWTH_CHECK_INTERVAL, requests.next()).await else {
             continue;
         };
-        let (messages, reader) = next.context("the topic has no partitions")?;
-        for message in messages?.into_iter().take(usize::try_from(left).unwrap_or(usize::MAX)) {
+        let (page, reader) = next.context("the topic has no partitions")?;
+        let (messages, is_gapless) = page?;
+        *is_complete &= is_gapless;
+        for message in messages.into_iter().take(usize::try_from(left).unwrap_or(usize::MAX)) {
             decryptor.print(message, format)?;
             left -= 1;
         }

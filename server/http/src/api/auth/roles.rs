@@ -3,7 +3,7 @@
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use sprawl_core::cluster::access::{
     AccessName, Action, ClusterAccess, Grant, GrantPattern, Role, RolePatch, Selector,
 };
@@ -75,8 +75,8 @@ impl RoleGrant {
 }
 
 /// A named set of permissions.
-#[derive(Default, Deserialize, Serialize, ToSchema)]
-#[serde(default, deny_unknown_fields)]
+#[derive(Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 struct RoleDefinition {
     /// Role name. Optional if the path has it.
     name: Option<String>,
@@ -85,13 +85,16 @@ struct RoleDefinition {
     /// Access to the cluster as a whole: `none` (the default), `monitor` or `admin`.
     cluster: Option<String>,
     /// Access to topics and groups.
+    #[serde(default, deserialize_with = "given_list")]
     #[schema(value_type = Vec<RoleGrant>)]
     grants: Option<Vec<RoleGrant>>,
     /// Principals that have the role without listing it, such as `cert:billing` or
     /// `oidc-group:ops`. A final `*` stands for any text.
+    #[serde(default, deserialize_with = "given_list")]
     #[schema(value_type = Vec<String>)]
     members: Option<Vec<String>>,
     /// Whether the role cannot be changed. Ignored in a request.
+    #[serde(default)]
     built_in: bool,
     /// Changes with the role. A PUT that sends it back fails if the role has been changed or
     /// deleted since. A POST ignores it.
@@ -124,6 +127,13 @@ impl RoleDefinition {
             members: members.transpose()?,
         })
     }
+}
+
+/// Reads a list that may be omitted. It refuses `null`, which could mean to keep or to empty it.
+fn given_list<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<Vec<T>>, D::Error> {
+    Vec::deserialize(from).map(Some)
 }
 
 fn parse_cluster_access(level: &str) -> Result<ClusterAccess, Problem> {
