@@ -34,7 +34,7 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_WAIT: Duration = Duration::from_secs(1);
 
 /// The stray keys of the partitions that this node has searched.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct StrayKeyCache {
     partitions: Mutex<BTreeMap<PartitionId, Arc<tokio::sync::Mutex<CachedKeys>>>>,
     /// The number of keys in all partitions.
@@ -42,6 +42,7 @@ pub(crate) struct StrayKeyCache {
 }
 
 /// The stray keys of a partition, and its part of the cache's total.
+#[derive(Debug)]
 struct CachedKeys {
     keys: StrayKeys,
     counted: usize,
