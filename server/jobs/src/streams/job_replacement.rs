@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::ids::TopicName;
+use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::level::{CHAINS_LEVEL, SAFE_DEFAULTS_LEVEL};
 use sprawl_core::streams::Division;
 use sprawl_core::tasks::jobs::{
@@ -153,6 +153,7 @@ impl Jobs {
         let created = |topic: &TopicName| view.partition_number(topic, 0).map(|one| one.created);
         let is_newer_than_job = created(topic) > created(&job.topic);
         let has_compaction = view.topics.get(topic).is_some_and(|found| found.config.compaction);
+        let has_ttl = view.topics.get(topic).is_some_and(|found| found.config.ttl.is_some());
         let ids = cursors.iter().filter(|_| has_compaction).map(|cursor| cursor.id).collect();
         let stats = &self.service.partition_stats(ids).await.unwrap_or_default();
         let inputs = stream::iter(cursors).map(|cursor| async move {
@@ -160,12 +161,18 @@ impl Jobs {
             let is_whole = stats
                 .get(&cursor.id)
                 .is_some_and(|one| one.messages >= one.end.0.saturating_sub(one.start.0));
+            let (first, removed_until) = if has_ttl || cursor.next.0 > 0 {
+                self.first_message(&cursor).await?
+            } else {
+                (cursor.next, WallTime(0))
+            };
             Ok(RetainedInput {
-                removed_until: self.removed_until(&cursor).await?,
                 topic: cursor.topic,
                 partition: cursor.partition,
                 id: cursor.id,
-                start: cursor.next,
+                // Expired messages keep their offsets until retention removes them.
+                start: if has_ttl { first } else { cursor.next },
+                removed_until,
                 is_compacted: has_compaction && !is_whole,
                 is_newer_than_job,
             })
@@ -173,22 +180,33 @@ impl Jobs {
         inputs.buffered(CONCURRENT_COMMANDS_MAX).try_collect().await
     }
 
-    /// Returns a time after which none of the messages before a new cursor was stored.
-    async fn removed_until(&self, cursor: &PartitionCursor) -> Result<WallTime, ServiceError> {
-        if cursor.next.0 == 0 {
-            return Ok(WallTime(0));
+    /// Returns the offset and the time of the first message that a new cursor reads. Without one,
+    /// they are those of the partition's end.
+    async fn first_message(
+        &self,
+        cursor: &PartitionCursor,
+    ) -> Result<(Offset, WallTime), ServiceError> {
+        let mut next = cursor.next;
+        while next < cursor.end {
+            let read = || async move {
+                let topic = cursor.topic.clone();
+                let partition = cursor.partition;
+                let from = FetchFrom::Offset(next);
+                let wait = Duration::ZERO;
+                let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
+                response::fetched(self.service.request(request, wait).await)
+            };
+            let page = self.retry_read(&cursor.topic, None, read).await?;
+            if let Some(record) = page.records.first() {
+                return Ok((record.header().offset, record.header().time));
+            }
+            // An open transaction ends the readable part.
+            if page.next <= next {
+                break;
+            }
+            next = page.next;
         }
-        let read = || async move {
-            let topic = cursor.topic.clone();
-            let partition = cursor.partition;
-            let from = FetchFrom::Offset(cursor.next);
-            let wait = Duration::ZERO;
-            let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
-            response::fetched(self.service.request(request, wait).await)
-        };
-        let page = self.retry_read(&cursor.topic, None, read).await?;
-        let first = page.records.first().map(|record| record.header().time);
-        Ok(first.unwrap_or_else(|| self.service.cluster_time()))
+        Ok((next, self.service.cluster_time()))
     }
 
     /// Waits a while for the tasks to take the new definition, so that it handles later messages.

@@ -233,6 +233,17 @@ def test_table_keeps_its_totals_after_its_input_is_gone_unless_the_loss_is_accep
     wait_for_rows([{"k": 1, "low": 5}])
 
 
+def test_table_whose_input_has_expired_is_not_rebuilt(node, name):
+    source = f"{name}_in"
+    node.call("PUT", f"/topics/{source}", {"ttl": "1s"})
+    sql = f"CREATE OR REPLACE TABLE {name} AS SELECT SUM(v) AS s FROM {source}"
+    run(node, sql)
+    publish(node, source, [{"v": 1}])
+    wait_for("the message to expire", lambda: not messages(node, source))
+    status, text = node.request("POST", "/sql", {"sql": sql.replace("SUM", "MAX")})
+    assert status == 409 and "accept_data_loss" in text
+
+
 def test_stream_is_rebuilt_only_while_it_has_the_input_of_its_open_windows(node, name):
     def replace(aggregate):
         select = COUNTS.format(source, "ts").replace("COUNT(*)", aggregate)
