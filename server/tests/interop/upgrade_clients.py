@@ -19,8 +19,8 @@ from paho.mqtt import client as mqtt
 PATIENCE_SECONDS = 120
 KEYS = 12
 # The feature level of the current binaries. Release f0cfa51, the first with these clients, has
-# level 6, and release a9504302 has level 9.
-CURRENT_LEVEL = 10
+# level 6, release a9504302 has level 9, and release 84faef40 has level 10.
+CURRENT_LEVEL = 11
 
 
 class Orders:

@@ -3,6 +3,7 @@
 
 mod catalog;
 mod cli;
+mod defaults;
 mod interface;
 mod kafka;
 mod openapi;

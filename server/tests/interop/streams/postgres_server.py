@@ -23,11 +23,11 @@ NOT_ROOT = ["unshare", "--map-user=65534", "--map-group=65534"] if os.geteuid() 
 class Postgres:
     """A server with the database `shop`, owned by `app`. Its certificate is for `localhost`."""
 
-    def __init__(self, programs: str = "", primary: Self | None = None) -> None:
+    def __init__(self, programs: str = "", primary: Self | None = None, port: int = 0) -> None:
         """Takes the server from `programs`, or else the PATH. With `primary`, it is a standby."""
         self.primary = primary
         self.programs = Path(programs)
-        self.port = reserve_port()
+        self.port = port or reserve_port()
         self.address = f"127.0.0.1:{self.port}"
         self.url = f"postgres://app@{self.address}/shop?sslmode=disable"
         # The folders of pytest are too long for the path of a socket.
