@@ -52,7 +52,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         settings: GroupSettings,
     },
-    /// Deletes a group and its offsets, and removes its members; the messages stay
+    /// Deletes a group and its offsets, unless it has Kafka members; the messages stay
     Delete {
         /// The group
         group: SubscriptionId,

@@ -67,6 +67,7 @@ fn classify_refusal(refused: &Refused, scope: Scope) -> Option<ResponseError> {
         Refused::Append(error) => Some(classify_append(error)),
         Refused::Group(GroupError::NoGroup(_)) => Some(ResponseError::GroupIdNotFound),
         Refused::Group(GroupError::NotAGroup(_)) => Some(ResponseError::InvalidGroupId),
+        Refused::Group(GroupError::HasKafkaMembers(_)) => Some(ResponseError::NonEmptyGroup),
         Refused::TopicExists(_) => Some(ResponseError::TopicAlreadyExists),
         Refused::TooManyTopics(_) | Refused::TooManySubscriptions(_) => {
             Some(ResponseError::PolicyViolation)

@@ -280,7 +280,7 @@ pub(super) async fn put_group(
     Ok(json(StatusCode::OK, &ConsumerGroup::from(info)))
 }
 
-/// Deletes a consumer group and its offsets, and removes its members.
+/// Deletes a consumer group with its offsets and members, unless those are Kafka clients.
 #[utoipa::path(
     delete, path = "/consumer-groups/{id}", tag = "groups",
     params(("id" = inline(schema::Name), Path, description = "Group id")),
