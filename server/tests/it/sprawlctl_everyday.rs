@@ -46,7 +46,7 @@ fn last_messages_are_the_newest_of_all_partitions() {
     }
     assert_eq!(succeeds(at, "tail t --last 3 --no-follow"), ["c", "d", "e"]);
     assert_eq!(succeeds(at, "tail t --last 9 --max 2"), ["a", "b"]);
-    assert_eq!(succeeds(at, "fetch t --last 2"), ["c", "e"]);
+    assert_eq!(succeeds(at, "fetch t --partition 0 --last 2"), ["c", "e"]);
     succeeds(at, "topics purge t --partition 0 --before 2");
     assert_eq!(succeeds(at, "tail t --last 9 --no-follow"), ["b", "d", "e"]);
 }

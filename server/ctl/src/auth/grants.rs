@@ -77,7 +77,14 @@ pub(super) fn remove(grants: &[Value], unwanted: &Value) -> anyhow::Result<Vec<V
 
 /// Returns a grant in the syntax of the command line.
 pub(super) fn text(grant: &Value) -> String {
-    let lines = super::grant_lines(&json!({"grants": [grant]}));
+    // As in a node's response, an absent list is empty and not unknown.
+    let complete = json!({
+        "actions": names(grant, "actions"),
+        "topics": names(grant, "topics"),
+        "groups": names(grant, "groups"),
+        "mqtt_topics": names(grant, "mqtt_topics"),
+    });
+    let lines = super::grant_lines(&json!({"grants": [complete]}));
     let texts: Vec<&str> = lines.iter().filter_map(|(_, line)| line.as_str()).collect();
     texts.join(" ")
 }
