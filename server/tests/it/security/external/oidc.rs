@@ -301,34 +301,33 @@ mod interop {
         let signature = token.rsplit('.').next().expect("a signature");
         assert!(!node.log().contains(signature), "the log has a token");
     }
-}
 
-#[test]
-fn sign_in_is_refused_while_its_groups_are_unknown() {
-    let provider = Provider::start(None);
-    let endpoint = |path: &str| format!("http://{}/{path}", provider.control);
-    let discovery =
-        json!({"token_endpoint": endpoint("exchange"), "userinfo_endpoint": endpoint("user-info")});
-    provider.set(&json!({"discovery": discovery}));
-    let grant = json!({
-        "issuer": provider.issuer,
-        "code": "code",
-        "code_verifier": "v".repeat(43),
-        "redirect_uri": "https://sprawl.example/",
-        "nonce": "once",
-    });
-    let sign_in =
-        |node: &SecureNode| request(&node.address, "POST", "/auth/sso", &grant.to_string());
-    let strict = SecureNode::start_with(&provider.flags(&["--oidc-client-id=console"]));
-    let flags = provider.flags(&["--oidc-client-id=console", "--oidc-allow-group-overage"]);
-    let lenient = SecureNode::start_with(&flags);
-    assert_eq!(sign_in(&strict).status, 503);
-    assert!(strict.log().contains("cannot read its UserInfo"), "{}", strict.log());
-    assert_eq!(sign_in(&lenient).status, 200);
+    #[test]
+    fn sign_in_is_refused_while_its_groups_are_unknown() {
+        let provider = Provider::start(None);
+        let endpoint = |path: &str| format!("http://{}/{path}", provider.control);
+        let discovery = json!({"token_endpoint": endpoint("exchange"), "userinfo_endpoint": endpoint("user-info")});
+        provider.set(&json!({"discovery": discovery}));
+        let grant = json!({
+            "issuer": provider.issuer,
+            "code": "code",
+            "code_verifier": "v".repeat(43),
+            "redirect_uri": "https://sprawl.example/",
+            "nonce": "once",
+        });
+        let sign_in =
+            |node: &SecureNode| request(&node.address, "POST", "/auth/sso", &grant.to_string());
+        let strict = SecureNode::start_with(&provider.flags(&["--oidc-client-id=console"]));
+        let flags = provider.flags(&["--oidc-client-id=console", "--oidc-allow-group-overage"]);
+        let lenient = SecureNode::start_with(&flags);
+        assert_eq!(sign_in(&strict).status, 503);
+        assert!(strict.log().contains("cannot read its UserInfo"), "{}", strict.log());
+        assert_eq!(sign_in(&lenient).status, 200);
 
-    provider.set(&json!({"userInfo": {"sub": "alice", "groups": ["contractors"]}}));
-    let session = sign_in(&strict).json();
-    let token = session["token"].as_str().expect("a token");
-    let identity = strict.request(token, "GET", "/auth/whoami", "").json();
-    assert_eq!(identity["groups"], json!(["oidc-group:contractors"]));
+        provider.set(&json!({"userInfo": {"sub": "alice", "groups": ["contractors"]}}));
+        let session = sign_in(&strict).json();
+        let token = session["token"].as_str().expect("a token");
+        let identity = strict.request(token, "GET", "/auth/whoami", "").json();
+        assert_eq!(identity["groups"], json!(["oidc-group:contractors"]));
+    }
 }
