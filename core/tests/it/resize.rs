@@ -312,10 +312,13 @@ fn publish(node: &mut Node, message: PublishRequest) -> (u32, u64, bool) {
     stored(node.responses.get(&id))
 }
 
-/// Starts a node with a subscription to a topic of one partition.
+/// Starts a node with a subscription to a topic of one partition and range routing.
 fn subscribed(options: ShardOptions) -> Node {
     let mut node = Node::start_with(Disk::default(), options);
     settle(&mut node);
+    let config = TopicConfig::default();
+    let create = ControlRequest::CreateTopic { name: topic(), config, routing: Routing::Range };
+    assert_eq!(control(&mut node, create), ControlResponse::Done);
     node.subscribe();
     settle(&mut node);
     node
