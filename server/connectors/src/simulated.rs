@@ -80,6 +80,10 @@ impl ConnectorConfig {
         Self::parse(self.kind, changes)
     }
 
+    pub fn with_column_prefix(self, _: Option<&Self>) -> Result<Self, ConfigError> {
+        Ok(self)
+    }
+
     pub fn check_columns(&self, _: Option<&RowType>) -> Result<(), ConfigError> {
         Ok(())
     }
