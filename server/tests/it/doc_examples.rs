@@ -177,7 +177,10 @@ fn run_examples_on(node: &Node, folder: &Path, token: &str, document: &str, at_l
     assert!(examples.len() >= at_least, "{examples:?}");
     for Example { commands, expected: answer } in &examples {
         let mut shell = command("sh");
-        shell.args(["-euc", commands]).current_dir(folder).env("SPRAWL_TOKEN", token);
+        shell.args(["-euc", commands]).current_dir(folder);
+        if !token.is_empty() {
+            shell.env("SPRAWL_TOKEN", token);
+        }
         shell.env("PATH", search_path()).env("SPRAWL_NODES", url(node));
         let output = run(&mut shell);
         let actual = String::from_utf8_lossy(&output.stdout);

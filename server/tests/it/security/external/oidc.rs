@@ -306,7 +306,10 @@ mod interop {
     fn sign_in_is_refused_while_its_groups_are_unknown() {
         let provider = Provider::start(None);
         let endpoint = |path: &str| format!("http://{}/{path}", provider.control);
-        let discovery = json!({"token_endpoint": endpoint("exchange"), "userinfo_endpoint": endpoint("user-info")});
+        let discovery = json!({
+            "token_endpoint": endpoint("exchange"),
+            "userinfo_endpoint": endpoint("user-info"),
+        });
         provider.set(&json!({"discovery": discovery}));
         let grant = json!({
             "issuer": provider.issuer,
