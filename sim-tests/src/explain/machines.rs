@@ -186,6 +186,9 @@ fn describe_archive_result(number: u64, result: &Result<ArchiveDone, String>) ->
             let bytes: u64 = segments.iter().map(|one| one.log_bytes).sum();
             format!("{} compacted segments with {bytes} bytes", segments.len())
         }
+        Ok(ArchiveDone::Copied(segments)) => {
+            format!("object store job {number} copied {} restored segments", segments.len())
+        }
         Ok(ArchiveDone::State(state)) => {
             format!("partition starts from a checkpoint of {} bytes", state.len())
         }

@@ -184,7 +184,7 @@ impl MirrorWorld {
         });
         let overtaken_after = self.plan.overtaken_ms.map(Duration::from_millis);
         let purge = overtaken_after.map(|after| tokio::spawn(self.client().overtake_mirror(after)));
-        let mut injector = self.client();
+        let injector = self.client();
         let has_local = self.plan.has_local_consumer && promotion.is_none();
         let local_use = has_local.then(|| tokio::spawn(self.client().use_local_consumer()));
         injector.inject_faults().await;
