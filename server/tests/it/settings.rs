@@ -165,7 +165,7 @@ fn topic_settings_that_cannot_take_effect_are_reported() {
     let response = ok(&node, "PUT", "/topics/t", json!({"min_in_sync": 3}));
     assert!(response["warnings"][0].to_string().contains("only 1 is in effect"), "{response}");
     assert_rejected(&node, "PATCH", "/topics/t", json!({"replication": 2}), above);
-    let response = ok(&node, "PUT", "/topics/t", json!({"max_message_bytes": "32MiB"}));
+    let response = ok(&node, "PUT", "/topics/u", json!({"max_message_bytes": "32MiB"}));
     assert!(response["warnings"][0].to_string().contains("--body-max-size"), "{response}");
     let again = json!({"dead_letter_topic": "other"});
     assert_rejected(&node, "PUT", "/topics/_dead.t", again, (422, "holds dead letters"));
