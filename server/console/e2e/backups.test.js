@@ -66,7 +66,9 @@ scenario("a schedule backs up to another location, and is changed and deleted", 
   await ui.dialog.getByText("The schedule daily exists").waitFor();
   await ui.click("Cancel");
   await ui.click("Edit daily");
-  await ui.submit({ Interval: "12h" });
+  await ui.submit({ "Backups to keep": "1" });
+  await ui.dialog.getByText("deletes all but its newest 1 backup").waitFor();
+  await ui.submit({ Interval: "12h", "Backups to keep": "7" });
   await rowOf("schedules", /daily.*Healthy12h7/).waitFor();
   await ui.inspect("backups");
   await ui.click("Delete daily");

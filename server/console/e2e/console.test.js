@@ -36,7 +36,7 @@ scenario("a topic is created and configured, and bad input is explained", async 
   ui.expectFailure(/4(00|22).*topics\/mail$/);
   await ui.visit("topics");
   await ui.click("Change defaults");
-  await ui.submit({ "Unused groups expire after": "30d" });
+  await ui.submit({ "Unused Kafka groups expire after": "30d" });
   await ui.see("Saved the cluster defaults.");
   assert.equal((await cluster.call("GET", "/cluster/defaults")).group_expires, 30 * 86_400);
   await cluster.call("PATCH", "/cluster/defaults", { reset: ["group_expires"] });

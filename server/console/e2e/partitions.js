@@ -6,7 +6,7 @@ import { cluster, row, scenario, ui } from "./session.js";
 export function partitionScenarios() {
   scenario("key ranges are split, merged and grown, and a refusal is explained", async () => {
     ui.expectFailure(/409.*topics\/clicks/);
-    await cluster.call("PUT", "/topics/clicks", { partitions: 1 });
+    await cluster.call("PUT", "/topics/clicks", { partitions: 1, routing: "range" });
     await ui.visit("topics/clicks?tab=ranges");
     await ui.click("Merge partition 0");
     await ui.submit();
@@ -47,39 +47,41 @@ export function partitionScenarios() {
     }
   });
 
-  scenario("automatic splits are turned on and off, and a topic gets modulo routing", async () => {
-    ui.expectFailure(/404.*topics\/ledger$/);
-    const setting = async () => (await cluster.call("GET", "/topics/clicks")).auto_split;
-    await ui.visit("topics/clicks?tab=ranges");
-    await ui.click("Automatic splits: off");
-    await ui.dialog.getByRole("checkbox").check();
-    await ui.submit({ "Maximum partitions": "8", "Split above (bytes/s)": "1MiB" });
-    await ui.click("Automatic splits: on");
-    const { max_partitions, split_bytes_per_second } = await setting();
-    assert.deepEqual([max_partitions, split_bytes_per_second], [8, 2 ** 20]);
-    await ui.inspect("auto-split");
-    await ui.dialog.getByRole("checkbox").uncheck();
-    await ui.submit();
-    await ui.see("Automatic splits: off");
-    assert.equal(await setting(), false);
+  scenario(
+    "automatic splits are turned on and off, and a new topic has modulo routing",
+    async () => {
+      ui.expectFailure(/404.*topics\/ledger$/);
+      const setting = async () => (await cluster.call("GET", "/topics/clicks")).auto_split;
+      await ui.visit("topics/clicks?tab=ranges");
+      await ui.click("Automatic splits: off");
+      await ui.dialog.getByRole("checkbox").check();
+      await ui.submit({ "Maximum partitions": "8", "Split above (bytes/s)": "1MiB" });
+      await ui.click("Automatic splits: on");
+      const { max_partitions, split_bytes_per_second } = await setting();
+      assert.deepEqual([max_partitions, split_bytes_per_second], [8, 2 ** 20]);
+      await ui.inspect("auto-split");
+      await ui.dialog.getByRole("checkbox").uncheck();
+      await ui.submit();
+      await ui.see("Automatic splits: off");
+      assert.equal(await setting(), false);
 
-    await ui.visit("topics");
-    await ui.click("Create topic");
-    await ui.dialog.getByLabel("Routing").selectOption("modulo");
-    await ui.submit({ Name: "ledger" });
-    await ui.click("Key ranges");
-    await ui.see("This topic has no key ranges");
-    await ui.click("Add partitions");
-    await ui.see("Most keys change their partition.");
-    await ui.inspect("grow-modulo");
-    await ui.submit();
-    await ui.see("ledger has 2 partitions.");
-  });
+      await ui.visit("topics");
+      await ui.click("Create topic");
+      await ui.submit({ Name: "ledger" });
+      await ui.click("Key ranges");
+      await ui.see("This topic has no key ranges");
+      await ui.click("Add partitions");
+      await ui.see("Most keys change their partition.");
+      await ui.inspect("grow-modulo");
+      await ui.submit();
+      await ui.see("ledger has 2 partitions.");
+    },
+  );
 
   scenario("null and binary fields are shown, and the live tail follows a split", async () => {
     const append = (/** @type {number} */ partition, /** @type {object} */ message) =>
       cluster.call("POST", `/topics/table/partitions/${partition}/append`, { messages: [message] });
-    await cluster.call("PUT", "/topics/table", { partitions: 1 });
+    await cluster.call("PUT", "/topics/table", { partitions: 1, routing: "range" });
     await append(0, {
       key_base64: "/wAK",
       payload: null,

@@ -78,6 +78,29 @@ scenario("ACLs are listed, and their text stays text", async () => {
   await ui.page.unroute("**/auth/acls");
 });
 
+scenario("saving an old form restores neither a user's role nor a deleted role", async () => {
+  ui.expectFailure(/409.*auth\/users\/bob$/);
+  ui.expectFailure(/404.*auth\/roles\/gone$/);
+  await cluster.call("POST", "/auth/roles", { name: "gone" }, 201);
+  const bob = { name: "bob", password: PASSWORD, roles: ["admin"] };
+  await cluster.call("POST", "/auth/users", bob, 201);
+  await ui.visit("access?tab=users");
+  await ui.click("Edit bob");
+  await cluster.call("PATCH", "/auth/users/bob", { roles: [] });
+  await ui.submit({ Roles: "admin, monitor" });
+  await ui.dialog.getByRole("alert").getByText("has changed since it was read").waitFor();
+  await ui.submit({ Roles: "admin", Password: `new ${PASSWORD}` });
+  await closed();
+  assert.deepEqual((await cluster.call("GET", "/auth/users/bob")).roles, []);
+
+  await ui.visit("access?tab=roles");
+  await ui.click("Edit gone");
+  await cluster.call("DELETE", "/auth/roles/gone");
+  await ui.submit({ Description: "edited" });
+  await ui.dialog.getByRole("alert").getByText("does not exist").waitFor();
+  await ui.click("Cancel");
+});
+
 scenario("a quota is created and edited, and the data key is rotated", async () => {
   await ui.visit("quotas");
   await ui.click("Create quota");
@@ -94,7 +117,7 @@ scenario("a quota is created and edited, and the data key is rotated", async () 
   await ui.see("n1 has a new data key.");
   await ui.inspect("encryption");
   await ui.visit("audit");
-  await row(/admin:bootstrap.*role\.create/).waitFor();
+  await row(/admin:bootstrap.*role\.create.*reader/).waitFor();
   await ui.inspect("audit");
 });
 

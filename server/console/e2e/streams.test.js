@@ -84,6 +84,19 @@ scenario("a table is created, looked up, paused, resumed and dropped", async () 
   await ui.see("No jobs yet");
 });
 
+scenario("the editor drops a job only after a confirmation", async () => {
+  await cluster.call("POST", "/sql", { sql: "CREATE STREAM copy AS SELECT n FROM ticks" }, 201);
+  await ui.visit("sql");
+  await run("-- tidy up\n/* 'x' */ drop stream if exists copy");
+  await ui.dialog.getByText("Permanently deletes the job").waitFor();
+  await ui.inspect("sql-drop");
+  await ui.click("Cancel");
+  assert.equal((await cluster.call("GET", "/jobs")).jobs.length, 1);
+  await ui.click("Run");
+  await ui.submit({ "Type copy to confirm": "copy" });
+  await eventually("the drop", async () => (await cluster.call("GET", "/jobs")).jobs.length === 0);
+});
+
 scenario("a typed table keeps its decimals, is replaced, and says when it is stale", async () => {
   await ui.visit("sql");
   await run(

@@ -18,6 +18,14 @@ export function edited(initial: Record<string, string>, read: Read): Record<stri
   return Object.fromEntries(names.map((name) => [name, scalar(read(name))]));
 }
 
+/** Returns the fields of a request whose values differ from those of the record that was read. */
+export function differing(body: object, record: object): object {
+  const known = new Map(Object.entries(record));
+  const isChanged = ([name, value]: [string, unknown]) =>
+    JSON.stringify(value) !== JSON.stringify(known.get(name));
+  return Object.fromEntries(Object.entries(body).filter(isChanged));
+}
+
 export function list(field: string): string[] {
   return field.split(/[\s,]+/).filter(Boolean);
 }

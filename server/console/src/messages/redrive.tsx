@@ -56,10 +56,10 @@ function Recipients() {
       label="Deliver to"
       initial="failed"
       options={[
-        ["failed", "The subscription that failed"],
-        ["all", "Every subscription of the topic"],
+        ["failed", "The subscription or connector that failed"],
+        ["all", "Every consumer of the topic"],
       ]}
-      hint="Kafka consumers, jobs and sinks read them in either case."
+      hint="With every consumer, jobs and sinks also process them a second time."
     />
   );
 }

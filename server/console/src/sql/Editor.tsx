@@ -5,6 +5,7 @@ import { Field } from "../components/Field";
 import { readerOf } from "../components/Form";
 import { Notice } from "../components/States";
 import { route, setParams } from "../lib/route";
+import { confirmStatement } from "./confirm";
 import { Result } from "./Result";
 import { useQuery } from "./useQuery";
 
@@ -75,9 +76,11 @@ export function Editor() {
             event.preventDefault();
             const read = readerOf(event.currentTarget);
             const sql = read("sql").replaceAll("\r\n", "\n");
-            setSent(sql);
             setParams({ q: sql.length <= ADDRESS_CHARS_MAX ? sql : undefined });
-            void run("sql", { sql, from: read("from") || undefined });
+            confirmStatement(sql, () => {
+              setSent(sql);
+              void run("sql", { sql, from: read("from") || undefined });
+            });
           }}
         >
           <Field

@@ -7,8 +7,8 @@ import { Field } from "../../components/Field";
 import { Form, type Read } from "../../components/Form";
 import { Empty, Loaded } from "../../components/States";
 import { type Column, numberColumn, Table } from "../../components/Table";
-import { scalar } from "../../lib/fields";
-import { duration } from "../../lib/format";
+import { differing, scalar } from "../../lib/fields";
+import { duration, plural } from "../../lib/format";
 import { usePoll } from "../../lib/poll";
 import { href } from "../../lib/route";
 import { hasAccess } from "../../lib/session";
@@ -17,12 +17,16 @@ import { LocationField, locationName, timeColumn } from "./parts";
 
 const scheduleUrl = (name: string) => path`backup-schedules/${name}`;
 
-async function save(name: string, read: Read): Promise<string> {
-  await send("PUT", scheduleUrl(name), {
+function readSettings(read: Read) {
+  return {
     every: scalar(read("every")),
     keep: scalar(read("keep")),
     location: read("location").trim() || null,
-  });
+  };
+}
+
+async function save(name: string, settings: object): Promise<string> {
+  await send("PUT", scheduleUrl(name), settings);
   return `Saved schedule ${name}.`;
 }
 
@@ -56,7 +60,7 @@ function openCreate(existing: Schedule[], location: string): void {
     // The request would change that schedule, which may then delete backups.
     if (existing.some((one) => one.name === name))
       throw new Error(`The schedule ${name} exists. Edit it, or choose another name.`);
-    return save(name, read);
+    return save(name, readSettings(read));
   };
   openDialog(
     "Create schedule",
@@ -69,9 +73,18 @@ function openCreate(existing: Schedule[], location: string): void {
 }
 
 function openEdit(schedule: Schedule): void {
+  const { name, every, keep } = schedule;
+  const shown = { ...schedule, every: duration(every) };
+  const action = (read: Read) => save(name, differing(readSettings(read), shown));
+  const losses = (read: Read) => {
+    const kept = Number(read("keep"));
+    return kept < keep
+      ? [`The schedule deletes all but its newest ${plural(kept, "backup")}.`]
+      : [];
+  };
   openDialog(
-    `Edit ${schedule.name}`,
-    <Form submit="Save" action={(read) => save(schedule.name, read)}>
+    `Edit ${name}`,
+    <Form submit="Save" action={action} review={{ name, losses }}>
       <Settings {...schedule} />
     </Form>,
   );

@@ -122,7 +122,7 @@ function RetentionField() {
       label="Retention"
       placeholder="As in the backup"
       unit="seconds"
-      hint="For no limit, type forever. Retention counts from the time each message was first stored."
+      hint="For no limit, type forever. Retention counts from the restore."
     />
   );
 }

@@ -114,7 +114,7 @@ export function Group({ id }: { id: string }) {
               </button>
             )}
             <button onClick={() => openEditGroup(group)}>Configure</button>
-            <button class="danger" onClick={() => openDeleteGroup(id)}>
+            <button class="danger" onClick={() => openDeleteGroup(group)}>
               Delete
             </button>
           </>

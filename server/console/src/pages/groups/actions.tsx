@@ -1,4 +1,4 @@
-import { get, path, send } from "../../api/client";
+import { path, send } from "../../api/client";
 import type { Group, Member } from "../../api/groups";
 import { openDialog } from "../../components/Dialog";
 import { Field } from "../../components/Field";
@@ -67,9 +67,7 @@ export function openEditGroup(group: Group): void {
       ...("topics" in own && { topics: list(read("topics")) }),
       ...("metadata" in own && { metadata: parseMetadata(read("metadata")) }),
     };
-    // PUT replaces all settings, so those that were not edited are read again.
-    const url = path`consumer-groups/${id}`;
-    await send("PUT", url, { ...(await get<Group>(url)), ...changes });
+    await send("PUT", path`consumer-groups/${id}`, changes);
     return `Saved the settings of ${id}.`;
   };
   openDialog(
@@ -98,7 +96,7 @@ export function openEditGroup(group: Group): void {
   );
 }
 
-export function openDeleteGroup(id: string): void {
+export function openDeleteGroup({ id, protocol }: Group): void {
   const action = async () => {
     await send("DELETE", path`consumer-groups/${id}`);
     navigate(href("consumer-groups"));
@@ -108,8 +106,10 @@ export function openDeleteGroup(id: string): void {
     `Delete ${id}`,
     <Form submit="Delete" action={action} confirm={id} isDangerous>
       <p>
-        Deletes the group and its offsets, and removes its members. A consumer that joins again
-        creates a new group.
+        {protocol === "kafka"
+          ? "Deletes the group and its offsets. Stop its Kafka consumers first."
+          : "Deletes the group and its offsets, and removes its members."}{" "}
+        A consumer that joins again creates a new group.
       </p>
     </Form>,
   );

@@ -5,7 +5,7 @@ import { Field } from "../../components/Field";
 import { Form, type Read } from "../../components/Form";
 import { Page } from "../../components/Page";
 import { type Column, numberColumn } from "../../components/Table";
-import { list, scalar } from "../../lib/fields";
+import { differing, list, scalar } from "../../lib/fields";
 import { byteRate, bytes, count, type Format, rate } from "../../lib/format";
 import { hasAccess } from "../../lib/session";
 import { RecordList, RowActions, textColumn } from "./parts";
@@ -31,7 +31,8 @@ function openQuota(quota?: Quota): void {
       shared: read("shared") === "true",
       ...Object.fromEntries(LIMITS.map(([limit]) => [limit, scalar(read(limit))])),
     };
-    await (quota ? send("PUT", path`quotas/${name}`, body) : send("POST", "quotas", body));
+    if (quota) await send("PUT", path`quotas/${name}`, differing(body, quota));
+    else await send("POST", "quotas", body);
     return `Saved quota ${name}.`;
   };
   openDialog(

@@ -12,7 +12,8 @@ export function openUser(user?: User): void {
   const save = async (read: Read) => {
     const name = user?.name ?? read("name").trim();
     const password = read("password") || undefined;
-    if (user) await send("PATCH", path`auth/users/${name}`, { password, ...editedRoles(user, read) });
+    if (user)
+      await send("PATCH", path`auth/users/${name}`, { password, ...editedRoles(user, read) });
     else await send("POST", "auth/users", { name, password, roles: list(read("roles")) });
     return `Saved user ${name}.`;
   };

@@ -92,8 +92,9 @@ function SeekForm({ subscription: { id, matched }, verb, only }: Props) {
         )}
       </div>
       <Notice tone="warn">
-        <strong>{POSITIONS[position].warning}</strong> Running consumers continue from the new
-        position, and cannot acknowledge the messages that they hold. The old position is not kept.
+        <strong>{POSITIONS[position].warning}</strong> Kafka consumers must be stopped first. Other
+        consumers continue from the new position, and cannot acknowledge the messages that they
+        hold. The old position is not kept.
       </Notice>
     </Form>
   );

@@ -53,7 +53,7 @@ const SETTINGS: Setting[] = [
   },
   {
     name: "group_expires",
-    label: "Unused groups expire after",
+    label: "Unused Kafka groups expire after",
     unset: "Never",
     unit: "seconds",
     deletes: "existing Kafka groups and their offsets",
@@ -106,8 +106,8 @@ function openEdit(defaults: ClusterDefaults): void {
     "Change the cluster defaults",
     <Form submit="Save" action={action} review={{ name: "defaults", losses }}>
       <p>
-        New topics and groups take these settings. Existing ones of Kafka clients follow too, unless
-        they have their own value, so a lower limit can delete their messages or offsets.
+        New topics and Kafka groups take these settings. Existing ones of Kafka clients follow too,
+        unless they have their own value, so a lower limit can delete their messages or offsets.
       </p>
       <div class="fields">
         {SETTINGS.map(({ name, label, unset, unit }) => (

@@ -32,7 +32,7 @@ async function exists(name: string): Promise<boolean> {
 export function openCreateTopic(): void {
   const action = async (read: Read) => {
     const name = read("name").trim();
-    // PUT would replace the settings of an existing topic.
+    // PUT would change the settings of an existing topic.
     if (await exists(name)) throw new Error(`Topic ${name} already exists.`);
     const config = await send<TopicConfig>("PUT", path`topics/${name}`, {
       partitions: scalar(read("partitions")) ?? undefined,
@@ -42,7 +42,6 @@ export function openCreateTopic(): void {
           ? null
           : (scalar(read("retention")) ?? undefined),
       durability: read("durability"),
-      // The default is left out, so that a cluster with nodes of an older release accepts it.
       routing: read("routing") || undefined,
     });
     navigate(href("topics", name));
@@ -73,8 +72,8 @@ export function openCreateTopic(): void {
         name="routing"
         label="Routing"
         options={[
-          ["", "By key range: partitions can split and merge"],
-          ["modulo", "Modulo, as in Kafka: the topic can only grow"],
+          ["", "Modulo: places keys as Kafka's Java client does"],
+          ["range", "By key range: partitions can split and merge"],
         ]}
         hint="Maps keys to partitions. Cannot be changed later."
       />

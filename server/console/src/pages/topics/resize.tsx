@@ -6,7 +6,6 @@ import { path, send } from "../../api/client";
 import { openDialog } from "../../components/Dialog";
 import { Field } from "../../components/Field";
 import { Form, type Read } from "../../components/Form";
-import { Notice } from "../../components/States";
 import { scalar } from "../../lib/fields";
 import { duration, plural } from "../../lib/format";
 import { neighbours } from "./ranges";
@@ -69,10 +68,10 @@ export function openGrow({ name, config }: Topic): void {
     `Add partitions to ${name}`,
     <Form submit="Add" action={action}>
       {config.routing === "modulo" ? (
-        <Notice tone="warn">
-          <strong>Most keys change their partition.</strong> With modulo routing, a consumer can
-          then receive a key's new messages before its older ones.
-        </Notice>
+        <p>
+          Most keys change their partition. Subscriptions and groups still get each key in order,
+          except for keys that Kafka producers place.
+        </p>
       ) : (
         <p>
           Spreads the keys evenly over all partitions. Stored messages stay where they are, and the
