@@ -524,6 +524,33 @@ fn new_leader_continues_the_wait_for_compaction() {
     assert_eq!(read_from(&mut node, Offset(0))[0], Offset(1));
 }
 
+/// Acknowledges the subscription's few messages, for which compaction would wait.
+fn acknowledge_all(node: &mut Node) {
+    let tokens = node.pull().into_iter().map(|(.., token)| token).collect();
+    let subscription = subscription();
+    node.request(Request::Settle { subscription, tokens, verdict: Settlement::Ack });
+}
+
+#[test]
+fn compaction_waits_for_a_restored_subscription_however_old_its_messages() {
+    let mut node = Node::start_with(Disk::default(), options());
+    node.subscribe();
+    publish_values(&mut node, &[("a", "1"), ("a", "2")]);
+    advance(&mut node, 300);
+    let source = node.disk.cluster;
+    let mut disk = only_objects(node.disk);
+    disk.wall += 30 * 24 * 3_600_000;
+    let mut node = Node::start_with(disk, options());
+    restore(&mut node, source);
+    enable_compaction(&mut node);
+    advance(&mut node, 300);
+    assert_eq!(read_from(&mut node, Offset(0)), offsets_below(2));
+
+    acknowledge_all(&mut node);
+    advance(&mut node, 300);
+    assert_eq!(read_from(&mut node, Offset(0)), [Offset(1)]);
+}
+
 #[test]
 fn restored_values_are_compacted_and_the_source_keeps_its_objects() {
     let mut node = Node::start_with(Disk::default(), options());
@@ -534,6 +561,7 @@ fn restored_values_are_compacted_and_the_source_keeps_its_objects() {
     let mut node = Node::start_with(only_objects(node.disk), options());
     restore(&mut node, source);
     publish_values(&mut node, &[("gone", ""), ("changed", "2")]);
+    acknowledge_all(&mut node);
     advance(&mut node, 300);
 
     enable_compaction(&mut node);
@@ -555,6 +583,7 @@ fn restored_table_keeps_its_tombstone_horizon() {
     let mut node = Node::start_with(only_objects(node.disk), options());
     restore(&mut node, source);
     publish_values(&mut node, &[("a", ""), ("b", "1"), ("b", "2"), ("b", "3")]);
+    acknowledge_all(&mut node);
     advance(&mut node, 300);
     assert_eq!(read_from(&mut node, Offset(0)), offsets_from(1, 7));
 
