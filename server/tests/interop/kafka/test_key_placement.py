@@ -30,7 +30,8 @@ def publish(node: Node, topic: str, keys: list[str], payload: str) -> dict[str, 
 def test_default_topic_places_keys_as_the_java_client_does(node: Node, name: str) -> None:
     node.create_topic(name, 5)
     assert publish(node, name, KEYS, "value") == produce(node, name, JAVA_PARTITIONER)
-    result(admin(node).create_partitions([NewPartitions(name, 7)]))
+    client = admin(node)
+    result(client.create_partitions([NewPartitions(name, 7)]))
     assert publish(node, name, KEYS, "value") == produce(node, name, JAVA_PARTITIONER)
 
 
