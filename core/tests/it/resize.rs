@@ -365,6 +365,8 @@ fn control_reports_the_outcome_of_each_request() {
 #[test]
 fn gap_that_compaction_leaves_does_not_carry_a_subscription_past_a_barrier() {
     let mut node = subscribed(ShardOptions::default());
+    // Only then does compaction pass the subscription's cursor.
+    node.shards.iter_mut().for_each(|shard| shard.set_nearly_full(true));
     resize(&mut node, SPLIT);
     publish(&mut node, keyed("old", &key_in(3)));
     publish(&mut node, keyed("removed before the barrier", &key_in(0)));

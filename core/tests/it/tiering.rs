@@ -363,6 +363,8 @@ fn publish_values(node: &mut Node, values: &[(&str, &'static str)]) {
 fn compaction_keeps_latest_value_per_key_for_readers_and_subscribers() {
     let mut node = Node::start_with(Disk::default(), options());
     node.subscribe();
+    // Only then does compaction pass the subscription's cursor.
+    node.shards.iter_mut().for_each(|shard| shard.set_nearly_full(true));
     publish_values(&mut node, &[("gone", "x"), ("a", "1"), ("b", "1")]);
     let patch = ConfigPatch { compaction: Some(true), ..ConfigPatch::default() };
     node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
