@@ -8,7 +8,7 @@ export class FirstFailure {
   readonly #unreported: Set<FirstFailure>;
   #error: PublishError | undefined;
 
-  /** The client's `close` reports what is left in `unreported`, even if the producer was dropped. */
+  /** The client's `close` reports what is in `unreported`, even for a dropped producer. */
   constructor(unreported: Set<FirstFailure>) {
     this.#unreported = unreported;
   }

@@ -171,8 +171,8 @@ export class Producer {
 
   /**
    * Rejects further sends, and flushes for up to `timeoutMs`, by default the client's
-   * `closeTimeoutMs`. Then fails the remaining messages, and rejects with a `CloseError`. Otherwise it
-   * rejects like `flush`.
+   * `closeTimeoutMs`. Then fails the remaining messages, and rejects with a `CloseError`.
+   * Otherwise it rejects like `flush`.
    */
   async close(timeoutMs: number = this.#transport.closeTimeoutMs): Promise<void> {
     inRange("timeoutMs", timeoutMs, 0, TIMER_MS_MAX);

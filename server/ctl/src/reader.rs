@@ -112,8 +112,8 @@ impl Reader {
         self.end.is_some_and(|end| self.next >= end)
     }
 
-    /// Reads like [`Self::read`]. Also returns whether the page starts where it should, and warns if
-    /// retention or a purge has overtaken the reader.
+    /// Reads like [`Self::read`]. Also returns whether the page starts where it should, and warns
+    /// if retention or a purge has overtaken the reader.
     pub(crate) async fn read_checked(
         &mut self,
         node: &RetryingClient,
