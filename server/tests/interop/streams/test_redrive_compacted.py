@@ -29,8 +29,8 @@ def kept(count, redriven=0):
 
 @pytest.mark.parametrize("change", ["none", "grown", "purged", "created again"])
 def test_redrive_keeps_a_letter_that_may_be_outdated(tmp_path, change):
-    def publish(payload):
-        for key in KEYS[:8]:
+    def publish(payload: str, count: int = 8) -> None:
+        for key in KEYS[:count]:
             node.call("POST", "/publish", {"topic": "t", "key": key, "payload": payload})
 
     with Node(tmp_path, []) as node:
@@ -45,10 +45,11 @@ def test_redrive_keeps_a_letter_that_may_be_outdated(tmp_path, change):
         elif change == "grown":
             admin = AdminClient({"bootstrap.servers": node.address})
             admin.create_partitions([NewPartitions("t", 2)])["t"].result()
-            publish("new")
+            publish("new", 5)
             stayed = len(read(node, "t", 8)) - 8
-            assert 0 < stayed < 8
-            expected = kept(8 - stayed, redriven=stayed) | {"outdated": stayed}
+            assert 0 < stayed < 5
+            # The barrier shows the new values of moved keys, but a Kafka producer could pass it.
+            expected = kept(3, redriven=5) | {"outdated": 5}
         elif change == "purged":
             publish("new")
             node.call("DELETE", "/topics/t/messages")
