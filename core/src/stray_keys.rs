@@ -31,13 +31,10 @@ use crate::broker::request::Request;
 use crate::cluster::layout::KeyOwners;
 use crate::cluster::metadata::View;
 use crate::cluster::topic::Routing;
-use crate::ids::{IdHash, MessageId, Offset, TopicName};
+use crate::ids::{IdHash, Offset, TopicName};
 use crate::key_order::{KeyOrder, range_request};
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::zoo::is_planted;
-
-/// The start of the id of a copy whose original reaches a reader after the value that it deletes.
-const REDUNDANT_ID_PREFIX: &str = "redundant-tombstone-";
 
 /// The stray keys of one partition, as far as it has been read.
 #[derive(Debug, Default)]
@@ -79,23 +76,6 @@ pub fn tombstone_copy(publish: &PublishRequest) -> Option<ExtendedMessage> {
 #[must_use]
 pub fn is_ordered(value: (u32, Offset), tombstone: (u32, Offset), order: &KeyOrder) -> bool {
     order.after(value.0, value.1).get(&tombstone.0).is_some_and(|from| *from <= tombstone.1)
-}
-
-/// Returns the id that marks a copy as redundant. `unique` is a generated message id.
-#[must_use]
-pub fn redundant_id(unique: &str) -> MessageId {
-    format!("{REDUNDANT_ID_PREFIX}{unique}").parse().expect("a generated id is short and valid")
-}
-
-/// Whether a reader that obeys barriers must skip a message.
-#[must_use]
-pub fn is_redundant_copy(record: &Record) -> bool {
-    if !record.may_have_id_prefix(REDUNDANT_ID_PREFIX) || is_planted("tombstone-copy-delivered") {
-        return false;
-    }
-    let Ok(Some(message)) = record.message() else { return false };
-    message.payload.is_none()
-        && message.id.is_some_and(|id| id.as_str().starts_with(REDUNDANT_ID_PREFIX))
 }
 
 /// Returns the request for a partition's [`PartitionContents`].

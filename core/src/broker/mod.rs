@@ -24,12 +24,13 @@ pub mod routing;
 pub mod rpc;
 pub mod shard;
 pub mod status;
+pub mod tombstone_copies;
 
 #[cfg(not(no_compat))]
 #[doc(hidden)]
 pub use crate::compat::broker::*;
 pub use options::{AdaptiveOptions, ArchiveOptions, ShardOptions};
-pub use partition::REDRIVEN_INTO;
+pub use origin_headers::REDRIVEN_INTO;
 pub use shard::{DedupUsage, Shard, ShardSeed};
 
 /// The longest time that the data plane takes to respond to a publish. It is the sum of the waits

@@ -4,22 +4,20 @@
 //! A client may use such an id, as when it forwards a copy to another topic, but its message then
 //! loses those headers. Kafka messages have no id.
 
-use super::log::{Body, ExtendedMessage, Record};
-use super::partition::REDRIVEN_INTO;
+use super::log::{Body, ExtendedMessage, Record, recipient_in};
+pub use super::log::{REDRIVEN_ID_PREFIX, REDRIVEN_TO, is_copy_id};
 use super::redrive::PERIOD_HEADER;
+use super::tombstone_copies::is_redundant_copy;
 use crate::ids::{MessageId, NUMBER_MAX, Offset, PartitionId, TopicName};
-use crate::stray_keys::is_redundant_copy;
 use crate::zoo::is_planted;
 
 /// The header with `TOPIC/PARTITION/OFFSET` of the message that was first dead-lettered.
 pub const REDRIVEN_FROM: &str = "Sprawl-Redriven-From";
+/// The request header that limits an expected offset to the message's key. Its value is the number
+/// of the searched partition. The leader does not store it.
+pub const REDRIVEN_INTO: &str = "Sprawl-Redriven-Into";
 /// The header with the connector that could not write the message.
 pub const REDRIVEN_CONNECTOR: &str = "Sprawl-Redriven-Connector";
-/// The header with the only consumer that receives a redriven message: the id of a subscription,
-/// or a [`connector_recipient`].
-pub const REDRIVEN_TO: &str = "Sprawl-Redriven-To";
-/// The start of the id of every redriven message.
-pub const REDRIVEN_ID_PREFIX: &str = "redriven-";
 /// The header with the subscription that could not process the message.
 pub const REDRIVEN_SUBSCRIPTION: &str = "Sprawl-Redriven-Subscription";
 /// The prefix of the headers that describe the origin of a dead letter.
@@ -54,12 +52,6 @@ pub type Origin = (u32, Offset);
 #[must_use]
 pub fn redriven_from(message: &ExtendedMessage, topic: &TopicName) -> Option<Origin> {
     if is_copy_id(message.id.as_ref()) { parse_redriven_from(message, topic) } else { None }
-}
-
-/// Whether a message with this id may be the copy of a dead letter.
-#[must_use]
-pub fn is_copy_id(id: Option<&MessageId>) -> bool {
-    id.is_some_and(|id| id.as_str().starts_with(REDRIVEN_ID_PREFIX))
 }
 
 /// Removes the headers by which a client's message would pass for the copy of a dead letter.
@@ -125,20 +117,6 @@ pub(super) fn recipient(record: &Record) -> Option<String> {
         return None;
     }
     recipient_in(&record.body().ok()?).map(str::to_owned)
-}
-
-/// Like [`recipient`], for a decoded entry.
-pub(super) fn recipient_in(body: &Body) -> Option<&str> {
-    match body {
-        Body::Message(draft) if is_copy_id(Some(&draft.envelope.id)) => {
-            let found = draft.envelope.headers.iter().find(|(name, _)| name == REDRIVEN_TO);
-            found.map(|(_, value)| value.as_str())
-        }
-        Body::Extended(message, _) if is_copy_id(message.id.as_ref()) => {
-            header(message, REDRIVEN_TO)
-        }
-        Body::Message(_) | Body::Extended(..) | Body::Note(_) => None,
-    }
 }
 
 /// Returns a copy of `partition` as one that is meant for every consumer.

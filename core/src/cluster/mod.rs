@@ -16,7 +16,6 @@ pub mod event;
 pub mod gossip;
 pub mod group;
 pub(crate) mod group_names;
-pub mod growth;
 pub mod layout;
 pub mod liveness;
 pub mod load;

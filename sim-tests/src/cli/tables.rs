@@ -77,7 +77,8 @@ fn faults_page() -> io::Result<String> {
 
 /// Builds the page of invariants. A tidy test compares its names with those that checkers report.
 fn invariants_page() -> io::Result<String> {
-    let source = read("sim-tests/src/invariants/catalog.rs")?;
+    let source = read("sim-tests/src/invariants/catalog/mod.rs")?
+        + &read("sim-tests/src/invariants/catalog/features.rs")?;
     let mut page = format!("{NOTICE}\n\n# What the simulator checks\n\n");
     for line in source.lines().map_while(|line| line.strip_prefix("//!")) {
         page += &format!("{}\n", line.trim());

@@ -8,8 +8,14 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Offset, SubscriptionId};
+use super::entry::Body;
+use crate::ids::{MessageId, Offset, SubscriptionId};
 
+/// The header with the only consumer that receives a redriven message: the id of a subscription,
+/// or `connectors/NAME`.
+pub const REDRIVEN_TO: &str = "Sprawl-Redriven-To";
+/// The start of the id of every redriven message.
+pub const REDRIVEN_ID_PREFIX: &str = "redriven-";
 /// The most runs that a partition tracks; the newest are kept.
 const RUNS_MAX: usize = 4_096;
 
@@ -23,6 +29,27 @@ struct CopyRun {
     first: Offset,
     end: Offset,
     recipient: String,
+}
+
+/// Whether a message with this id may be the copy of a dead letter.
+#[must_use]
+pub fn is_copy_id(id: Option<&MessageId>) -> bool {
+    id.is_some_and(|id| id.as_str().starts_with(REDRIVEN_ID_PREFIX))
+}
+
+/// Returns the only consumer for which a message is meant, if it is such a copy.
+pub(crate) fn recipient_in(body: &Body) -> Option<&str> {
+    match body {
+        Body::Message(draft) if is_copy_id(Some(&draft.envelope.id)) => {
+            let found = draft.envelope.headers.iter().find(|(name, _)| name == REDRIVEN_TO);
+            found.map(|(_, value)| value.as_str())
+        }
+        Body::Extended(message, _) if is_copy_id(message.id.as_ref()) => {
+            let (_, value) = message.headers.iter().find(|(name, _)| name == REDRIVEN_TO)?;
+            str::from_utf8(value.as_deref()?).ok()
+        }
+        Body::Message(_) | Body::Extended(..) | Body::Note(_) => None,
+    }
 }
 
 impl AddressedCopies {

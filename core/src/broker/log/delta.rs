@@ -1,11 +1,11 @@
 //! State deltas: the effect of one committed entry on the state of its partition.
 
+use super::addressed::recipient_in;
 use super::control::ControlRecord;
 use super::draft::Envelope;
 use super::entry::{BadEntry, Body, Record, Timing};
 use super::message::WriterBatch;
 use super::pack::{Member, PackFrame};
-use crate::broker::origin_headers::recipient_in;
 use crate::ids::{EntryIndex, Epoch, IdHash, Offset, Sequence};
 use crate::time::WallTime;
 use crate::zoo::is_planted;

@@ -84,6 +84,8 @@ mod writers;
 use std::collections::{BTreeMap, VecDeque};
 
 pub use active_producers::ActiveProducer;
+pub(crate) use addressed::recipient_in;
+pub use addressed::{REDRIVEN_ID_PREFIX, REDRIVEN_TO, is_copy_id};
 pub(crate) use append::DedupStatus;
 pub(crate) use archive_horizon::MOVES_HORIZON;
 use backfill::BackfillState;

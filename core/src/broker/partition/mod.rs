@@ -60,7 +60,6 @@ pub(super) use dead_letter::DEAD_LETTERS_MAX;
 pub(super) use publish::PUBLISH_WAIT;
 use publish::PendingPublishes;
 pub(super) use read::FETCHES_MAX;
-pub use redrive::REDRIVEN_INTO;
 
 use super::delivery::{ConsumerId, Deliveries, attempt_records};
 use super::event::ShardEffect;

@@ -22,17 +22,14 @@
 use super::Partition;
 use crate::broker::context::Context;
 use crate::broker::log::{CacheRead, Record};
-use crate::broker::origin_headers::{is_for_other, recipient, without_recipient};
+use crate::broker::origin_headers::{REDRIVEN_INTO, is_for_other, recipient, without_recipient};
 use crate::broker::redrive::{Marks, Period};
+use crate::broker::tombstone_copies::is_redundant_copy;
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, EntryIndex, Offset, SubscriptionId};
 use crate::small_limits::Limit;
-use crate::stray_keys::is_redundant_copy;
 use crate::zoo::is_planted;
 
-/// The request header that limits an expected offset to the message's key. Its value is the number
-/// of the searched partition. The leader does not store it.
-pub const REDRIVEN_INTO: &str = "Sprawl-Redriven-Into";
 /// The most messages and stored bytes that the leader searches for one redriven message.
 const SEARCH_MESSAGES_MAX: usize = 4_096;
 const SEARCH_BYTES_MAX: usize = 4 << 20;

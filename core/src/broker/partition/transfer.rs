@@ -11,8 +11,8 @@
 //! 4. It sends `Acquire`, and the receiver commits `Acquired`.
 //! 5. It reports to control until the metadata routes the range to the receiver (rule V5).
 //!
-//! When a topic with modulo routing [grows](crate::cluster::growth), a donor has several receivers.
-//! It takes steps 1, 3 and 4 with one after the other, and the other steps once for all.
+//! When a topic with modulo routing [grows](crate::cluster::layout::growth), a donor has several
+//! receivers. It takes steps 1, 3 and 4 with one after the other, and the other steps once for all.
 //!
 //! Only `Ceded` is durable progress. Every later step is idempotent, and a new leader of the donor
 //! repeats them all. That leader's view is no older than its predecessor's, so it knows of the move

@@ -67,6 +67,7 @@ pub use mirrored::MirroredChange;
 pub use pins::{PINS_MAX, Pins};
 pub use restore_cut::RestoreCut;
 pub use restored::RestoreAborts;
+pub(crate) use retention::source_table_key;
 pub use settings::{SettingKey, SettingScope, SettingUpdate, SettingValue};
 pub use snapshot::{BadSnapshot, snapshot_level};
 pub use topic_configs::{DeletionRule, compression_update};

@@ -10,7 +10,7 @@ use imbl::ordmap::DiffItem;
 
 use super::inheritance::not_inheriting;
 use super::{Change, Requester, SettingKey, SettingScope, SettingValue, View, WriteMode};
-use crate::cluster::growth::{Growth, modulo_hash, receivers, remainder};
+use crate::cluster::layout::growth::{Growth, modulo_hash, receivers, remainder};
 use crate::cluster::layout::{KeyOwners, Layout, MovedKeys, PendingMove, RangeTable, Transfer};
 use crate::cluster::topic::{
     KeyRange, PARTITIONS_MAX, RangeMove, Resize, Routing, Topic, TopicConfig,

@@ -10,11 +10,10 @@
 //! *Without it:* a table of prices forgets each price that has not changed for a week.
 
 use super::inheritance::{config_key, mark};
-use super::{ClusterDefault, SettingKey, SettingValue, View, WriteMode};
+use super::{ClusterDefault, SettingKey, SettingScope, SettingValue, View, WriteMode};
 use crate::cluster::topic::{ConfigPatch, TopicConfig};
 use crate::ids::TopicName;
 use crate::level::SAFE_DEFAULTS_LEVEL;
-use crate::tasks::connectors::SourceTable;
 use crate::zoo::is_planted;
 
 /// The settings that delete the oldest messages.
@@ -49,7 +48,7 @@ impl View {
 
     /// Returns whether a topic with this configuration holds the rows of a table.
     pub(super) fn holds_rows(&self, name: &TopicName, config: &TopicConfig) -> bool {
-        config.compaction || SourceTable::find(self, name).is_some()
+        config.compaction || self.settings.contains_key(&source_table_key(name))
     }
 
     /// Applies a patch to `base`. One that turns compaction on lifts the unstated limits.
@@ -130,6 +129,13 @@ impl View {
     fn lifting(&self, name: &TopicName, config: &TopicConfig) -> ConfigPatch {
         removal_of(|limit| !self.is_stated(name, config, limit))
     }
+}
+
+/// Returns the key of the setting that describes the table whose rows a source writes to a topic.
+/// It outlasts the connector, as the rows do.
+pub(crate) fn source_table_key(topic: &TopicName) -> SettingKey {
+    let name = "source.table".parse().expect("a valid setting name");
+    SettingKey { scope: SettingScope::Topic(topic.clone()), name }
 }
 
 /// Returns the patch that removes the chosen limits.

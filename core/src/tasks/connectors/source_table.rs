@@ -2,13 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
+use crate::cluster::metadata::{SettingUpdate, SettingValue, View, source_table_key};
 use crate::ids::TopicName;
 use crate::limits::SETTING_BYTES_MAX;
 use crate::wire;
 
-/// The name of the setting, in the scope of the topic. It outlasts the connector, as the rows do.
-const SETTING: &str = "source.table";
 /// The maximum size of a description, which leaves room for the setting's key.
 const DESCRIPTION_BYTES_MAX: usize = SETTING_BYTES_MAX - 1_024;
 
@@ -56,7 +54,7 @@ impl SourceTable {
     /// Returns the description of a topic, if a source writes or wrote it.
     #[must_use]
     pub fn find(view: &View, topic: &TopicName) -> Option<Self> {
-        let SettingValue::Bytes(bytes) = &**view.settings.get(&setting_key(topic))? else {
+        let SettingValue::Bytes(bytes) = &**view.settings.get(&source_table_key(topic))? else {
             return None;
         };
         let StoredTable::V1(table) = wire::decode(bytes).ok()?;
@@ -67,11 +65,6 @@ impl SourceTable {
     #[must_use]
     pub fn to_update(&self, topic: &TopicName) -> SettingUpdate {
         let bytes = wire::encode(&StoredTable::V1(self.clone()));
-        (setting_key(topic), Some(SettingValue::Bytes(bytes.into())))
+        (source_table_key(topic), Some(SettingValue::Bytes(bytes.into())))
     }
-}
-
-fn setting_key(topic: &TopicName) -> SettingKey {
-    let name = SETTING.parse().expect("a valid setting name");
-    SettingKey { scope: SettingScope::Topic(topic.clone()), name }
 }

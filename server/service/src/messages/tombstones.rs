@@ -12,6 +12,7 @@ use sprawl_core::broker::command::{
 };
 use sprawl_core::broker::log::{ExtendedMessage, PublishRequest};
 use sprawl_core::broker::request::{FetchFrom, Request};
+use sprawl_core::broker::tombstone_copies::redundant_id;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, PartitionId, Source, TopicName};
@@ -152,7 +153,7 @@ impl Service {
                     let (tombstone, stored) = &tombstones[index];
                     let mut copy = tombstone.copy.clone();
                     if stray_keys::is_ordered((partition, offset), *stored, &order) {
-                        copy.id = Some(stray_keys::redundant_id(&self.generate_id()));
+                        copy.id = Some(redundant_id(&self.generate_id()));
                     }
                     messages.push(copy);
                 }

@@ -3,7 +3,11 @@
 //! breaks, the invariant that must catch it, and the conditions that a plan must meet. The comment
 //! above an entry describes the bug, and `tables` prints it.
 
-use super::{PlantedBug, RequiredConditions, SearchWorld};
+use super::PlantedBug;
+use super::entry::{
+    ageing, churn, cluster, coordinator, gossip, job, mirror, node, partitions, sessions, storage,
+    third, twice,
+};
 
 /// All planted bugs.
 pub(crate) const ZOO: &[PlantedBug] = &[
@@ -951,90 +955,3 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // A mirror stores a delayed message without its due time.
     mirror("mirror-drops-due-time", "T3", "MirrorIsPrefix"),
 ];
-
-const fn node(
-    name: &'static str,
-    rule: &'static str,
-    invariant: &'static str,
-    needs: RequiredConditions,
-) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Node }
-}
-
-const fn cluster(
-    name: &'static str,
-    rule: &'static str,
-    invariant: &'static str,
-    needs: RequiredConditions,
-) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Cluster }
-}
-
-const fn partitions(
-    name: &'static str,
-    rule: &'static str,
-    invariant: &'static str,
-    needs: RequiredConditions,
-) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Partitions }
-}
-
-const fn gossip(
-    name: &'static str,
-    rule: &'static str,
-    invariant: &'static str,
-    needs: RequiredConditions,
-) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Gossip }
-}
-
-const fn churn(
-    name: &'static str,
-    rule: &'static str,
-    invariant: &'static str,
-    needs: RequiredConditions,
-) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Churn }
-}
-
-const fn third(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Third }
-}
-
-const fn coordinator(
-    name: &'static str,
-    rule: &'static str,
-    invariant: &'static str,
-    needs: RequiredConditions,
-) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Coordinator }
-}
-
-const fn sessions(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Sessions }
-}
-
-const fn job(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Job }
-}
-
-const fn storage(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Storage }
-}
-
-const fn ageing(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Ageing }
-}
-
-const fn mirror(name: &'static str, rule: &'static str, invariant: &'static str) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Mirror }
-}
-
-const fn twice(
-    name: &'static str,
-    rule: &'static str,
-    invariant: &'static str,
-    needs: RequiredConditions,
-) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Twice }
-}

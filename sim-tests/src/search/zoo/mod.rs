@@ -2,6 +2,7 @@
 //! the recorded cost of its search, and the seeds that caught it last.
 
 mod bugs;
+mod entry;
 mod record;
 mod seed_cache;
 

@@ -5,11 +5,11 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 use super::{PACK_BYTES_MAX, Pack};
+use crate::broker::log::addressed::recipient_in;
 use crate::broker::log::{
     BatchPosition, Body, DeltaKind, Draft, ExtendedMessage, PublishOptions, Record, Replica,
     StateDelta, Timing, WriterBatch,
 };
-use crate::broker::origin_headers::recipient_in;
 use crate::cluster::metadata::{Partition, View};
 use crate::ids::{IdHash, Offset, Priority};
 use crate::level::PACKS_LEVEL;

@@ -90,12 +90,13 @@ async fn restore_and_read(
         loop {
             let request = &fetch(&name, partition.1 as u32, from, PAGE, Duration::ZERO);
             let (records, next, end) = retry("read the restored transactions", || async move {
-                match cluster.node()?.request(request.clone()).await {
-                    Response::Fetched { records, next, end, .. } if next > from || next >= end => {
-                        Ok((records, next, end))
-                    }
-                    _ => Err(format!("a committed reader stays at offset {from}")),
+                let response = cluster.node()?.request(request.clone()).await;
+                if let Response::Fetched { records, next, end, .. } = response
+                    && (next > from || next >= end)
+                {
+                    return Ok((records, next, end));
                 }
+                Err(format!("a committed reader stays at offset {from}"))
             })
             .await?;
             let offsets = records.iter().flat_map(|one| one.header().offset.0..one.end().0);

@@ -2,12 +2,14 @@
 //!
 //! Partitions are named by number, because their ids change when they are restored.
 
+pub mod growth;
+
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use super::growth::{Growth, modulo_hash, receivers, remainder};
+use self::growth::{Growth, modulo_hash, receivers, remainder};
 use super::topic::{RangeMove, Topic};
 use crate::ids::{ChangeIndex, IdHash, PartitionId, TopicName};
 

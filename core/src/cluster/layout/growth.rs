@@ -15,8 +15,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::layout::PendingMove;
-use super::topic::RangeMove;
+use super::PendingMove;
+use crate::cluster::topic::RangeMove;
 use crate::ids::ChangeIndex;
 use crate::zoo::is_planted;
 
@@ -35,7 +35,7 @@ pub struct Growth {
 
 impl Growth {
     /// Plans the moves from `before` to `count` partitions.
-    pub(super) fn plan(before: u32, count: u32) -> Vec<RangeMove> {
+    pub(in crate::cluster) fn plan(before: u32, count: u32) -> Vec<RangeMove> {
         let move_of = |from| {
             let to = receivers(from, before, count).next_back()?;
             Some(RangeMove { from, to, first: 0, last: u64::MAX })
@@ -44,7 +44,7 @@ impl Growth {
     }
 
     /// Records the planned moves of a topic that has `before` partitions.
-    pub(super) fn begin(
+    pub(in crate::cluster) fn begin(
         previous: Option<&Self>,
         before: u32,
         moves: &[RangeMove],
@@ -56,7 +56,7 @@ impl Growth {
     }
 
     /// Returns the number of the partition that has a hash now.
-    pub(super) fn owner(&self, hash: u64, count: u32) -> u32 {
+    pub(in crate::cluster) fn owner(&self, hash: u64, count: u32) -> u32 {
         let donor = remainder(hash, self.before);
         let is_pending = self.moves.binary_search_by_key(&donor, |one| one.range.from).is_ok();
         if is_pending && !is_planted("growth-switches-at-once") {
@@ -67,37 +67,37 @@ impl Growth {
     }
 
     /// Returns the number of the partition that had a hash before the first growth.
-    pub(super) fn origin(&self, hash: u64) -> u32 {
+    pub(in crate::cluster) fn origin(&self, hash: u64) -> u32 {
         remainder(hash, self.initial)
     }
 
     /// Returns the partition count before this growth.
-    pub(super) fn before(&self) -> u32 {
+    pub(in crate::cluster) fn before(&self) -> u32 {
         self.before
     }
 
     /// Returns the unfinished moves.
-    pub(super) fn moves(&self) -> &[PendingMove] {
+    pub(in crate::cluster) fn moves(&self) -> &[PendingMove] {
         &self.moves
     }
 
     /// Finishes a pending move: the donor's keys now follow the new count.
-    pub(super) fn switch(&mut self, pending: &PendingMove) {
+    pub(in crate::cluster) fn switch(&mut self, pending: &PendingMove) {
         self.moves.retain(|one| one != pending);
     }
 
     /// Marks the unfinished moves as recorded by this change, which restores their topic.
-    pub(super) fn renew(&mut self, recorded: ChangeIndex) {
+    pub(in crate::cluster) fn renew(&mut self, recorded: ChangeIndex) {
         self.moves.iter_mut().for_each(|one| one.recorded = recorded);
     }
 
     /// Drops the unfinished moves, which a mirror does not perform.
-    pub(super) fn forget_moves(&mut self) {
+    pub(in crate::cluster) fn forget_moves(&mut self) {
         self.moves.clear();
     }
 
     /// Returns whether the growth fits a topic with `count` partitions.
-    pub(super) fn is_valid(&self, count: u32) -> bool {
+    pub(in crate::cluster) fn is_valid(&self, count: u32) -> bool {
         (1..=self.before).contains(&self.initial)
             && self.before < count
             && self.moves.is_sorted_by(|one, next| one.range.from < next.range.from)
@@ -107,7 +107,7 @@ impl Growth {
 
 /// Returns the partitions that get keys of `donor` when the count rises from `before` to `count`.
 /// A hash leaves the same remainder in both counts' greatest common divisor.
-pub(super) fn receivers(
+pub(in crate::cluster) fn receivers(
     donor: u32,
     before: u32,
     count: u32,
@@ -118,12 +118,12 @@ pub(super) fn receivers(
 
 /// Returns the number that modulo routing divides: the one that Kafka's Java client computes for a
 /// key, or else the message's slot.
-pub(super) fn modulo_hash(key: Option<&[u8]>, slot: impl FnOnce() -> u64) -> u64 {
+pub(in crate::cluster) fn modulo_hash(key: Option<&[u8]>, slot: impl FnOnce() -> u64) -> u64 {
     key.map_or_else(slot, |key| u64::from(murmur2(key) & 0x7fff_ffff))
 }
 
 /// Returns the partition number of a hash among `count` partitions.
-pub(super) fn remainder(hash: u64, count: u32) -> u32 {
+pub(in crate::cluster) fn remainder(hash: u64, count: u32) -> u32 {
     (hash % u64::from(count.max(1))) as u32
 }
 
