@@ -33,8 +33,6 @@ use crate::cluster::metadata::View;
 use crate::cluster::topic::Routing;
 use crate::ids::{IdHash, Offset, TopicName};
 use crate::key_order::{KeyOrder, range_request};
-use crate::level::SAFE_DEFAULTS_LEVEL;
-use crate::zoo::is_planted;
 
 /// The stray keys of one partition, as far as it has been read.
 #[derive(Debug, Default)]
@@ -47,15 +45,6 @@ pub struct StrayKeys {
     values: BTreeMap<u64, Offset>,
     /// Whether there were too many keys, so that any key may have a value here.
     has_overflowed: bool,
-}
-
-/// Whether a tombstone in this topic may have to be copied to other partitions.
-#[must_use]
-pub fn applies(view: &View, topic: &TopicName) -> bool {
-    let found = view.topics.get(topic);
-    view.level >= SAFE_DEFAULTS_LEVEL
-        && found.is_some_and(|found| found.config.compaction && found.partitions.len() > 1)
-        && !is_planted("tombstone-misses-stray-key")
 }
 
 /// Returns the copy of a publish that deletes its key at once, or `None` for any other publish.

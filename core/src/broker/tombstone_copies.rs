@@ -1,11 +1,22 @@
-//! Marks the copies of tombstones that subscriptions, jobs, queries and sinks skip (rule V13).
+//! The topics in which tombstones are copied, and the copies that consumers skip (rule V13).
 
 use super::log::Record;
-use crate::ids::MessageId;
+use crate::cluster::metadata::View;
+use crate::ids::{MessageId, TopicName};
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::zoo::is_planted;
 
 /// The start of the id of a copy whose original reaches a reader after the value that it deletes.
 const REDUNDANT_ID_PREFIX: &str = "redundant-tombstone-";
+
+/// Whether a tombstone in this topic may have to be copied to other partitions.
+#[must_use]
+pub fn may_need_copies(view: &View, topic: &TopicName) -> bool {
+    let found = view.topics.get(topic);
+    view.level >= SAFE_DEFAULTS_LEVEL
+        && found.is_some_and(|found| found.config.compaction && found.partitions.len() > 1)
+        && !is_planted("tombstone-misses-stray-key")
+}
 
 /// Returns the id that marks a copy as redundant. `unique` is a generated message id.
 #[must_use]

@@ -14,10 +14,10 @@ use crate::broker::command::{CommandResponse, MirrorCommand, MirrorCopy, MirrorE
 use crate::broker::context::Context;
 use crate::broker::log::{Copied, Packing, PublishOptions};
 use crate::broker::request::{ReplyTo, Response};
+use crate::broker::tombstone_copies::may_need_copies;
 use crate::cluster::metadata::WriteMode;
 use crate::error::{AppendError, Refused};
 use crate::ids::{NUMBER_MAX, Offset, Source};
-use crate::stray_keys;
 use crate::time::WallTime;
 use crate::zoo::is_planted;
 
@@ -69,7 +69,7 @@ impl Partition {
             copied += entry.count();
             bytes += entry.len();
         }
-        if self.replica.serving() && stray_keys::applies(&ctx.resources.view, &self.view.topic) {
+        if self.replica.serving() && may_need_copies(&ctx.resources.view, &self.view.topic) {
             // The copies do not show whether Kafka producers wrote them.
             self.start_create_time_index(ctx);
         }

@@ -7,7 +7,8 @@ use crate::{Service, ServiceError};
 
 impl Service {
     /// Stores that no mirror may change a subscription or group from now on. Call it before a
-    /// client gets messages or moves a cursor. It waits only if a mirror still follows the consumer.
+    /// client gets messages or moves a cursor. It waits only if a mirror still follows the
+    /// consumer.
     pub async fn mark_local_use(&self, id: &SubscriptionId) -> Result<(), ServiceError> {
         let id = id.without_member();
         let marks = self.view().local_consumer_marks(&id);

@@ -12,7 +12,7 @@ use sprawl_core::broker::command::{
 };
 use sprawl_core::broker::log::{ExtendedMessage, PublishRequest};
 use sprawl_core::broker::request::{FetchFrom, Request};
-use sprawl_core::broker::tombstone_copies::redundant_id;
+use sprawl_core::broker::tombstone_copies::{may_need_copies, redundant_id};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, PartitionId, Source, TopicName};
@@ -81,7 +81,7 @@ impl Service {
             let view = self.view();
             let topic = &publish.topic;
             // The publish may find a topic that this view lacks.
-            if (stray_keys::applies(&view, topic) || !view.topics.contains_key(topic))
+            if (may_need_copies(&view, topic) || !view.topics.contains_key(topic))
                 && let Some(copy) = stray_keys::tombstone_copy(publish)
             {
                 let source = publish.source.client();
@@ -128,7 +128,7 @@ impl Service {
         tombstones: &[StoredTombstone],
     ) -> Result<(), ServiceError> {
         let view = self.view();
-        if !stray_keys::applies(&view, topic) {
+        if !may_need_copies(&view, topic) {
             return Ok(());
         }
         let mut searches = Vec::new();
