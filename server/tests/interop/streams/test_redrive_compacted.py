@@ -68,6 +68,9 @@ def test_redrive_does_not_restore_a_key_whose_tombstone_is_gone(tmp_path, ttl):
 
     def is_forgotten():
         append(node, "t", [("other", "x")])
+        # Compaction waits for the subscription.
+        leased = node.get("/subscriptions/s/messages?max=100&wait=10s")["messages"]
+        node.call("POST", "/subscriptions/s/ack", {"tokens": [one["ack_token"] for one in leased]})
         node.call("POST", "/store/compact", {})
         return "deleted" not in keys()
 
