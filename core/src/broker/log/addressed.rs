@@ -74,6 +74,14 @@ impl AddressedCopies {
         while self.0.pop_front_if(|run| run.end <= below).is_some() {}
     }
 
+    /// Drops the copies from `end` on, because a restored log assigns those offsets again.
+    pub(crate) fn truncate(&mut self, end: Offset) {
+        self.0.retain(|run| run.first < end);
+        if let Some(last) = self.0.back_mut() {
+            last.end = last.end.min(end);
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -94,5 +102,27 @@ impl AddressedCopies {
 
     fn runs_from(&self, from: Offset) -> impl Iterator<Item = &CopyRun> {
         self.0.range(self.0.partition_point(|run| run.end <= from)..)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn index_survives_its_encoding_and_ends_with_a_restored_log() {
+        let mut copies = AddressedCopies::default();
+        for (offset, recipient) in
+            [(1, "mail"), (2, "audit"), (4, "mail"), (5, "mail"), (7, "mail")]
+        {
+            copies.push(Offset(offset), recipient);
+        }
+        let stored = crate::wire::encode_state(&copies);
+        let mut copies: AddressedCopies = crate::wire::decode_state(&stored).expect("a valid part");
+        copies.truncate(Offset(5));
+        let id: SubscriptionId = "audit".parse().expect("a valid name");
+        let others: Vec<_> = copies.for_others(&id, Offset(0)).collect();
+        assert_eq!(others, [(Offset(1), Offset(2)), (Offset(4), Offset(5))]);
+        assert!(copies.contains(Offset(2)) && !copies.contains(Offset(5)));
     }
 }

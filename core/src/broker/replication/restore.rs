@@ -83,6 +83,7 @@ impl State {
         self.delayed.retain(|(_, offset)| *offset < end);
         self.recently_due.retain(|(_, offset)| *offset < end);
         self.priorities.split_off(&end);
+        self.addressed.truncate(end);
         // The checkpoint does not contain the dedup window, so it starts empty.
         self.dedup = DedupWindow::after(self.time);
         self.needs_backfill = false;
