@@ -23,6 +23,8 @@ FORMAT = 5
 NEWEST_FORMAT = 8
 # The format after an election in the upgraded cluster, which balancing may cause at any time.
 NEW_LEADER_FORMAT = 10
+# From this level on, the release itself writes that format.
+NEW_LEADER_LEVEL = 10
 ROTATION_LEVEL = 7
 ROTATION = ("POST", "/auth/tokens/app/rotate", {})
 # The format of release 0f7b3ea, which lacks NEW_FEATURES. Later releases have them, and FORMAT.
@@ -127,11 +129,12 @@ def main():
 
         def restart(node, binaries=current):
             cluster.stop(node)
-            if directory_format(cluster, node) > old_format:
+            if directory_format(cluster, node) > max(old_formats):
                 assert_downgrade_is_rejected(cluster, node, released)
             sent.extend(exchange_messages(cluster, numbers))
             cluster.binaries = binaries
-            cluster.start([node], SEEDS)
+            # The cluster gets a token, with which the current version stays open only if told to.
+            cluster.start([node], [*SEEDS, "--no-authentication"] if binaries == current else SEEDS)
             cluster.settle()
             sent.extend(exchange_messages(cluster, numbers))
 
@@ -140,20 +143,24 @@ def main():
         cluster.create_topic("orders", {"partitions": 4})
         cluster.create_topic("prices", {})
         cluster.subscribe("audit", {"topics": ["orders"], "ack_wait": "5s"})
+        cluster.call("POST", "/subscribe", {"id": "idle", "topics": ["prices"]})
         load = Load(cluster)
         cluster.settle()
 
-        old_format = directory_format(cluster, NODES[0])
+        is_first_release = directory_format(cluster, NODES[0]) == FIRST_FORMAT
         # The releases before a9504302 do not report their level, which is at most 6.
         old_level = cluster.get("/status").get("feature_level", 6)
+        mixed_formats = {FORMAT, NEW_LEADER_FORMAT} if old_level >= NEW_LEADER_LEVEL else {FORMAT}
+        old_formats = {FIRST_FORMAT} if is_first_release else mixed_formats
         for upgraded, node in enumerate(NODES[:2], 1):
             restart(node)
-            if old_format == FIRST_FORMAT:
+            if is_first_release:
                 for request in NEW_FEATURES:
                     assert status(cluster, node, *request) == 409, f"{request} beside the release"
             formats = [directory_format(cluster, name) for name in NODES]
-            assert formats == [FORMAT] * upgraded + [old_format] * (3 - upgraded)
-        if old_format == FORMAT:
+            assert set(formats[:upgraded]) <= mixed_formats, formats
+            assert set(formats[upgraded:]) <= old_formats, formats
+        if not is_first_release:
             cluster.call("POST", "/auth/tokens", {"name": "app"})
             # A rotation that succeeds would raise the format, so it waits until the end.
             if old_level < ROTATION_LEVEL:
@@ -167,12 +174,14 @@ def main():
         for request in NEW_FEATURES:
             wait_for(str(request), lambda r=request: status(cluster, NODES[0], *r) == 200)
         assert all(directory_format(cluster, name) in (FORMAT, NEW_LEADER_FORMAT) for name in NODES)
-        if old_format == FORMAT:
+        if not is_first_release:
             wait_for("a rotation", lambda: status(cluster, NODES[0], *ROTATION) == 200)
             assert directory_format(cluster, NODES[0]) >= NEWEST_FORMAT - 1
             cluster.call("POST", "/publish/batch", [{"topic": "packed", "payload": "x"}] * 100)
             with_packs = (NEWEST_FORMAT, NEW_LEADER_FORMAT)
             wait_for("a pack", lambda: directory_format(cluster, NODES[0]) in with_packs)
+        # The releases gave this subscription an expiry of 7 days, which the upgrade lifts.
+        wait_for("the migration", lambda: cluster.get("/subscriptions/idle")["expires"] is None)
         assert {message["id"] for message in cluster.pull("audit")} == set(sent)
         print(f"upgraded three nodes; all {len(sent)} messages were delivered")
 
