@@ -39,12 +39,12 @@ impl Restatement {
         let query = &plan.query;
         let mut edits = vec![Edit::IdleTimeout];
         if query.is_table && query.window().is_none() && plan.ttl.is_none() {
-            edits.push(Edit::StateTtl);
+            edits.extend([Edit::StateTtl; 2]);
         }
         if matches!(query.shape, Shape::Groups { window: None, .. }) {
-            edits.extend([Edit::Column; 4]);
+            edits.extend([Edit::Column; 8]);
         }
-        Self { at_ms: plan.created_at_ms + rng.range(2_000, 10_000), edit: rng.pick(&edits) }
+        Self { at_ms: plan.created_at_ms + rng.range(4_000, 11_000), edit: rng.pick(&edits) }
     }
 
     /// Returns the statement with which the job is created.

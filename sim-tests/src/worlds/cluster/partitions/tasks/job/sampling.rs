@@ -71,7 +71,9 @@ pub(super) fn sample_plan(rng: &mut SimRng) -> JobPlan {
     if plan.reads_input_once() && rng.percent(30) {
         plan.trim = Some(Trim::sample(&plan, rng));
     }
-    if plan.can_be_restated() && ttl != Some(Ttl::Short) && rng.percent(35) {
+    // A table without a window has the most kinds of replacement.
+    let restated_percent = if plan.query.is_table && !has_window { 65 } else { 30 };
+    if plan.can_be_restated() && ttl != Some(Ttl::Short) && rng.percent(restated_percent) {
         plan.restatement = Some(Restatement::sample(&plan, rng));
     }
     if plan.query.is_timed() && grace != ENDLESS_GRACE && rng.percent(20) {
