@@ -204,7 +204,12 @@ impl DedupWindow {
             // Recovery may replay the new entry without the old one, and must get the same window.
             // So both stay, the old one under an id that no message has.
             Some(known) => {
-                let unused = IdHash::of(&[id.0, known.at.0.into()].map(u128::to_le_bytes).concat());
+                let at = u128::from(known.at.0);
+                let mut unused = id;
+                // Another partition may have made up the same id, and passed it on with its keys.
+                while self.contains(unused) {
+                    unused = IdHash::of(&[unused.0, at].map(u128::to_le_bytes).concat());
+                }
                 self.ids.rename(id, unused);
                 self.ids.push(id, entry);
             }
@@ -404,6 +409,23 @@ mod tests {
             assert_eq!((window.find(id(2)), window.find_inherited(id(2))), (Some(Offset(3)), None));
         }
         assert_eq!(size_of::<DedupEntry>(), 24, "inherited ids cost no extra memory");
+    }
+
+    #[test]
+    fn window_takes_the_ids_that_another_has_made_up_for_the_same_repeat() {
+        let inherited = |index, ids| {
+            let record = RangeRecord::Inherited(Inheritance { ids, producers: Vec::new() });
+            let kind = DeltaKind::Control(ControlRecord::Range(record.into()));
+            StateDelta { kind, ..entry_delta(index, 0, None) }
+        };
+        let original = Original { partition: 3, offset: Offset(7) };
+        let moved = vec![MovedId { id: id(1), slot_prefix: 0, original }];
+        let donor = window_of(&[inherited(1, moved.clone()), inherited(2, moved.clone())], 0);
+        let mut passed_on: Vec<_> = donor.newest_in(0..=u64::MAX, 0).collect();
+        passed_on.reverse();
+        let receiver = window_of(&[inherited(1, moved), inherited(2, passed_on)], 0);
+        assert_eq!((receiver.len(), receiver.check()), (3, Ok(())));
+        assert_eq!(receiver.find_inherited(id(1)), Some(original));
     }
 
     #[test]
