@@ -17,7 +17,7 @@ use sprawl_core::cluster::topic::{ConfigPatch, Tier, TopicConfig};
 use sprawl_core::error::ReadFailure;
 use sprawl_core::health::ConcernKind;
 use sprawl_core::ids::*;
-use sprawl_core::level::AGEING_LEVEL;
+use sprawl_core::level::{AGEING_LEVEL, SAFE_DEFAULTS_LEVEL};
 use sprawl_core::time::WallTime;
 
 use crate::harness::{Disk, Node, draft, published, subscription, topic};
@@ -543,6 +543,7 @@ fn compaction_waits_for_a_restored_subscription_however_old_its_messages() {
     let mut disk = only_objects(node.disk);
     disk.wall += 30 * 24 * 3_600_000;
     let mut node = Node::start_with(disk, options());
+    node.hold_level(SAFE_DEFAULTS_LEVEL);
     restore(&mut node, source);
     enable_compaction(&mut node);
     advance(&mut node, 300);
