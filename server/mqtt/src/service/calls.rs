@@ -6,7 +6,7 @@ use futures_util::future::try_join_all;
 use sprawl_core::backoff::Backoff;
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::topic::{Routing, TopicConfig};
+use sprawl_core::cluster::topic::{ConfigPatch, Routing, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{MessageId, NUMBER_MAX, Offset, TopicName};
 use sprawl_core::level::{LARGE_TABLES_LEVEL, MQTT_LEVEL};
@@ -92,16 +92,28 @@ impl Mqtt {
         if level < MQTT_LEVEL {
             return Err(Refused::FeatureLevel { needed: MQTT_LEVEL, current: level }.into());
         }
-        let mapped = self.settings().topics().into_iter();
-        // A client's messages to different MQTT topics keep their order only within a partition.
-        let default = TopicConfig { partitions: 1, ..self.service.view().defaults().topic(None) };
-        let mapped = mapped.map(|name| (name, default.clone()));
-        for (name, config) in mapped.chain([(sessions_topic(), sessions_topic_config())]) {
-            self.ensure_topic(name, config).await?;
+        for name in self.settings().topics() {
+            self.ensure_mapped_topic(name).await?;
         }
-        Ok(())
+        self.ensure_topic(sessions_topic(), sessions_topic_config()).await
     }
 
+    /// Creates a mapped topic with the default routing and settings, unless it exists.
+    async fn ensure_mapped_topic(&self, name: TopicName) -> Result<(), ServiceError> {
+        if self.service.view().topics.contains_key(&name) {
+            return Ok(());
+        }
+        // A client's messages to different MQTT topics keep their order only within a partition.
+        let patch = ConfigPatch { partitions: Some(1), ..ConfigPatch::default() };
+        let request = ControlRequest::ConfigureTopic { name, patch, reset: false };
+        match self.service.change_metadata(request).await {
+            // Another request may have just created the topic, with more partitions.
+            Ok(()) | Err(ServiceError::Refused(Refused::PartitionsFixed(..))) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Creates a system topic, unless it exists.
     pub(super) async fn ensure_topic(
         &self,
         name: TopicName,
