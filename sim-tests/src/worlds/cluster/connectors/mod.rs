@@ -66,6 +66,8 @@ struct WorkloadState {
     is_set_up: bool,
     /// Whether the source has stopped changing, and the systems have stopped failing.
     is_stopped: bool,
+    /// The steps of a long wait that the operator has taken on purpose.
+    waited_steps: u64,
     /// The number of changes in the source, and of those that it has discarded.
     changes: u64,
     confirmed: u64,
@@ -95,6 +97,7 @@ impl ConnectorsWorkload {
             rng: SimRng::new(seed, FIRST_STREAM),
             is_set_up: false,
             is_stopped: false,
+            waited_steps: 0,
             changes: 0,
             confirmed: 0,
             sessions: BTreeMap::new(),
@@ -149,10 +152,11 @@ impl ConnectorsWorkload {
         self.clients.spawn(Operator::new(self, FIRST_STREAM + 3).drain())
     }
 
-    /// Returns a number that grows only if a sink gets further in a partition than ever.
+    /// Returns a number that grows only if a sink gets further in a partition than ever, or while
+    /// the operator waits on purpose.
     pub(super) fn progress(&self) -> u64 {
         let state = self.state();
-        state.written_below.values().sum::<u64>() + state.reminders.progress()
+        state.written_below.values().sum::<u64>() + state.reminders.progress() + state.waited_steps
     }
 
     /// Describes a change that a destination lacks.

@@ -1,10 +1,14 @@
-//! RedrivenOnce: a redrive that has failed halfway is repeated where no dedup window can help.
+//! RedrivenOnce: a redrive that has failed halfway is repeated.
 //!
 //! The topic refuses the first copy and stores the others, so no letter is removed. It then grows,
-//! which sends keys to a partition that has never seen their ids.
+//! which sends keys to another partition. Some runs first wait until no dedup window can help.
+
+use std::time::Duration;
 
 use serde_json::{Value, json};
+use sprawl_core::broker::log::WINDOW_MILLIS_MAX;
 use sprawl_core::level::QUEUES_LEVEL;
+use tokio::time::sleep;
 
 use super::operator::Operator;
 use super::redrive_chosen::answer;
@@ -12,6 +16,9 @@ use crate::client::HttpResult;
 use crate::invariants::wording;
 
 const LETTERS: usize = 8;
+/// The share of runs that wait for the end of the dedup window, which is long for a run.
+const WAITING_PERCENT: u64 = 25;
+const WAIT_STEP_MILLIS: u64 = 10_000;
 const TOPIC: &str = "/topics/repeated";
 const REDRIVE: &str = "/topics/repeated-rejected/redrive";
 
@@ -36,6 +43,13 @@ pub(super) async fn repeat_failed_redrive(client: &mut Operator) {
     let oldest = json!({});
     while !matches!(client.call("POST", REDRIVE, &oldest).await, HttpResult::Response(..500, _)) {
         client.next_round().await;
+    }
+    // Saved plans from before the reminders keep their length.
+    if client.shared.plan.reminders && client.rng.percent(WAITING_PERCENT) {
+        for _ in 0..=WINDOW_MILLIS_MAX / WAIT_STEP_MILLIS {
+            sleep(Duration::from_millis(WAIT_STEP_MILLIS)).await;
+            client.shared.state().waited_steps += 1;
+        }
     }
     client.insist("PATCH", TOPIC, &json!({"partitions": 2, "max_message_bytes": 2048})).await;
     while answer(client, "POST", REDRIVE, &oldest).await["left"] != 0 {}
