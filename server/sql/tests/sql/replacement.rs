@@ -1,4 +1,4 @@
-//! What replacing one statement by another does to a job's state.
+//! The effect on a job's state of replacing one statement by another.
 
 use std::time::Duration;
 

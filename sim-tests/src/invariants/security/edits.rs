@@ -4,7 +4,7 @@ use sprawl_core::cluster::access::AccessPolicy;
 
 use crate::invariants::Findings;
 
-/// What an edit takes away. The role and the token of a contest have the same name.
+/// The access that an edit removes. The role and the token of a contest have the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Removal {
     /// All members of the role.
