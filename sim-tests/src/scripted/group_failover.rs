@@ -244,7 +244,8 @@ fn resize(nodes: &Nodes, partition: usize, action: &str) {
 #[test]
 fn keys_stay_in_order_through_rebalances_failover_splits_and_merges() {
     with_cluster(3, |nodes| {
-        call(nodes, 0, "PUT", "/topics/orders", json!({"partitions": PARTITIONS}));
+        let config = json!({"partitions": PARTITIONS, "routing": "range"});
+        call(nodes, 0, "PUT", "/topics/orders", config);
         let state = SharedState::default();
         let start_publisher = |publisher| {
             nodes.spawn(publish(RetryingClient::new(nodes, publisher), publisher, state.clone()))

@@ -58,7 +58,9 @@ fn reported(source: &Source) -> BTreeSet<&str> {
         let names = calls.filter_map(|at| source.text[at..].trim_start().strip_prefix('"'));
         names.filter_map(|rest| rest.split('"').next())
     };
-    named("violated(").chain(named("invariant:")).collect()
+    // The job world returns a violation as the error `(invariant, detail)`.
+    let returned = named("Err((").filter(|_| source.path.starts_with("sim-tests/"));
+    named("violated(").chain(named("invariant:")).chain(returned).collect()
 }
 
 /// Every listed invariant is checked in code, and every checked invariant is listed.

@@ -21,8 +21,6 @@ const PRICES: &str = "prices";
 const ROWS: &str = "rows";
 const MONTHLY_READER: &str = "monthly";
 
-const INVARIANT: &str = "NothingExpiresByDefault";
-
 impl AgeingWorld {
     /// Creates the dormant data of the cluster's current feature level.
     pub(super) fn create_dormant_data(&mut self) -> Option<()> {
@@ -71,7 +69,7 @@ impl AgeingWorld {
         for topic in [OLD_TABLE, PRICES, ROWS] {
             if self.has_topic(topic) && self.first_offset(topic)? > Offset(0) {
                 let detail = format!("topic {topic} has lost its row without a stated retention");
-                self.world.findings.violated(INVARIANT, detail);
+                self.world.findings.violated("NothingExpiresByDefault", detail);
                 return None;
             }
         }
@@ -84,7 +82,7 @@ impl AgeingWorld {
                 || self.pull_and_acknowledge(id, Duration::from_secs(1))? != [Offset(0)]
             {
                 let detail = format!("the idle subscription {id} has lost its backlog");
-                self.world.findings.violated(INVARIANT, detail);
+                self.world.findings.violated("NothingExpiresByDefault", detail);
             }
         }
         Some(())
