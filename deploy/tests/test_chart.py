@@ -291,7 +291,7 @@ def test_config_file_keeps_types():
         ("kafka.podServices.enabled=true", "need kafka.enabled"),
         ("kafka.enabled=true,kafka.podServices.enabled=true", "needs kafka.advertisedAddress"),
         ("kafka.enabled=true,kafka.advertisedAddress=kafka.example", "must differ between pods"),
-        (f"{AUTHENTICATION},auth.disabled=true", "auth.disabled excludes auth.secretName"),
+        (f"{AUTHENTICATION},authDisabled=true", "authDisabled excludes auth.secretName"),
         ("mqtt.port=1", "'port' not allowed"),
         ("config.grpc_port=1", "config.grpc_port is managed by the chart"),
         ("config.kafka_listeners=a", "config.kafka_listeners is managed by the chart"),

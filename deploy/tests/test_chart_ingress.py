@@ -3,7 +3,7 @@
 import pytest
 from test_chart import AUTHENTICATION, CHART, EVERYTHING, helm, node_template, render
 
-OPEN = "auth.disabled=true"
+OPEN = "authDisabled=true"
 MUTUAL_TLS = "tls.secretName=a,tls.clientCaSecretName=a,tls.clientSecretName=a"
 POD_ADDRESS = {"advertisedAddress": "$(POD_NAME).example"}
 LISTENER = {"name": "out", "port": 9094, "podServices": {"type": "NodePort"}} | POD_ADDRESS

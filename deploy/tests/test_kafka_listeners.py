@@ -34,7 +34,7 @@ INVALID = [
     ([INSIDE | {"auth": ["certificate"]}], ["needs clientCaSecretName"]),
     ([INSIDE | {"auth": ["plain"]}], ["needs auth.secretName", "needs adminTokenSecretRef"]),
     ([INSIDE | {"podServices": SERVICES}], ["needs advertisedAddress"]),
-    ([OUTSIDE | {"podServices": SERVICES}], ["auth.disabled", "authDisabled"]),
+    ([OUTSIDE | {"podServices": SERVICES}], ["authDisabled"]),
     ([OUTSIDE | {"podServices": SERVICES | {"type": "ClusterIP"}}], ["firstNodePort needs"]),
     (
         [OUTSIDE | {"podServices": SERVICES | {"loadBalancerSourceRanges": ["10.0.0.0/8"]}}],

@@ -81,9 +81,10 @@ clusterKey:
 auth:
   secretName: ""
   key: admin.token
-  # Lets everyone in. Needed to expose a cluster without authentication outside Kubernetes, and to
-  # turn authentication off again.
-  disabled: false
+
+# Lets everyone in. Needed to expose a cluster without authentication outside Kubernetes, and to
+# turn authentication off again.
+authDisabled: false
 
 # The root keys for encryption at rest, which cannot be turned off again.
 encryption:

@@ -120,7 +120,7 @@ s3-{{ $field }}: {{ quote . }}
 - name: SPRAWL_CPU_ALLOWANCE
   value: {{ quote . }}
 {{- end }}
-{{- if .Values.auth.disabled }}
+{{- if .Values.authDisabled }}
 # A variable, because an older image would reject the flag.
 - name: SPRAWL_NO_AUTHENTICATION
   value: "true"

@@ -27,8 +27,8 @@
 
 {{- define "sprawl.validateSecurity" -}}
 {{- $tls := .Values.tls }}
-{{- if and .Values.auth.secretName .Values.auth.disabled }}
-  {{- fail "auth.disabled excludes auth.secretName" }}
+{{- if and .Values.auth.secretName .Values.authDisabled }}
+  {{- fail "authDisabled excludes auth.secretName" }}
 {{- end }}
 {{- if and .Values.auth.secretName (not .Values.peerTls.secretName) }}
   {{- fail "auth.secretName needs peerTls.secretName, because nodes trust each other fully" }}
@@ -118,7 +118,7 @@
 
 {{/* Rejects a way in from outside Kubernetes that asks for no credential, unless it is meant. */}}
 {{- define "sprawl.validateExposure" -}}
-{{- if not (or .Values.auth.secretName .Values.auth.disabled) }}
+{{- if not (or .Values.auth.secretName .Values.authDisabled) }}
   {{- $tls := .Values.tls }}
   {{- $needsCertificate := and $tls.clientCaSecretName (eq $tls.clientAuth "required") }}
   {{- $exposed := list }}
@@ -142,7 +142,7 @@
     {{- end }}
   {{- end }}
   {{- with $exposed }}
-    {{- $remedy := "set auth.secretName, or auth.disabled=true to let everyone in" }}
+    {{- $remedy := "set auth.secretName, or authDisabled=true to let everyone in" }}
     {{- fail (printf "%s would expose nodes without authentication; %s" (first .) $remedy) }}
   {{- end }}
 {{- end }}
