@@ -14,9 +14,10 @@
 //! The node finds the keys by reading each partition once, and then its new messages before each
 //! deletion. It skips a partition without Kafka records, unless the topic has grown.
 //!
-//! If a barrier already puts the stray value before the tombstone, the copy is only for compaction
-//! and for clients that read by offset. Subscriptions, jobs, queries and sinks skip it, because no
-//! barrier puts it before the key's next value.
+//! No barrier puts a copy before the key's next value, so readers skip it where they can. Jobs and
+//! queries always do (rule F4c). Subscriptions and sinks skip a *redundant* copy: one whose stray
+//! value a barrier puts before the tombstone, or whose key has been written again already. Each
+//! copy has the time of its original, by which a client can tell that it is outdated.
 //!
 //! *Without it:* a deleted key keeps its value for ever, and a reader that starts from the
 //! beginning gets it back.
@@ -33,6 +34,7 @@ use crate::cluster::metadata::View;
 use crate::cluster::topic::Routing;
 use crate::ids::{IdHash, Offset, TopicName};
 use crate::key_order::{KeyOrder, range_request};
+use crate::time::WallTime;
 
 /// The stray keys of one partition, as far as it has been read.
 #[derive(Debug, Default)]
@@ -49,7 +51,7 @@ pub struct StrayKeys {
 
 /// Returns the copy of a publish that deletes its key at once, or `None` for any other publish.
 #[must_use]
-pub fn tombstone_copy(publish: &PublishRequest) -> Option<ExtendedMessage> {
+pub fn tombstone_copy(publish: &PublishRequest, now: WallTime) -> Option<ExtendedMessage> {
     let envelope = &publish.draft.envelope;
     if !publish.draft.payload.is_empty() || !publish.terms.delay.is_zero() {
         return None;
@@ -57,7 +59,12 @@ pub fn tombstone_copy(publish: &PublishRequest) -> Option<ExtendedMessage> {
     let key = Bytes::from(envelope.key.clone()?);
     let headers = envelope.headers.iter().cloned();
     let headers = headers.map(|(name, value)| (name, Some(value.into()))).collect();
-    Some(ExtendedMessage { key: Some(key), headers, ..ExtendedMessage::default() })
+    Some(ExtendedMessage {
+        key: Some(key),
+        headers,
+        created: Some(now),
+        ..ExtendedMessage::default()
+    })
 }
 
 /// Whether the barriers put a stray value before a tombstone, so that its copy is *redundant*. Both

@@ -1,12 +1,14 @@
 //! The topics in which tombstones are copied, and the copies that consumers skip (rule V13).
 
-use super::log::Record;
+use super::log::{ExtendedMessage, Record};
 use crate::cluster::metadata::View;
 use crate::ids::{MessageId, TopicName};
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::zoo::is_planted;
 
-/// The start of the id of a copy whose original reaches a reader after the value that it deletes.
+/// The start of the id of a copy that subscriptions and sinks need.
+const NEEDED_ID_PREFIX: &str = "copied-tombstone-";
+/// The start of the id of a copy that would only endanger the key's next value.
 const REDUNDANT_ID_PREFIX: &str = "redundant-tombstone-";
 
 /// Whether a tombstone in this topic may have to be copied to other partitions.
@@ -18,10 +20,18 @@ pub fn may_need_copies(view: &View, topic: &TopicName) -> bool {
         && !is_planted("tombstone-misses-stray-key")
 }
 
-/// Returns the id that marks a copy as redundant. `unique` is a generated message id.
+/// Returns the id that marks a copy. `unique` is a generated message id.
 #[must_use]
-pub fn redundant_id(unique: &str) -> MessageId {
-    format!("{REDUNDANT_ID_PREFIX}{unique}").parse().expect("a generated id is short and valid")
+pub fn copy_id(unique: &str, is_redundant: bool) -> MessageId {
+    let prefix = if is_redundant { REDUNDANT_ID_PREFIX } else { NEEDED_ID_PREFIX };
+    format!("{prefix}{unique}").parse().expect("a generated id is short and valid")
+}
+
+/// Whether a message is a copy that is not redundant. SQL skips these too: it reads the original
+/// after the deleted value (rule F4c), and the key's next value can be older than the copy.
+#[must_use]
+pub fn is_delivered_copy(message: &ExtendedMessage) -> bool {
+    is_tombstone_with_prefix(message, NEEDED_ID_PREFIX)
 }
 
 /// Whether a reader that obeys barriers must skip a message.
@@ -31,6 +41,10 @@ pub fn is_redundant_copy(record: &Record) -> bool {
         return false;
     }
     let Ok(Some(message)) = record.message() else { return false };
+    is_tombstone_with_prefix(&message, REDUNDANT_ID_PREFIX)
+}
+
+fn is_tombstone_with_prefix(message: &ExtendedMessage, prefix: &str) -> bool {
     message.payload.is_none()
-        && message.id.is_some_and(|id| id.as_str().starts_with(REDUNDANT_ID_PREFIX))
+        && message.id.as_ref().is_some_and(|id| id.as_str().starts_with(prefix))
 }

@@ -12,6 +12,7 @@ use super::row_error::RowError;
 use super::row_type::DataType;
 use super::value::Value;
 use crate::broker::log::{ExtendedMessage, Record};
+use crate::broker::tombstone_copies::is_delivered_copy;
 use crate::ids::{Offset, TopicName};
 use crate::time::WallTime;
 
@@ -37,11 +38,14 @@ pub struct InputMessage {
 }
 
 impl InputMessage {
-    /// Reads a fetched record. Returns `None` if it is not a message.
+    /// Reads a fetched record. Returns `None` if it is not a message, or the copy of a tombstone.
     #[must_use]
     pub fn of(topic: &TopicName, partition: u32, record: &Record) -> Option<Self> {
         let header = record.header();
         let Ok(Some(message)) = record.message() else { return None };
+        if is_delivered_copy(&message) {
+            return None;
+        }
         Some(Self {
             topic: topic.clone(),
             partition,

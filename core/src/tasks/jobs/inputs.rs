@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::definition::JobDefinition;
 use super::exchange::{Exchange, report_in};
+use super::merge::{Merge, Turns};
 use super::protocol::{InputProgress, JobRequest};
 use super::replacement::Replay;
 use crate::ids::{Offset, PartitionId, TopicName};
@@ -20,6 +21,7 @@ pub(super) struct JobInputs {
     all: Vec<JobInput>,
     /// The calls for the positions of the job's other tasks.
     pub(super) exchange: Exchange,
+    pub(super) merge: Merge,
 }
 
 #[derive(Debug)]
@@ -94,6 +96,12 @@ impl JobInputs {
         outcome
     }
 
+    /// Chooses the topics whose partitions are read in the order of storing (rule F4c).
+    pub(super) fn merge_topics(&mut self, is_merged: impl Fn(&TopicName) -> bool) {
+        let names = self.all.iter().map(|input| &input.name);
+        self.merge.update(names.filter(|name| is_merged(&name.topic)).cloned());
+    }
+
     /// While an input waits at a barrier, asks how far the tasks of the other partitions have
     /// delivered their results (rule V10).
     pub(super) fn ask_other_tasks(
@@ -152,6 +160,16 @@ impl JobInputs {
         })
     }
 
+    /// Returns the messages that may be taken next from the merged topics.
+    pub(super) fn turns(
+        &self,
+        taken: &BTreeMap<TopicPartition, usize>,
+        replay: Option<&Replay>,
+        ctx: &TaskContext<'_>,
+    ) -> Turns {
+        self.merge.turns(taken, |name| self.end_of(name, replay), ctx)
+    }
+
     /// Chooses the input to read next. A joined table comes first, and then the input with the
     /// oldest event time. An input that has more to fetch keeps those after it waiting, but
     /// one at a barrier must not hold up its donor.
@@ -159,12 +177,16 @@ impl JobInputs {
         &self,
         pipeline: &Pipeline,
         taken: &BTreeMap<TopicPartition, usize>,
+        turns: &Turns,
         replay: Option<&Replay>,
         ctx: &TaskContext<'_>,
     ) -> Option<&TopicPartition> {
         let candidates = self.all.iter().filter_map(|input| {
             let status = ctx.input(&input.name)?;
             let next = status.page.get(taken.get(&input.name).copied().unwrap_or(0));
+            if next.is_some_and(|record| !turns.allow(&input.name, record)) {
+                return None;
+            }
             let time = pipeline.newest_time(&input.name.topic, input.name.number);
             let last = status.page.back().map(|one| one.header().offset.next());
             let offset = next.map(|one| one.header().offset).or(last).unwrap_or(status.offset);

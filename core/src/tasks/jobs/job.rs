@@ -21,15 +21,17 @@ use std::time::Duration;
 use super::definition::{JobControl, JobDefinition, JobRevision};
 use super::exchange::Exchange;
 use super::inputs::{JobInputs, shares};
+use super::merge::Turns;
 use super::messages::payload_bytes_max;
 use super::replacement::{Replacement, Stage};
 use super::reports::Reports;
 use super::routes::Routes;
 use super::rows;
 use super::upstream::{RequiredProgress, Upstream, Writers};
+use crate::broker::tombstone_copies::may_need_copies;
 use crate::cluster::access::{Actor, Allowance};
 use crate::level::CHAINS_LEVEL;
-use crate::streams::{Environment, Mode, Pipeline, Share};
+use crate::streams::{Division, Environment, Mode, Pipeline, Share};
 use crate::tasks::runtime::{TaskContext, TopicPartition};
 use crate::time::{Time, WallTime};
 use crate::wire;
@@ -126,8 +128,6 @@ impl Job {
             let newest = self.successor.as_ref().map_or(&self.definition, |(new, _)| new);
             self.actor = newest.actor(view, topic);
         }
-        self.update_inputs(ctx);
-        self.routes.on_view(&self.definition.output, ctx);
         if view.level >= CHAINS_LEVEL {
             self.find_upstreams(ctx);
             if self.successor.is_none() && ctx.get(rows::INSTALLED).is_none() {
@@ -135,6 +135,8 @@ impl Job {
                 _ = ctx.put(rows::INSTALLED, wire::encode(&(&self.definition, self.revision)));
             }
         }
+        self.update_inputs(ctx);
+        self.routes.on_view(&self.definition.output, ctx);
     }
 
     /// Runs one step. Returns the time of the next one, besides those for new input.
@@ -144,6 +146,9 @@ impl Job {
         let env = Environment::new(ctx.view, extensions).of_task(ctx.term().0);
         self.inputs.ask_other_tasks(&self.own, self.shares.0, self.revision.number, ctx);
         self.survey_upstreams(&env, ctx);
+        if !self.control.is_paused && self.failure(ctx).is_none() {
+            self.inputs.merge.survey(ctx);
+        }
         let has_worked = self.step(&env, ctx);
         self.answer_calls(&env, ctx);
         let pauses = self.exchanges().filter_map(|exchange| exchange.wakeup(now));
@@ -152,7 +157,12 @@ impl Job {
 
     pub(super) fn exchanges(&mut self) -> impl Iterator<Item = &mut Exchange> {
         let Self { inputs, routes, replacement, upstreams, .. } = self;
-        let own = [&mut inputs.exchange, &mut routes.exchange, &mut replacement.exchange];
+        let own = [
+            &mut inputs.exchange,
+            &mut inputs.merge.exchange,
+            &mut routes.exchange,
+            &mut replacement.exchange,
+        ];
         upstreams.iter_mut().map(|upstream| &mut upstream.exchange).chain(own)
     }
 
@@ -183,8 +193,12 @@ impl Job {
     }
 
     /// Whether a stream's row that was stored at this time must wait for the table (rule F4b).
-    pub(super) fn awaits_table(&self, stored: WallTime) -> bool {
+    pub(super) fn awaits_table(&self, stored: WallTime, turns: &Turns) -> bool {
         let table = self.definition.plan.joined_table();
+        if let Some(unread) = table.and_then(|table| turns.oldest(table)) {
+            // Later changes do not count, or a busy table would stop the stream.
+            return unread <= stored.max(self.definition.created);
+        }
         let Some(upstream) = self.upstreams.iter().find(|one| Some(&one.topic) == table) else {
             return false;
         };
@@ -199,6 +213,14 @@ impl Job {
         self.pipeline.result_bytes_max = payload_bytes_max(ctx.view, &self.definition.output);
         let updated = self.inputs.update(&self.definition, self.shares.0, &mut self.pipeline, ctx);
         self.input_error = updated.err().map(|error| error.to_string());
+        // A job that divides its partitions handles each message on its own.
+        let division = self.definition.plan.division(self.definition.is_table);
+        self.inputs.merge_topics(|topic| {
+            division != Division::Partitions
+                && may_need_copies(ctx.view, topic)
+                && self.upstreams.iter().all(|upstream| upstream.topic != *topic)
+                && !is_planted("job-reads-partitions-apart")
+        });
     }
 
     fn find_upstreams(&mut self, ctx: &TaskContext<'_>) {

@@ -6,6 +6,7 @@ mod exchange;
 mod incomplete;
 mod inputs;
 mod job;
+mod merge;
 mod messages;
 mod protocol;
 mod query_ceilings;

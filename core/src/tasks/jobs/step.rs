@@ -32,6 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use super::inputs::Gap;
 use super::job::Job;
+use super::merge::Turns;
 use super::messages::by_destination;
 use super::replacement::{Stage, leftover_key};
 use super::rows::{self, Write};
@@ -222,10 +223,11 @@ impl Job {
         while !self.is_step_full(&progress, env)
             && self.successor.is_none()
             && let replay = self.replacement.replay()
+            && let turns = self.inputs.turns(&progress.taken, replay, ctx)
             && let Some(name) =
-                self.inputs.next(&self.pipeline, &progress.taken, replay, ctx).cloned()
+                self.inputs.next(&self.pipeline, &progress.taken, &turns, replay, ctx).cloned()
         {
-            if !self.read(name, &mut progress, env, ctx) {
+            if !self.read(name, &turns, &mut progress, env, ctx) {
                 break;
             }
         }
@@ -289,6 +291,7 @@ impl Job {
     fn read(
         &mut self,
         name: TopicPartition,
+        turns: &Turns,
         progress: &mut StepProgress,
         env: &Environment<'_>,
         ctx: &TaskContext<'_>,
@@ -301,8 +304,8 @@ impl Job {
         let results = self.pipeline.results().len();
         let is_stream = self.definition.plan.joined_table() != Some(&name.topic);
         for record in input.page.range(before..).take(Limit::JobRunMessages.get(RUN_MESSAGES_MAX)) {
-            is_waiting = is_stream && self.awaits_table(record.header().time);
-            if is_waiting || record.header().offset >= end {
+            is_waiting = is_stream && self.awaits_table(record.header().time, turns);
+            if is_waiting || record.header().offset >= end || !turns.allow(&name, record) {
                 break;
             }
             let age = Duration::from_millis(ctx.now.wall.0.abs_diff(record.header().time.0));

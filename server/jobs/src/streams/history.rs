@@ -4,8 +4,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use sprawl_core::broker::log::Record;
 use sprawl_core::broker::origin_headers::is_for_other;
 use sprawl_core::broker::request::{FetchFrom, Request};
+use sprawl_core::broker::tombstone_copies::may_need_copies;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{NUMBER_MAX, Offset, PartitionId, TopicName};
 use sprawl_core::key_order::KeyOrder;
@@ -16,6 +18,7 @@ use sprawl_server_service::{Caller, ErrorKind, Page, ServiceError, response};
 use tokio::time::{Instant, sleep};
 
 use super::evaluator::QueryInput;
+use super::history_merge::MergedPages;
 use crate::Jobs;
 
 /// The pause before a failed read is repeated.
@@ -53,6 +56,8 @@ pub(super) struct History {
     order: KeyOrder,
     /// Whether the view showed a move in the topic when `order` was read.
     has_barriers: bool,
+    /// The messages below the cursors that wait for older ones, if the partitions are merged.
+    merged: Option<MergedPages>,
 }
 
 impl History {
@@ -62,19 +67,30 @@ impl History {
     }
 
     pub(super) fn positions(&self) -> Vec<QueryPosition> {
-        let position = |PartitionCursor { topic, partition, next, .. }: &PartitionCursor| {
-            QueryPosition { topic: topic.clone(), partition: *partition, offset: *next }
+        let position = |cursor: &PartitionCursor| QueryPosition {
+            topic: cursor.topic.clone(),
+            partition: cursor.partition,
+            offset: self.position(cursor),
         };
         self.cursors.iter().map(position).collect()
     }
 
-    /// Returns the first partition with messages before a barrier, and the end of those.
+    /// Returns the offset below which the query has had the messages of a partition.
+    fn position(&self, cursor: &PartitionCursor) -> Offset {
+        let pages = self.merged.as_ref();
+        pages.and_then(|pages| pages.first_offset(cursor.partition as usize)).unwrap_or(cursor.next)
+    }
+
+    /// Returns the first partition that has unfetched messages before a barrier and none that wait,
+    /// and the end of those messages.
     fn next_range(&self) -> Option<(usize, Offset)> {
         let done_below = |number: u32| {
-            let unread = self.cursors.get(number as usize).filter(|one| one.next < one.end);
-            unread.map_or(KeyOrder::UNLIMITED, |cursor| cursor.next)
+            let cursor = self.cursors.get(number as usize);
+            let unread = cursor.filter(|one| self.position(one) < one.end);
+            unread.map_or(KeyOrder::UNLIMITED, |cursor| self.position(cursor))
         };
-        self.cursors.iter().filter(|cursor| cursor.next < cursor.end).find_map(|cursor| {
+        let is_due = |one: &&PartitionCursor| one.next < one.end && self.position(one) == one.next;
+        self.cursors.iter().filter(is_due).find_map(|cursor| {
             let end = cursor.end.min(self.order.limit(cursor.partition, done_below));
             (cursor.next < end).then_some((cursor.partition as usize, end))
         })
@@ -85,19 +101,26 @@ impl Jobs {
     /// Starts to read a topic up to its current end.
     pub(super) async fn open_history(&self, topic: &TopicName) -> Result<History, ServiceError> {
         let cursors = self.open_cursors(topic).await?;
-        self.order_history(topic, cursors).await
+        let is_merged = may_need_copies(&self.service.view(), topic);
+        let merged = is_merged.then(|| MergedPages::new(cursors.len()));
+        let order = KeyOrder::default();
+        let mut history = History { cursors, order, has_barriers: false, merged };
+        self.order_history(topic, &mut history).await?;
+        Ok(history)
     }
 
     async fn order_history(
         &self,
         topic: &TopicName,
-        cursors: Vec<PartitionCursor>,
-    ) -> Result<History, ServiceError> {
+        history: &mut History,
+    ) -> Result<(), ServiceError> {
         let view = self.service.view();
-        let mut order = KeyOrder::default();
-        cursors.iter().for_each(|one| order.on_fetched(&view, topic, one.partition, one.end));
-        self.read_barriers(topic, &mut order).await?;
-        Ok(History { cursors, order, has_barriers: KeyOrder::applies(&view, topic) })
+        for cursor in &history.cursors {
+            history.order.on_fetched(&view, topic, cursor.partition, cursor.end);
+        }
+        self.read_barriers(topic, &mut history.order).await?;
+        history.has_barriers = KeyOrder::applies(&view, topic);
+        Ok(())
     }
 
     /// Brings a topic's key order up to date, also during a failover.
@@ -135,25 +158,48 @@ impl Jobs {
         history: &mut History,
         deadline: Instant,
     ) -> Result<Option<VecDeque<QueryInput>>, ServiceError> {
-        let Some((index, end)) = history.next_range() else { return Ok(None) };
+        let Some(topic) = history.cursors.first().map(|cursor| cursor.topic.clone()) else {
+            return Ok(None);
+        };
+        let input = |(partition, record)| QueryInput::Message(topic.clone(), partition, record);
+        while let Some((index, end)) = history.next_range() {
+            let records = self.read_range(caller, history, index, end, deadline).await?;
+            let Some(pages) = &mut history.merged else {
+                let records = records.into_iter().map(|record| (index as u32, record));
+                return Ok(Some(records.map(input).collect()));
+            };
+            pages.fill(index, records);
+        }
+        let oldest = history.merged.as_mut().map(MergedPages::take_oldest).unwrap_or_default();
+        Ok((!oldest.is_empty()).then(|| oldest.into_iter().map(input).collect()))
+    }
+
+    /// Reads the next page of the partition with this index, up to `end`.
+    async fn read_range(
+        &self,
+        caller: &Caller,
+        history: &mut History,
+        index: usize,
+        end: Offset,
+        deadline: Instant,
+    ) -> Result<Vec<Record>, ServiceError> {
         let cursor = &mut history.cursors[index];
-        let count_max = (end.0 - cursor.next.0).min(MESSAGES_MAX as u64) as usize;
+        let page_size = history.merged.as_ref().map_or(MESSAGES_MAX, |it| it.count_max(index));
+        let count_max = (end.0 - cursor.next.0).min(page_size as u64) as usize;
         let page =
             self.read_page(caller, cursor, count_max, Duration::ZERO, Some(deadline)).await?;
         if page.next <= cursor.next {
             cursor.end = cursor.next;
-            return Ok(Some(VecDeque::new()));
+            return Ok(Vec::new());
         }
         if !history.has_barriers && KeyOrder::applies(&self.service.view(), &cursor.topic) {
             // The view was too old to show a move, so the page may span a barrier.
             let topic = cursor.topic.clone();
-            *history = self.order_history(&topic, history.cursors.clone()).await?;
-            return Ok(Some(VecDeque::new()));
+            self.order_history(&topic, history).await?;
+            return Ok(Vec::new());
         }
         cursor.next = page.next.min(end);
-        let records = page.records.into_iter().filter(|one| one.header().offset < end);
-        let input = |record| QueryInput::Message(cursor.topic.clone(), cursor.partition, record);
-        Ok(Some(records.map(input).collect()))
+        Ok(page.records.into_iter().filter(|one| one.header().offset < end).collect())
     }
 
     /// Reads the messages at a cursor. Waits for the caller's quota, but not beyond `deadline`.

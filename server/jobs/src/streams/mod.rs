@@ -17,6 +17,7 @@ mod extensions;
 pub(crate) mod former_writers;
 mod functions;
 mod history;
+mod history_merge;
 mod job;
 mod job_control;
 mod job_creation;

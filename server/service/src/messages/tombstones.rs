@@ -6,13 +6,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use sprawl_core::broker::command::{
     AppendBatch, CommandResponse, PartitionContents, RangeResponse,
 };
 use sprawl_core::broker::log::{ExtendedMessage, PublishRequest};
 use sprawl_core::broker::request::{FetchFrom, Request};
-use sprawl_core::broker::tombstone_copies::{may_need_copies, redundant_id};
+use sprawl_core::broker::tombstone_copies::{copy_id, may_need_copies};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, PartitionId, Source, TopicName};
@@ -22,7 +23,7 @@ use sprawl_core::stray_keys::{self, StrayKeys};
 use tokio::time::timeout;
 
 use crate::groups::commands::CONCURRENT_COMMANDS_MAX;
-use crate::response::{self, StoredAt};
+use crate::response::{self, Page, StoredAt};
 use crate::{MESSAGES_MAX, Service, ServiceError};
 
 /// The most stray keys that a node remembers, at about 32 bytes each.
@@ -82,7 +83,7 @@ impl Service {
             let topic = &publish.topic;
             // The publish may find a topic that this view lacks.
             if (may_need_copies(&view, topic) || !view.topics.contains_key(topic))
-                && let Some(copy) = stray_keys::tombstone_copy(publish)
+                && let Some(copy) = stray_keys::tombstone_copy(publish, self.cluster_time())
             {
                 let source = publish.source.client();
                 tombstones.push(Tombstone { index, topic: topic.clone(), source, copy });
@@ -146,15 +147,17 @@ impl Service {
             order.on_fetched(&self.view(), topic, result.partition, result.end);
         }
         self.sync_key_order(topic, &mut order).await?;
+        let newest_values = self.values_after_tombstones(topic, tombstones, &results).await?;
         for SearchResult { partition, values, .. } in results {
             for chunk in values.chunks(APPEND_COPIES_MAX) {
                 let mut messages = Vec::new();
                 for &(index, offset) in chunk {
                     let (tombstone, stored) = &tombstones[index];
                     let mut copy = tombstone.copy.clone();
-                    if stray_keys::is_ordered((partition, offset), *stored, &order) {
-                        copy.id = Some(redundant_id(&self.generate_id()));
-                    }
+                    let newest = copy.key.as_ref().and_then(|key| newest_values.get(key));
+                    let is_redundant = newest.is_some_and(|offset| *offset > stored.1)
+                        || stray_keys::is_ordered((partition, offset), *stored, &order);
+                    copy.id = Some(copy_id(&self.generate_id(), is_redundant));
                     messages.push(copy);
                 }
                 let batch = AppendBatch {
@@ -168,6 +171,41 @@ impl Service {
             }
         }
         Ok(())
+    }
+
+    /// Returns the offset of the newest value of each key that its own partition has after the
+    /// first tombstone that needs a copy.
+    async fn values_after_tombstones(
+        &self,
+        topic: &TopicName,
+        tombstones: &[StoredTombstone],
+        results: &[SearchResult],
+    ) -> Result<BTreeMap<Bytes, Offset>, ServiceError> {
+        let mut starts = BTreeMap::new();
+        let mut homes = BTreeMap::new();
+        for &(index, _) in results.iter().flat_map(|result| &result.values) {
+            let (tombstone, (home, offset)) = &tombstones[index];
+            let start = starts.entry(*home).or_insert(offset.next());
+            *start = offset.next().min(*start);
+            homes.extend(tombstone.copy.key.clone().map(|key| (key, *home)));
+        }
+        let mut values = BTreeMap::new();
+        for SearchResult { partition, end, .. } in results {
+            let mut next = starts.get(partition).copied().unwrap_or(*end);
+            while next < *end {
+                let page = self.read_keys_from(topic, *partition, next).await?;
+                for record in &page.records {
+                    if let Some(found) = record.key()?
+                        && !found.is_tombstone
+                        && homes.get(&found.key) == Some(partition)
+                    {
+                        values.insert(found.key, record.header().offset);
+                    }
+                }
+                next = page.next;
+            }
+        }
+        Ok(values)
     }
 
     /// Looks in one partition for the keys of the tombstones that are stored elsewhere.
@@ -194,14 +232,7 @@ impl Service {
         cached.keys.prepare(&self.view(), topic, &contents);
         cached.recount();
         while let Some(offset) = cached.keys.unread(contents.end) {
-            let request = Request::Fetch {
-                topic: topic.clone(),
-                partition,
-                from: FetchFrom::Offset(offset),
-                count_max: MESSAGES_MAX,
-                wait: READ_WAIT,
-            };
-            let page = response::fetched(self.read_from_leader(request, READ_WAIT).await)?;
+            let page = self.read_keys_from(topic, partition, offset).await?;
             cached.keys.on_page(partition, &page.records, page.next)?;
             cached.recount();
         }
@@ -215,6 +246,22 @@ impl Service {
             }
         }
         Ok(result)
+    }
+
+    async fn read_keys_from(
+        &self,
+        topic: &TopicName,
+        partition: u32,
+        offset: Offset,
+    ) -> Result<Page, ServiceError> {
+        let request = Request::Fetch {
+            topic: topic.clone(),
+            partition,
+            from: FetchFrom::Offset(offset),
+            count_max: MESSAGES_MAX,
+            wait: READ_WAIT,
+        };
+        response::fetched(self.read_from_leader(request, READ_WAIT).await)
     }
 
     async fn partition_contents(

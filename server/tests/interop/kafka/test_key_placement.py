@@ -4,7 +4,7 @@ import json
 
 import pytest
 from confluent_kafka.admin import NewPartitions
-from nodes import Node
+from nodes import Node, wait_for
 
 from clients import admin, deliver, producer, read_all, result
 
@@ -54,3 +54,33 @@ def test_tombstones_remove_keys_that_the_default_partitioner_has_placed(
     assert set(newest) == set(placed.items()) | set(deleted.items()), "no needless tombstones"
     rows = node.call("POST", "/sql", {"sql": f'SELECT COUNT(*) AS n FROM "{name}"'})["rows"]
     assert rows == [{"n": 20}]
+
+
+@pytest.mark.parametrize("deletion", ["none", "earlier request", "same request"])
+def test_sql_takes_the_newest_value_of_a_key_in_two_partitions(
+    node: Node, name: str, deletion: str
+) -> None:
+    def create_table(suffix: str) -> str:
+        table = f"{name}-{suffix}"
+        node.call("POST", "/sql", {"sql": f'CREATE TABLE "{table}" AS SELECT id FROM "{name}"'})
+        return table
+
+    def counts(source: str) -> list[dict[str, int]]:
+        query = f"""SELECT COUNT(*) AS n FROM "{source}" WHERE id = 'new'"""
+        return node.call("POST", "/sql", {"sql": query})["rows"]
+
+    node.call("PUT", f"/topics/{name}", {"partitions": 4, "compaction": True})
+    tables = [create_table("before")]
+    produce(node, name)
+    batch = [{"topic": name, "key": key, "payload": '{"id":"new"}'} for key in KEYS]
+    if deletion == "earlier request":
+        publish(node, name, KEYS, "")
+    elif deletion == "same request":
+        batch = [{"topic": name, "key": key, "payload": ""} for key in KEYS] + batch
+    node.call("POST", "/publish/batch", batch)
+
+    expected = [{"n": len(KEYS)}]
+    assert counts(name) == expected
+    tables.append(create_table("after"))
+    for table in tables:
+        wait_for(f"the new values in {table}", lambda table=table: counts(table) == expected)

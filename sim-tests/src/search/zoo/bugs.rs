@@ -915,6 +915,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     job("session-window-end-moves-back", "–", "JobMatchesBatch"),
     // A right row of an interval join expires by the formula for left rows.
     job("right-join-row-expires-by-upper", "–", "JobMatchesBatch"),
+    // A job reads the partitions of a compacted topic in the order in which their pages arrive.
+    job("job-reads-partitions-apart", "F4c", "JobMatchesBatch"),
     // A job passes trimmed messages without failing.
     job("job-skips-lost-input", "F2f", "JobReportsLoss"),
     // A task rebuilds its state at every replacement.

@@ -23,7 +23,7 @@ use sprawl_core::small_limits::Limit;
 use sprawl_core::streams::{Extensions, NoExtensions};
 use sprawl_core::tasks::jobs::JOB_PREFIX;
 
-use self::input::{Message, Side};
+use self::input::{Body, Message, Side};
 use self::query::Query;
 use self::restatement::Restatement;
 use self::run::Run;
@@ -58,6 +58,9 @@ pub(super) struct JobPlan {
     /// Whether the errors topic is outside `_dead`, and so must not get the rows.
     #[serde(default)]
     hides_errors: bool,
+    /// Whether the input is compacted, and each key begins with a value in the other partition.
+    #[serde(default)]
+    has_stray_values: bool,
     created_at_ms: u64,
     replaced_at_ms: Option<u64>,
     /// The side that reaches the job through another job.
@@ -101,6 +104,20 @@ impl JobPlan {
         self.copied.is_none() && !self.query.is_timed()
     }
 
+    /// Whether the results and the checks depend only on the newest message of each key.
+    fn can_have_stray_values(&self) -> bool {
+        let query = &self.query;
+        self.partitions == 2
+            && self.can_be_restated()
+            && self.restatement.is_none()
+            && query.is_table
+            && query.left_changes
+            && query.trap.is_none()
+            && !query.is_timed()
+            && !query.has_join()
+            && self.messages.iter().all(|message| message.body != Body::Undecodable)
+    }
+
     fn errors_topic(&self) -> &'static str {
         if self.hides_errors { "errors" } else { "_dead.errors" }
     }
@@ -115,6 +132,7 @@ impl Workload for JobPlan {
         "refused rebuild",
         "replacement that keeps the state",
         "run with late rows",
+        "run with stray values",
     ];
     const PARTS: ShrinkableParts = ShrinkableParts {
         lists: &[
@@ -153,6 +171,9 @@ impl Workload for JobPlan {
         }
         if self.restatement.is_some() && !self.can_be_restated() {
             bail!("a plan with a restatement takes no copy, no replacement and no trim");
+        }
+        if self.has_stray_values && !self.can_have_stray_values() {
+            bail!("a plan with stray values takes two partitions and a plain table over changes");
         }
         if self.hides_errors && !self.can_hide_errors() {
             bail!("a plan that hides its errors takes no copy and no event time");

@@ -29,10 +29,10 @@ pub(super) struct Page {
 pub(super) async fn append(
     cluster: &Cluster,
     lane: Lane,
-    sequence: u64,
+    (writer, sequence): (&str, u64),
     messages: &[&Message],
 ) -> Offset {
-    let id = "publisher".parse().expect("a valid producer id");
+    let id = writer.parse().expect("a valid producer id");
     let command = Command::Append(AppendBatch {
         source: Source(1),
         messages: messages.iter().map(|message| message.encode()).collect(),

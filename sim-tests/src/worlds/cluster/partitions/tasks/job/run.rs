@@ -1,7 +1,7 @@
 //! The course of a run: publishing, creating and replacing the job, and reading its results.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::{join_all, join3};
@@ -20,6 +20,8 @@ use super::trim::Missed;
 use super::{Cluster, JobPlan, Ttl, Verdict, topic};
 
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(1_500);
+/// The pause after the stray values, which exceeds the differences between the nodes' clocks.
+const STRAY_VALUE_AGE: Duration = Duration::from_secs(1);
 /// The most that a task's counters take, which is less than they do with one more row.
 const EMPTY_STATE_BYTES: u64 = 130;
 /// The key of the first row that closes windows. No generated row has it.
@@ -50,7 +52,11 @@ impl Run {
     pub(super) async fn check(mut self) -> Verdict {
         let query = self.plan.query.clone();
         for &side in query.sides() {
-            let config = TopicConfig { partitions: self.plan.partitions, ..TopicConfig::default() };
+            let config = TopicConfig {
+                partitions: self.plan.partitions,
+                compaction: self.plan.has_stray_values,
+                ..TopicConfig::default()
+            };
             self.cluster.commit(Change::CreateTopic { name: topic(side.topic()), config }).await;
             if query.is_timed() {
                 for key in END_KEY..END_KEY + self.plan.partitions {
@@ -59,6 +65,9 @@ impl Run {
             }
         }
         self.plan.check_one_off(&self.cluster.view())?;
+        if self.plan.has_stray_values {
+            self.publish_stray_values().await;
+        }
         // Unless a change of the table revises the results, they would depend on its timing.
         if query.joins_table() && (!query.left_changes || query.is_timed()) {
             let table = self.plan.messages.iter_mut().filter(|one| one.side == Side::Right);
@@ -93,6 +102,25 @@ impl Run {
         join_all(sides.iter().flat_map(lanes).map(|lane| self.publish_lane(lane))).await;
     }
 
+    /// Gives each key a value in the partition that is not its own. No check knows of these values,
+    /// so each must be replaced by the key's later messages (rule F4c).
+    async fn publish_stray_values(&self) {
+        let keys: BTreeSet<u32> = self.plan.messages.iter().map(|message| message.key).collect();
+        let body = Body::Row(Row { k: Some(0), v: Some(1), ..Row::default() });
+        let stray = |&key| Message { id: -1, at_ms: 0, side: Side::Left, key, body: body.clone() };
+        let strays: Vec<Message> = keys.iter().map(stray).collect();
+        for partition in 0..self.plan.partitions {
+            let lane = (Side::Left, partition);
+            let foreign: Vec<&Message> =
+                strays.iter().filter(|one| one.lane(self.plan.partitions) != lane).collect();
+            if !foreign.is_empty() {
+                append(&self.cluster, lane, ("stray", 0), &foreign).await;
+            }
+        }
+        self.cluster.count("run with stray values");
+        self.cluster.sleep(STRAY_VALUE_AGE).await;
+    }
+
     /// Appends the messages that a partition lacks, each burst at its time.
     async fn publish_lane(&self, lane: Lane) {
         let own = self.plan.messages.iter().filter(|one| one.lane(self.plan.partitions) == lane);
@@ -102,7 +130,7 @@ impl Run {
         let mut sequence = (stored.len() + missed.count()) as u64;
         for burst in new.chunk_by(|one, next| one.at_ms == next.at_ms) {
             self.sleep_until(burst[0].at_ms).await;
-            let first = append(&self.cluster, lane, sequence, burst).await;
+            let first = append(&self.cluster, lane, ("publisher", sequence), burst).await;
             sequence += burst.len() as u64;
             for (message, offset) in burst.iter().zip(first.0..) {
                 self.cluster.log(|| format!("has published {}", serde_json::json!(message)));
@@ -139,7 +167,8 @@ impl Run {
         plan.install(plan.statement(query), 0, cluster).await?;
         plan.resume_copy(cluster).await;
         // In any other table, the input positions alone do not decide the rows.
-        let is_direct = plan.tasks == 1 && plan.copied.is_none() && !query.has_join();
+        let is_direct =
+            plan.tasks == 1 && plan.copied.is_none() && !query.has_join() && !plan.has_stray_values;
         let mut lookups = Vec::new();
         while query.is_table && is_direct && !query.is_timed() && !cluster.is_healed() {
             lookups.push(scan(cluster, 0, Vec::new(), u32::MAX).await);

@@ -48,6 +48,7 @@ pub(super) fn sample_plan(rng: &mut SimRng) -> JobPlan {
         omits_grace: false,
         has_former_retention: false,
         hides_errors: false,
+        has_stray_values: false,
         created_at_ms: rng.pick(&[0, 0, 0, 4_000]),
         replaced_at_ms,
         copied,
@@ -82,6 +83,13 @@ pub(super) fn sample_plan(rng: &mut SimRng) -> JobPlan {
     }
     plan.has_former_retention = rng.percent(70);
     plan.hides_errors = plan.can_hide_errors() && rng.percent(50);
+    if rng.percent(50) {
+        let mut stray = JobPlan { partitions: 2, has_stray_values: true, ..plan.clone() };
+        stray.messages.retain(|message| message.body != Body::Undecodable);
+        if stray.can_have_stray_values() {
+            return stray;
+        }
+    }
     plan
 }
 

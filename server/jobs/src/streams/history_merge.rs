@@ -1,0 +1,65 @@
+//! The fetched messages of a compacted topic that a query has not had yet. Queries read such a
+//! topic in the order of storing, as jobs do (rule F4c).
+
+use std::collections::{BTreeSet, VecDeque};
+
+use sprawl_core::broker::log::Record;
+use sprawl_core::ids::Offset;
+use sprawl_core::small_limits::Limit;
+use sprawl_server_service::messages::fetch::MESSAGES_MAX;
+
+/// The bytes that the pages of all partitions aim at together.
+const PAGES_BYTES: usize = 16 << 20;
+
+/// One page for each partition, by the partition's number.
+pub(super) struct MergedPages(Vec<BufferedPage>);
+
+#[derive(Clone)]
+struct BufferedPage {
+    records: VecDeque<Record>,
+    /// The number of messages to fetch next, judging by the sizes of the previous ones.
+    count_max: usize,
+}
+
+impl MergedPages {
+    pub(super) fn new(partitions: usize) -> Self {
+        Self(vec![BufferedPage { records: VecDeque::new(), count_max: 1 }; partitions])
+    }
+
+    /// The offset of a partition's first buffered message.
+    pub(super) fn first_offset(&self, partition: usize) -> Option<Offset> {
+        self.0[partition].records.front().map(|record| record.header().offset)
+    }
+
+    pub(super) fn count_max(&self, partition: usize) -> usize {
+        self.0[partition].count_max
+    }
+
+    /// Stores the next page of a partition that has no buffered message.
+    pub(super) fn fill(&mut self, partition: usize, records: Vec<Record>) {
+        let bytes: usize = records.iter().map(Record::len).sum();
+        let share = Limit::LiveQueryPageBytes.applied_to(bytes, PAGES_BYTES / self.0.len());
+        let page = &mut self.0[partition];
+        if let Some(count) = (share * records.len()).checked_div(bytes) {
+            page.count_max = count.clamp(1, MESSAGES_MAX);
+        }
+        page.records = records.into();
+    }
+
+    /// Takes the oldest messages with their partitions, until a page runs out. The next page of
+    /// that partition may begin with a message that is older than the rest.
+    pub(super) fn take_oldest(&mut self) -> Vec<(u32, Record)> {
+        let mut fronts = BTreeSet::new();
+        for (partition, page) in self.0.iter().enumerate() {
+            fronts.extend(page.records.front().map(|record| (record.header().time, partition)));
+        }
+        let mut taken = Vec::new();
+        while let Some((_, partition)) = fronts.pop_first() {
+            let records = &mut self.0[partition].records;
+            taken.extend(records.pop_front().map(|record| (partition as u32, record)));
+            let Some(next) = records.front() else { break };
+            fronts.insert((next.header().time, partition));
+        }
+        taken
+    }
+}
