@@ -181,6 +181,9 @@ def test_subjects_need_grants_on_their_topics(tmp_path):
         hidden = {"name": "h", "subject": "hidden-value", "version": 1}
         assert send("GET", "subjects", headers={}) == 401
         assert send("POST", "subjects/orders-value/versions", SCHEMA)["id"] == 1
+        assert send("POST", "subjects/lib%2Fmoney.json/versions", SCHEMA) == 403
+        grants.append({"actions": ["consume"], "topics": ["_schemas.lib.>"]})
+        node.call("PUT", "/auth/roles/writer", {"grants": grants})
         assert send("POST", "subjects/lib%2Fmoney.json/versions", SCHEMA)["id"] == 1
         assert send("GET", "subjects") == ["lib/money.json", "orders-value"]
         assert send("GET", "schemas/ids/1/subjects") == ["lib/money.json", "orders-value"]

@@ -119,10 +119,10 @@ def test_decoding_needs_the_right_to_read_the_schema(node, red, blue):
         query = f"SELECT * FROM {name}.raw"
         status, rows = team.send("POST", "/sql", {"sql": query})
         assert (status, "salary" in rows) == (200, team is blue), rows
-        job = f"CREATE STREAM {name}.copy WITH (errors_topic = '{name}.bad') AS {query}"
+        job = f"CREATE STREAM {name}.copy WITH (errors_topic = '_dead.{name}.bad') AS {query}"
         status, answer = team.send("POST", "/sql", {"sql": job})
         assert status < 300, answer
-        assert expected in str(read(node, "blue.copy" if team is blue else "red.bad", 1))
+        assert expected in str(read(node, "blue.copy" if team is blue else "_dead.red.bad", 1))
 
 
 def test_consumer_deserializes_under_every_naming_strategy(node, blue):

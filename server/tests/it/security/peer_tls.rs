@@ -296,7 +296,7 @@ mod multi_node {
         });
 
         nodes.kill(0);
-        nodes.start_bare(0, &[]);
+        nodes.start_bare(0, &["--no-authentication"]);
         nodes.wait_for("one cluster", |status| all_healthy(status, 2));
         assert_eq!(nodes.nodes[1].take().expect("the node runs").stop().code(), Some(0));
         assert!(startup_error(&nodes.data(1), &[token]).contains(expected));
