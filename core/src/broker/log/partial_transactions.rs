@@ -33,8 +33,8 @@ use crate::ids::{Offset, PartitionId, ProducerId};
 use crate::time::WallTime;
 use crate::zoo::is_planted;
 
-/// What the restored log of one partition has of each producer's transactions. The default is that
-/// of a partition that has archived nothing.
+/// The parts of each producer's transactions in the restored log of one partition. The default is
+/// that of a partition that has archived nothing.
 #[derive(Debug, Default)]
 pub struct RestoredTransactions {
     /// The time at which the restored log ends.

@@ -29,7 +29,7 @@ use crate::cluster::remote::RemotePartition;
 use crate::ids::{EntryIndex, ProducerId};
 use crate::time::WallTime;
 
-/// How far back a scan searches for a producer while it has found none of its entries. This is the
+/// The time span in which a scan searches for a producer's newest entry. This is the
 /// default maximum transaction timeout. Without a limit, a producer that started after the end
 /// would make the scan read the whole log.
 pub(super) const LOOKBACK_MILLIS: u64 = 15 * 60_000;

@@ -12,8 +12,8 @@ const SETTING: &str = "access.authentication";
 const AUDIT_TOPIC: &str = "_audit";
 
 impl View {
-    /// Returns whether clients of this cluster have had to authenticate, and nobody has turned that
-    /// off since.
+    /// Returns whether clients of this cluster have had to authenticate, and no node has turned
+    /// that off since.
     #[must_use]
     pub fn requires_authentication(&self) -> bool {
         if self.level < SAFE_DEFAULTS_LEVEL {

@@ -5,7 +5,7 @@
 //! Reading such a topic takes a grant that spells out `_dead`. Any other errors topic gets a row's
 //! reason and position, but not its message or the text of its error, which may quote values.
 //!
-//! *Without it:* whoever may read `public.>` gets the columns that a job leaves out of
+//! *Without it:* a reader of `public.>` gets the columns that a job leaves out of
 //! `public.people`, from `public.people.errors`.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! What CREATE OR REPLACE does to a job's state, decided before the new definition is stored.
+//! The effect of CREATE OR REPLACE on a job's state, decided before the new definition is stored.
 //!
 //! # F5c. A replacement keeps the state that the new plan would build too
 //!
@@ -35,7 +35,7 @@ pub enum Succession {
     Rebuilds,
 }
 
-/// What is left of one partition of a source.
+/// The retained messages of one partition of a source.
 #[derive(Clone, Debug)]
 pub struct RetainedInput {
     /// The topic.

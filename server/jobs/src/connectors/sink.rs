@@ -175,7 +175,7 @@ impl<'a> Sink<'a> {
         };
         self.held.extend(input.is_held.then_some(number));
         if input.originals.is_empty() && end.is_none() {
-            // The offsets hold no message for now: they are delayed, expired, aborted, compacted
+            // The offsets hold no message to write: they are delayed, expired, aborted, compacted
             // or meant for another consumer.
             self.positions = input.completed(&self.positions);
             return store.commit(self.positions.encode(), Output::default()).await;

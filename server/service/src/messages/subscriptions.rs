@@ -75,7 +75,7 @@ impl Service {
         let NewSubscription { id, topics, is_generated } = subscription;
         let mut delivery = settings.validate()?;
         if is_generated {
-            // A client that restarts gets another id, and nobody would delete this subscription.
+            // A client that restarts gets another id, so this subscription would stay for ever.
             delivery.expires = delivery.expires.or(Some(EXPIRES_TEMPORARY));
         }
         let mut authorized = Vec::new();

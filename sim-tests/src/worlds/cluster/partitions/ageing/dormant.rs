@@ -1,4 +1,4 @@
-//! Tables that never change and subscriptions that nobody reads, all with default settings. They
+//! Tables that never change and subscriptions without consumers, all with default settings. They
 //! must outlast the run (NothingExpiresByDefault), also if an earlier release created them.
 
 use std::time::Duration;
