@@ -61,12 +61,12 @@ def node(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def red(node):
-    return Team(node, "red")
+    return Team(node, "red", "_dead.sql.red")
 
 
 @pytest.fixture(scope="module")
 def blue(node):
-    return Team(node, "blue", "_schemas.com.blue.>", "_schemas.common.>")
+    return Team(node, "blue", "_dead.sql.blue", "_schemas.com.blue.>", "_schemas.common.>")
 
 
 def test_denial_does_not_name_the_hidden_topics_of_a_job(node: Node, red: Team) -> None:
@@ -119,10 +119,10 @@ def test_decoding_needs_the_right_to_read_the_schema(node, red, blue):
         query = f"SELECT * FROM {name}.raw"
         status, rows = team.send("POST", "/sql", {"sql": query})
         assert (status, "salary" in rows) == (200, team is blue), rows
-        job = f"CREATE STREAM {name}.copy WITH (errors_topic = '_dead.{name}.bad') AS {query}"
+        job = f"CREATE STREAM {name}.copy WITH (errors_topic = '_dead.sql.{name}') AS {query}"
         status, answer = team.send("POST", "/sql", {"sql": job})
         assert status < 300, answer
-        assert expected in str(read(node, "blue.copy" if team is blue else "_dead.red.bad", 1))
+        assert expected in str(read(node, "blue.copy" if team is blue else "_dead.sql.red", 1))
 
 
 def test_consumer_deserializes_under_every_naming_strategy(node, blue):
@@ -194,7 +194,7 @@ def test_silent_connections_leave_a_reserve_for_other_addresses(tmp_path):
     port = reserve_port()
     flags = [*AUTHENTICATION, "--mqtt-max-connections=16", f"--mqtt-port={port}"]
     with Node(tmp_path, flags) as node, ExitStack() as stack:
-        blue = Team(node, "blue")
+        blue = Team(node, "blue", "_dead.sql.blue")
         for _ in range(20):
             stack.enter_context(socket.create_connection(("127.0.0.1", port), 30, ("127.0.0.2", 0)))
         assert connect(blue, port, stack) == 0
@@ -212,10 +212,10 @@ def test_fixed_pools_keep_a_reserve_only_for_a_second_team(tmp_path):
     port = reserve_port()
     limits = ["--max-topics=8", "--max-subscriptions=2", "--mqtt-max-connections=2"]
     with Node(tmp_path, [*AUTHENTICATION, *limits, f"--mqtt-port={port}"]) as node:
-        red = Team(node, "red")
+        red = Team(node, "red", "_dead.sql.red")
         assert [subscribe(red, f"red.{n}", "red.0") for n in range(3)] == [200, 200, 409]
         red.send("DELETE", "/subscriptions/red.1")
-        blue = Team(node, "blue")
+        blue = Team(node, "blue", "_dead.sql.blue")
         assert [subscribe(red, f"red.{n}", "red.0") for n in range(2)] == [200, 429]
         assert subscribe(blue, "blue.0", "blue.0") == 200
         with ExitStack() as stack:
