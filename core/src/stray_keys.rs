@@ -12,7 +12,8 @@
 //! deletion of the key's next value.
 //!
 //! The node finds the keys by reading each partition once, and then its new messages before each
-//! deletion. It skips a partition without Kafka records, unless the topic has grown.
+//! deletion. It skips a partition without Kafka records, unless the topic has grown. A partition
+//! that an open transaction keeps it from reading to the end gets a redundant copy in any case.
 //!
 //! No barrier puts a copy before the key's next value, so readers skip it where they can. Jobs and
 //! queries always do (rule F4c). Subscriptions and sinks skip a *redundant* copy: one whose stray

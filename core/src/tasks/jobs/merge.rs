@@ -114,26 +114,36 @@ impl Merge {
         ctx: &TaskContext<'_>,
     ) -> Option<Turn> {
         let mut fronts = Vec::new();
+        let mut oldest_held = WallTime(u64::MAX);
         let mut has_empty_input = false;
         let mut has_unfetched_messages = false;
         for name in inputs {
             let Some(input) = ctx.input(name) else { continue };
             let next = input.page.get(taken.get(name).copied().unwrap_or(0));
             let last = input.page.back().map(|record| record.header().offset.next());
-            let offset = next.map(|record| record.header().offset).or(last);
+            let offset = next.or(input.held).map(|record| record.header().offset).or(last);
             if offset.unwrap_or(input.offset) >= end_of(name) {
                 continue;
             }
             if let Some(record) = next {
-                fronts.push((record.header().time, name));
-            } else if !ctx.is_input_held(name) {
-                // An input at a barrier is left out, because it must not hold up its donor.
+                fronts.push((record.header().time, name, record.header().offset));
+            } else if let Some(record) = input.held {
+                oldest_held = oldest_held.min(record.header().time);
+            } else {
                 has_empty_input = true;
                 has_unfetched_messages |= !self.is_fetched_to_end(name, &input);
             }
         }
         fronts.sort_unstable();
-        let &(oldest, name) = fronts.first()?;
+        let &(oldest, name, _) = fronts.first()?;
+        if oldest_held < oldest {
+            // Only the messages that a barrier waits for may go first. They can look newer than
+            // those behind it, if the leaders' clocks differ.
+            let ceded = fronts.iter().find(|(_, name, at)| *at < ctx.input_ceded_below(name));
+            let below = ceded.map_or(Offset(0), |(_, name, _)| ctx.input_ceded_below(name));
+            let partition = ceded.map_or(name.number, |(_, name, _)| name.number);
+            return Some(Turn { partition, oldest: oldest_held, until: WallTime(u64::MAX), below });
+        }
         let below = if has_unfetched_messages {
             Offset(0)
         } else if has_empty_input {
@@ -141,7 +151,7 @@ impl Merge {
         } else {
             Offset(u64::MAX)
         };
-        let until = fronts.get(1).map_or(WallTime(u64::MAX), |(time, _)| *time);
+        let until = fronts.get(1).map_or(oldest_held, |(time, ..)| oldest_held.min(*time));
         Some(Turn { partition: name.number, oldest, until, below })
     }
 

@@ -273,6 +273,11 @@ impl TaskContext<'_> {
         self.state.inputs.is_held(input)
     }
 
+    /// The offset below which another input may wait for the messages of this one (rule V10).
+    pub(in crate::tasks) fn input_ceded_below(&self, input: &TopicPartition) -> Offset {
+        self.state.inputs.order.ceded_below(input)
+    }
+
     /// Whether a recent fetch has shown that a task that reads in bulk has had all of an input.
     pub(in crate::tasks) fn is_input_caught_up(&self, input: &TopicPartition) -> bool {
         self.state.inputs.is_caught_up(input, self.now.since_start)

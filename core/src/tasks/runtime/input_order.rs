@@ -38,6 +38,12 @@ impl InputOrder {
         order.limit(*number, done_below)
     }
 
+    /// Returns the offset below which a barrier may wait for the messages of an input.
+    pub(super) fn ceded_below(&self, input: &TopicPartition) -> Offset {
+        let order = self.topics.get(&input.topic);
+        order.map(|order| order.ceded_below(input.number)).unwrap_or_default()
+    }
+
     /// Starts again, because a partition was replaced.
     pub(super) fn forget(&mut self) {
         *self = Self { generation: self.generation + 1, ..Self::default() };

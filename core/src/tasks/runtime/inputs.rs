@@ -88,6 +88,8 @@ struct Input {
 pub struct InputStatus<'a> {
     /// The fetched messages that the task has not taken.
     pub page: &'a VecDeque<Record>,
+    /// The first message after the page, if it waits for earlier messages of its key (rule V10).
+    pub held: Option<&'a Record>,
     /// The number of offsets before the page that were trimmed before the task read them.
     pub lost: u64,
     /// Whether the partition has replaced one that the task had read. It is read from its start.
@@ -213,6 +215,7 @@ impl Inputs {
         let input = self.all.get(name)?;
         Some(InputStatus {
             page: &input.page,
+            held: input.held.front(),
             lost: input.lost,
             is_recreated: input.is_recreated && input.partition.is_some(),
             offset: input.offset(),

@@ -81,19 +81,31 @@ impl History {
         pages.and_then(|pages| pages.first_offset(cursor.partition as usize)).unwrap_or(cursor.next)
     }
 
-    /// Returns the first partition that has unfetched messages before a barrier and none that wait,
-    /// and the end of those messages.
-    fn next_range(&self) -> Option<(usize, Offset)> {
+    /// Returns the offset from which the messages of a partition wait at a barrier.
+    fn limit(&self, cursor: &PartitionCursor) -> Offset {
         let done_below = |number: u32| {
-            let cursor = self.cursors.get(number as usize);
-            let unread = cursor.filter(|one| self.position(one) < one.end);
-            unread.map_or(KeyOrder::UNLIMITED, |cursor| self.position(cursor))
+            let donor = self.cursors.get(number as usize);
+            let unread = donor.filter(|one| self.position(one) < one.end);
+            unread.map_or(KeyOrder::UNLIMITED, |donor| self.position(donor))
         };
+        self.order.limit(cursor.partition, done_below)
+    }
+
+    /// Returns the first partition to fetch from, and the end of the messages to fetch. Merged
+    /// partitions are fetched beyond their barriers, to learn the times of those messages.
+    fn next_range(&self) -> Option<(usize, Offset)> {
         let is_due = |one: &&PartitionCursor| one.next < one.end && self.position(one) == one.next;
         self.cursors.iter().filter(is_due).find_map(|cursor| {
-            let end = cursor.end.min(self.order.limit(cursor.partition, done_below));
+            let limit = if self.merged.is_some() { cursor.end } else { self.limit(cursor) };
+            let end = cursor.end.min(limit);
             (cursor.next < end).then_some((cursor.partition as usize, end))
         })
+    }
+
+    /// Takes the oldest fetched messages of merged partitions.
+    fn take_oldest(&mut self) -> Vec<(u32, Record)> {
+        let limits: Vec<Offset> = self.cursors.iter().map(|cursor| self.limit(cursor)).collect();
+        self.merged.as_mut().map(|pages| pages.take_oldest(&limits)).unwrap_or_default()
     }
 }
 
@@ -170,7 +182,7 @@ impl Jobs {
             };
             pages.fill(index, records);
         }
-        let oldest = history.merged.as_mut().map(MergedPages::take_oldest).unwrap_or_default();
+        let oldest = history.take_oldest();
         Ok((!oldest.is_empty()).then(|| oldest.into_iter().map(input).collect()))
     }
 

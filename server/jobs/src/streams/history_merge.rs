@@ -46,15 +46,28 @@ impl MergedPages {
         page.records = records.into();
     }
 
-    /// Takes the oldest messages with their partitions, until a page runs out. The next page of
-    /// that partition may begin with a message that is older than the rest.
-    pub(super) fn take_oldest(&mut self) -> Vec<(u32, Record)> {
+    /// Takes the oldest messages with their partitions. `limits` has the offset from which the
+    /// messages of each partition wait at a barrier.
+    ///
+    /// Stops when a page runs out, because the next one may begin with an older message than the
+    /// others. Also stops at a barrier, which the taken messages may have opened.
+    pub(super) fn take_oldest(&mut self, limits: &[Offset]) -> Vec<(u32, Record)> {
         let mut fronts = BTreeSet::new();
         for (partition, page) in self.0.iter().enumerate() {
             fronts.extend(page.records.front().map(|record| (record.header().time, partition)));
         }
         let mut taken = Vec::new();
         while let Some((_, partition)) = fronts.pop_first() {
+            if self.first_offset(partition) >= Some(limits[partition]) {
+                if !taken.is_empty() {
+                    break;
+                }
+                // The donor's messages look newer, because the leaders' clocks differ.
+                fronts.retain(|&(_, other)| self.first_offset(other) < Some(limits[other]));
+                let Some((_, other)) = fronts.pop_first() else { break };
+                taken.extend(self.0[other].records.pop_front().map(|one| (other as u32, one)));
+                break;
+            }
             let records = &mut self.0[partition].records;
             taken.extend(records.pop_front().map(|record| (partition as u32, record)));
             let Some(next) = records.front() else { break };

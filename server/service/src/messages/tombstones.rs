@@ -33,7 +33,7 @@ const APPEND_COPIES_MAX: usize = 100;
 /// The time in which the copies must be stored. A retry continues the search where it has ended.
 const COPY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for which one read waits for the end of an open transaction.
-const READ_WAIT: Duration = Duration::from_secs(1);
+const READ_WAIT: Duration = Duration::from_millis(50);
 
 /// The stray keys of the partitions that this node has searched.
 #[derive(Debug, Default)]
@@ -67,8 +67,9 @@ type StoredTombstone = (Tombstone, (u32, Offset));
 struct SearchResult {
     partition: u32,
     end: Offset,
-    /// The index of each tombstone whose key has a value here, and the offset of that value.
-    values: Vec<(usize, Offset)>,
+    /// The index of each tombstone whose key has a value here, and the offset of that value. There
+    /// is no offset if the value can only be behind an open transaction, where no read reaches.
+    values: Vec<(usize, Option<Offset>)>,
 }
 
 impl Service {
@@ -155,8 +156,9 @@ impl Service {
                     let (tombstone, stored) = &tombstones[index];
                     let mut copy = tombstone.copy.clone();
                     let newest = copy.key.as_ref().and_then(|key| newest_values.get(key));
+                    let is_ordered = |at| stray_keys::is_ordered((partition, at), *stored, &order);
                     let is_redundant = newest.is_some_and(|offset| *offset > stored.1)
-                        || stray_keys::is_ordered((partition, offset), *stored, &order);
+                        || offset.is_none_or(is_ordered);
                     copy.id = Some(copy_id(&self.generate_id(), is_redundant));
                     messages.push(copy);
                 }
@@ -194,6 +196,9 @@ impl Service {
             let mut next = starts.get(partition).copied().unwrap_or(*end);
             while next < *end {
                 let page = self.read_keys_from(topic, *partition, next).await?;
+                if page.next <= next {
+                    break;
+                }
                 for record in &page.records {
                     if let Some(found) = record.key()?
                         && !found.is_tombstone
@@ -231,8 +236,13 @@ impl Service {
         }
         cached.keys.prepare(&self.view(), topic, &contents);
         cached.recount();
+        let mut has_open_transaction = false;
         while let Some(offset) = cached.keys.unread(contents.end) {
             let page = self.read_keys_from(topic, partition, offset).await?;
+            if page.next <= offset && offset < page.end {
+                has_open_transaction = true;
+                break;
+            }
             cached.keys.on_page(partition, &page.records, page.next)?;
             cached.recount();
         }
@@ -240,7 +250,8 @@ impl Service {
             // A later message of the key may already follow the tombstone in its own partition.
             if *home != partition
                 && let Some(key) = &tombstone.copy.key
-                && let Some(offset) = cached.keys.find(key, &contents)
+                && let offset = cached.keys.find(key, &contents)
+                && (offset.is_some() || has_open_transaction)
             {
                 result.values.push((index, offset));
             }

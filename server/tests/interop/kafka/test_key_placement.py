@@ -56,9 +56,10 @@ def test_tombstones_remove_keys_that_the_default_partitioner_has_placed(
     assert rows == [{"n": 20}]
 
 
+@pytest.mark.parametrize("partitions", [4, 8])
 @pytest.mark.parametrize("deletion", ["none", "earlier request", "same request"])
 def test_sql_takes_the_newest_value_of_a_key_in_two_partitions(
-    node: Node, name: str, deletion: str
+    node: Node, name: str, deletion: str, partitions: int
 ) -> None:
     def create_table(suffix: str) -> str:
         table = f"{name}-{suffix}"
@@ -70,6 +71,8 @@ def test_sql_takes_the_newest_value_of_a_key_in_two_partitions(
         return node.call("POST", "/sql", {"sql": query})["rows"]
 
     node.call("PUT", f"/topics/{name}", {"partitions": 4, "compaction": True})
+    publish(node, name, KEYS, '{"id":"first"}')
+    node.call("PATCH", f"/topics/{name}", {"partitions": partitions})
     tables = [create_table("before")]
     produce(node, name)
     batch = [{"topic": name, "key": key, "payload": '{"id":"new"}'} for key in KEYS]
@@ -84,3 +87,21 @@ def test_sql_takes_the_newest_value_of_a_key_in_two_partitions(
     tables.append(create_table("after"))
     for table in tables:
         wait_for(f"the new values in {table}", lambda table=table: counts(table) == expected)
+
+
+def test_open_transaction_neither_delays_a_tombstone_nor_hides_its_key(
+    node: Node, name: str
+) -> None:
+    node.call("PUT", f"/topics/{name}", {"partitions": 4, "compaction": True})
+    transaction = producer(node, {"transactional.id": name})
+    transaction.init_transactions()
+    transaction.begin_transaction()
+    deliver(transaction, name, [{"key": "open", "value": "{}", "partition": 0}])
+    placed = produce(node, name)
+    assert 0 in placed.values()
+    publish(node, name, KEYS, "")
+    transaction.commit_transaction()
+
+    messages = read_all(node, name, partitions=4)
+    newest = {(one.key().decode(), one.partition()): one.value() for one in messages}
+    assert {key for (key, _), value in newest.items() if value} == {"open"}
