@@ -71,7 +71,6 @@ pub struct Occupancy {
 
 /// Returns a view for reports only, in which the unreachable nodes are down as well. Without a
 /// controller, the metadata keeps showing them as running.
-#[doc(hidden)]
 #[must_use]
 pub fn with_nodes_down(
     view: &View,

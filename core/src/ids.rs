@@ -276,7 +276,6 @@ impl TopicName {
     /// # Errors
     ///
     /// [`BadName`] if Kafka would reject the name.
-    #[doc(hidden)]
     pub fn parse_any(text: &str) -> Result<Self, BadName> {
         let parsed = text.parse::<Self>();
         if parsed == Err(BadName::EmptyLevel) && !matches!(text, "." | "..") {
@@ -286,7 +285,6 @@ impl TopicName {
     }
 
     /// Whether the name starts or ends with a dot, or has two in a row.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_empty_level(&self) -> bool {
         self.0.split('.').any(str::is_empty)

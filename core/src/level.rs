@@ -60,39 +60,28 @@ pub const CLIENT_ZONES_LEVEL: u32 = KAFKA_4_LEVEL;
 pub const USAGE_LEVEL: u32 = KAFKA_4_LEVEL;
 
 /// The feature level that adds the thinning of time indexes.
-#[doc(hidden)]
 pub const AGEING_LEVEL: u32 = 10;
 /// The feature level that adds named slots, the choice of columns and rows, and the other options
 /// of change data that release 0.2.0 cannot read.
-#[doc(hidden)]
 pub const CHANGE_DATA_LEVEL: u32 = AGEING_LEVEL;
 /// The feature level that adds topics whose names have empty levels, such as `db..orders`.
-#[doc(hidden)]
 pub const TOPIC_NAMES_LEVEL: u32 = AGEING_LEVEL;
 /// The level from which nodes ask each other for the sizes of their replicas.
-#[doc(hidden)]
 pub const SIZES_LEVEL: u32 = AGEING_LEVEL;
 /// The level from which nodes keep copies of each other's metrics history.
-#[doc(hidden)]
 pub const HISTORY_COPIES_LEVEL: u32 = AGEING_LEVEL;
 /// The feature level that adds the claims and recipients of redrives, and the errors of handlers.
-#[doc(hidden)]
 pub const QUEUES_LEVEL: u32 = AGEING_LEVEL;
 /// The feature level that adds the cluster's defaults for topics and groups.
-#[doc(hidden)]
 pub const DEFAULTS_LEVEL: u32 = AGEING_LEVEL;
 /// The feature level that adds quotas on the ids of Kafka clients.
-#[doc(hidden)]
 pub const CLIENT_QUOTAS_LEVEL: u32 = AGEING_LEVEL;
 /// The level from which a Kafka group may have members of the classic and the consumer protocol.
-#[doc(hidden)]
 pub const MIXED_GROUPS_LEVEL: u32 = AGEING_LEVEL;
 /// The level from which a classic group may have more than 2,048 members, and a transaction more
 /// than 2,048 offsets of a group.
-#[doc(hidden)]
 pub const LARGE_GROUPS_LEVEL: u32 = AGEING_LEVEL;
 /// The level from which a mirror's changes of cursors and consumers carry its token.
-#[doc(hidden)]
 pub const MIRROR_CURSORS_LEVEL: u32 = AGEING_LEVEL;
 /// The level from which the controller checks the boot history of a node that registers.
 pub(crate) const REJOIN_LEVEL: u32 = AGEING_LEVEL;

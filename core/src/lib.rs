@@ -14,8 +14,6 @@ pub mod broker;
 pub mod checksum;
 pub mod cipher;
 pub mod cluster;
-#[cfg(not(no_compat))]
-mod compat;
 pub mod digest;
 pub mod error;
 pub mod fair_share;
@@ -25,7 +23,6 @@ pub mod insight;
 pub mod key_order;
 pub mod level;
 pub mod limits;
-#[doc(hidden)]
 pub mod marks;
 pub mod mirror;
 pub mod mqtt_topic;
@@ -40,7 +37,3 @@ pub mod testing;
 pub mod time;
 pub mod wire;
 pub mod zoo;
-
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use compat::*;

@@ -219,7 +219,6 @@ pub fn message_expiry(headers: &[(String, String)]) -> Option<Duration> {
 }
 
 /// Returns whether a message's headers make it a retained message.
-#[doc(hidden)]
 #[must_use]
 pub fn has_retain_flag(headers: &[(String, String)]) -> bool {
     let header = headers.iter().rfind(|(name, _)| name.eq_ignore_ascii_case(RETAIN));

@@ -227,484 +227,326 @@ pub enum Limit {
     /// Keys that one scan of archived segments follows.
     CompactionKeys,
     /// Bytes of delayed messages that one trim carries.
-    #[doc(hidden)]
     CarriedBytes,
     /// Delayed messages in one read for a trim.
-    #[doc(hidden)]
     CarryReadMessages,
     /// Cached entries that are searched for the oldest message.
-    #[doc(hidden)]
     OldestScan,
     /// Size of a run of published messages that become one pack.
-    #[doc(hidden)]
     PackRunBytes,
     /// Size from which a pack is compressed.
-    #[doc(hidden)]
     CompressedPackBytes,
     /// Unlisted message ids from which a list of them is due.
-    #[doc(hidden)]
     IdListIds,
     /// New archived segments from which they are compacted.
-    #[doc(hidden)]
     UncompactedSegments,
     /// Size from which a compaction needs the permit of a large one.
-    #[doc(hidden)]
     LargeRoundBytes,
     /// Messages from which an archived table is compacted as a large one.
-    #[doc(hidden)]
     LargeTableMessages,
     /// Size of the second request of a repair.
-    #[doc(hidden)]
     RepairRequestBytes,
     /// Purges per partition that wait for their commit.
-    #[doc(hidden)]
     WaitingTrims,
     /// Bytes in one read of a backup, or in one write of a restore.
-    #[doc(hidden)]
     BackupPieceBytes,
     /// Size of a chunk of a backup.
-    #[doc(hidden)]
     BackupChunkBytes,
     /// Size from which the next backup keeps the last chunk.
-    #[doc(hidden)]
     BackupKeptChunkBytes,
     /// Size up to which a partition's state is in the manifest of a backup.
-    #[doc(hidden)]
     BackupInlineBytes,
     /// Messages in one read of a mirror or a failback.
-    #[doc(hidden)]
     MirrorPage,
     /// Bytes of keys that the sweep of a source collects at a time.
-    #[doc(hidden)]
     SweptKeyBytes,
     /// Bytes of keys in one commit of the sweep of a source.
-    #[doc(hidden)]
     TombstoneBytes,
     /// Imports of committed offsets in flight.
-    #[doc(hidden)]
     OffsetImports,
     /// Rows in one step of a sweep of offsets, transactional ids or MQTT state.
-    #[doc(hidden)]
     SweepRows,
     /// Rows in one step of the replacement of a job.
-    #[doc(hidden)]
     ReplacementRows,
     /// Rows in one step of the search for the earliest open window.
-    #[doc(hidden)]
     WindowScanRows,
     /// Offsets in one read of an MQTT session's backlog.
-    #[doc(hidden)]
     MqttReadSpan,
     /// Blocks of marks in one page of an MQTT session's backlog.
-    #[doc(hidden)]
     MqttListedBlocks,
     /// Filters of a node's MQTT clients from which they are merged.
-    #[doc(hidden)]
     MqttInterestFilters,
     /// Size of a page of retained messages.
-    #[doc(hidden)]
     RetainedPageBytes,
     /// Uses of subscriptions in one metadata change.
-    #[doc(hidden)]
     ExpiryUses,
     /// Bytes in one read of the scrubber.
-    #[doc(hidden)]
     ScrubBytes,
     /// Size from which a frame for a peer is written without a copy.
-    #[doc(hidden)]
     PeerLargeFrameBytes,
     /// Size from which a frame for a peer is compressed.
-    #[doc(hidden)]
     PeerCompressedBytes,
     /// Index rows in one round of the segment store's cleaner.
-    #[doc(hidden)]
     CleanerRows,
     /// Frames of the segment store from which its index is flushed.
-    #[doc(hidden)]
     UnflushedFrames,
     /// Index rows that the segment store removes at a time.
-    #[doc(hidden)]
     RemovedRows,
     /// Extents that a read of the segment store plans at a time.
-    #[doc(hidden)]
     PlannedExtents,
     /// Bytes of neighbouring extents that are read together.
-    #[doc(hidden)]
     ReadSpanBytes,
     /// Size up to which neighbouring entries share an extent.
-    #[doc(hidden)]
     ExtentBytes,
     /// Extents in one row of the segment store's index.
-    #[doc(hidden)]
     RowExtents,
     /// Stored rows that a job joins with one row at once.
     JobJoinCandidates,
     /// Steps of key range moves per partition that wait for their commit.
-    #[doc(hidden)]
     CommittingMoves,
     /// Bytes of frames in one write to a peer.
-    #[doc(hidden)]
     PeerWriteBytes,
     /// Size of the segment store's buffer for appends.
-    #[doc(hidden)]
     AppendBufferBytes,
     /// Bytes in one step of the segment store's rewrite after a crash.
-    #[doc(hidden)]
     RewriteBytes,
     /// Bytes that a backup hashes before other tasks get their turn.
-    #[doc(hidden)]
     BackupHashBytes,
     /// Initial and smallest size of the admission window.
-    #[doc(hidden)]
     AdmissionWindowBytes,
     /// Offsets that one read may mark as superseded, if it asked for fewer.
-    #[doc(hidden)]
     SupersededOffsets,
     /// Consecutive messages that overtake those of low priority.
-    #[doc(hidden)]
     NormalRun,
     /// Acknowledged ranges from which a subscription is served in log order.
-    #[doc(hidden)]
     CursorRuns,
     /// Bytes of delayed messages that a partition carries outside its log.
-    #[doc(hidden)]
     CarriedTotalBytes,
     /// Delayed messages that one trim carries.
-    #[doc(hidden)]
     CarriedMessages,
     /// Excess over the retained size from which delayed messages are carried.
-    #[doc(hidden)]
     CarrySlackBytes,
     /// Keys that one compaction takes from the uncompacted log.
-    #[doc(hidden)]
     RoundKeys,
     /// Keys from which a compaction can show that its table grows.
-    #[doc(hidden)]
     GrowthKeys,
     /// Size of the survivors that does not delay the next compaction.
-    #[doc(hidden)]
     SmallTableBytes,
     /// Message ids in one list.
-    #[doc(hidden)]
     ListedIds,
     /// Size of a checkpoint that does not delay the next one.
-    #[doc(hidden)]
     SmallStateBytes,
     /// Segments of a partition in the object store.
-    #[doc(hidden)]
     ArchivedSegments,
     /// Archived segments from which small neighbours are merged in pairs.
-    #[doc(hidden)]
     PairedSegments,
     /// Delayed messages of a partition from which further ones are refused.
-    #[doc(hidden)]
     DelayedMessages,
     /// Producers, or blocks of the time index, that add nothing to the cost of a trim.
-    #[doc(hidden)]
     FreeTrimItems,
     /// Blocks of the time index above which neighbours are merged.
-    #[doc(hidden)]
     TimeBlocks,
     /// Bytes exempt from retention from which a checkpoint records them.
-    #[doc(hidden)]
     ExemptBytes,
     /// Blocks that a thinning of the time index must save.
-    #[doc(hidden)]
     ThinnedBlocks,
     /// Delayed messages that a donor skips for one poll.
-    #[doc(hidden)]
     BarrierSkips,
     /// Dead letters in flight per shard.
-    #[doc(hidden)]
     DeadLetters,
     /// Duplicates per partition that wait for their original to commit.
-    #[doc(hidden)]
     WaitingDuplicates,
     /// Fetches per partition that wait for a message.
-    #[doc(hidden)]
     WaitingFetches,
     /// Positions per shard at which readers wait for a message.
-    #[doc(hidden)]
     WatchedPositions,
     /// Watchers of one subscription per shard.
-    #[doc(hidden)]
     SubscriptionWatchers,
     /// Messages that a leader searches for the key of a redriven one.
-    #[doc(hidden)]
     RedriveSearch,
     /// Spans of delayed messages in the checkpoint of a sink.
     SinkDelaySpans,
     /// Uncommitted bytes below which a partition may use its shard's reserve.
-    #[doc(hidden)]
     SmallBacklogBytes,
     /// Bytes in one read ahead of a reader.
-    #[doc(hidden)]
     ReadAheadBytes,
     /// Substitutes for lost entries in one write.
-    #[doc(hidden)]
     Substitutes,
     /// Route hints that a shard takes from one response.
-    #[doc(hidden)]
     RouteHints,
     /// Messages per shard that wait for earlier ones of their key or producer.
-    #[doc(hidden)]
     SequencedMessages,
     /// Pending topics from which a publish waits longer for its own.
-    #[doc(hidden)]
     ManyTopics,
     /// Entries that one pass of eviction skips.
-    #[doc(hidden)]
     EvictionSkips,
     /// Pending automatic creations of topics.
-    #[doc(hidden)]
     TopicCreations,
     /// Queries of other nodes that wait for start offsets.
-    #[doc(hidden)]
     StartWaiters,
     /// Moves of replicas that the controller plans in one step.
-    #[doc(hidden)]
     StepMoves,
     /// Cost of the copies that a node sends or receives at a time.
-    #[doc(hidden)]
     NodeCopyBytes,
     /// Pending registrations at the controller.
-    #[doc(hidden)]
     PendingJoins,
     /// Entries by which a learner may lag to become a voter.
-    #[doc(hidden)]
     LearnerLag,
     /// Contact addresses that gossip keeps.
-    #[doc(hidden)]
     GossipContacts,
     /// Indirect probes that a node runs for others.
-    #[doc(hidden)]
     RelayedProbes,
     /// Names in one page of a listing of the object store.
-    #[doc(hidden)]
     ListedObjects,
     /// Cached archive keys of other clusters.
-    #[doc(hidden)]
     ForeignKeys,
     /// Addresses in one round of discovery.
-    #[doc(hidden)]
     DiscoveryRound,
     /// Unregistered nodes to which a node can respond.
-    #[doc(hidden)]
     UnregisteredPeers,
     /// Retained events of members.
-    #[doc(hidden)]
     MemberEvents,
     /// Requests of other nodes in the inbox of a shard.
-    #[doc(hidden)]
     QueuedPeerRequests,
     /// Local requests in the inbox of a state machine.
-    #[doc(hidden)]
     QueuedRequests,
     /// Outstanding requests per peer connection.
-    #[doc(hidden)]
     PeerCalls,
     /// Peers from which the byte counts of unconnected ones are dropped.
-    #[doc(hidden)]
     CountedPeers,
     /// Inbound peer connections that are in their handshake.
-    #[doc(hidden)]
     PeerHandshakes,
     /// Received messages that wait in one lane.
-    #[doc(hidden)]
     PeerInboxFrames,
     /// Received datagrams that wait.
-    #[doc(hidden)]
     PeerDatagrams,
     /// Frames that wait to be written to one peer connection.
-    #[doc(hidden)]
     PeerOutboxFrames,
     /// Reports of links that wait for the router.
-    #[doc(hidden)]
     LinkReports,
     /// Metadata changes that wait for a Raft leader.
-    #[doc(hidden)]
     QueuedProposals,
     /// Join requests that wait for the control loop.
-    #[doc(hidden)]
     QueuedJoins,
     /// Files that one pass of the cleaner copies on a full disk.
-    #[doc(hidden)]
     UrgentFiles,
     /// Size of the first read of a frame of the segment store.
-    #[doc(hidden)]
     FrameHeadBytes,
     /// Smallest preallocation of a file of the segment store.
-    #[doc(hidden)]
     PreallocatedBytes,
     /// Size from which a frame goes to the disk before its sync.
-    #[doc(hidden)]
     WritebackBytes,
     /// Corrupt entries that a read skips in search of its first one.
-    #[doc(hidden)]
     CorruptSkips,
     /// Distance up to which extents are read together.
-    #[doc(hidden)]
     ReadGapBytes,
     /// Submitted jobs that the disk writer has yet to receive.
-    #[doc(hidden)]
     SubmittedWrites,
     /// Fewest bytes that are written between two early checks of the disk usage.
-    #[doc(hidden)]
     UncheckedBytes,
     /// Size from which a disk write does not wait for others.
-    #[doc(hidden)]
     LargeWriteBytes,
     /// Commands that store one page of a mirror.
-    #[doc(hidden)]
     MirrorCommands,
     /// Commands in flight while a backup holds the partitions.
-    #[doc(hidden)]
     BackupHolds,
     /// Size of a mirror's first fetch after a failure.
-    #[doc(hidden)]
     MirrorRetryBytes,
     /// Concurrent requests of a mirror about partitions or consumers.
-    #[doc(hidden)]
     MirrorRequests,
     /// Mirrored topics in one metadata change.
-    #[doc(hidden)]
     MirrorChangeTopics,
     /// Bytes that a mirror decompresses in one step.
-    #[doc(hidden)]
     MirrorDecompressBytes,
     /// Size above which an aggregate's argument counts towards the size of a step.
-    #[doc(hidden)]
     SmallArgumentBytes,
     /// Fuel for one step at the end of a query.
-    #[doc(hidden)]
     QueryDrainFuel,
     /// Size of a connector's table above which it commits no messages.
-    #[doc(hidden)]
     ConnectorOutboxBytes,
     /// Work after which a count of MQTT backlogs pauses.
-    #[doc(hidden)]
     MqttCountWork,
     /// Size of the marks above which a message is marked once, for all filters.
-    #[doc(hidden)]
     MqttMarkBytes,
     /// Requests of a task that have no response yet.
-    #[doc(hidden)]
     TaskRequests,
     /// Size from which the group coordinator keeps no further copies of offsets.
-    #[doc(hidden)]
     SettledOffsetBytes,
     /// Imports of committed offsets that wait.
-    #[doc(hidden)]
     QueuedImports,
     /// Transactional ids in one page of a listing.
-    #[doc(hidden)]
     TransactionPage,
     /// Idle transactional ids that are evicted for one request.
-    #[doc(hidden)]
     IdEvictions,
     /// Offsets of a transaction that one step of the group coordinator commits.
     TransactionOffsets,
     /// Bytes of other transactions' rows that the step of an offset commit rewrites.
-    #[doc(hidden)]
     RewrittenOffsetBytes,
     /// Size from which stored records are sent to a Kafka client without a copy.
-    #[doc(hidden)]
     KafkaSharedBytes,
     /// Size up to which a Kafka frame is read before there is room for all of it.
-    #[doc(hidden)]
     KafkaEagerFrameBytes,
     /// Size up to which a Kafka frame does not count towards its client's quota.
-    #[doc(hidden)]
     KafkaSmallFrameBytes,
     /// Bytes of an oversized Kafka request that are discarded at a time.
-    #[doc(hidden)]
     KafkaDiscardBytes,
     /// Cursors that one Kafka request reads at a time.
-    #[doc(hidden)]
     KafkaOffsetReads,
     /// Size of a page of a Kafka client's search by time.
-    #[doc(hidden)]
     KafkaSearchPageBytes,
     /// Records that a share session holds.
-    #[doc(hidden)]
     KafkaHeldRecords,
     /// Sequences that wait for a retry, above which a Kafka connection is closed.
-    #[doc(hidden)]
     KafkaSequences,
     /// Redirects of Kafka consumers to followers per period.
-    #[doc(hidden)]
     KafkaRedirects,
     /// Bytes in one read from an MQTT connection.
-    #[doc(hidden)]
     MqttReadBytes,
     /// Lost MQTT connections that one call reports to the session task.
-    #[doc(hidden)]
     MqttGoneConnections,
     /// Messages of a batch beyond the free slots of an MQTT client.
-    #[doc(hidden)]
     MqttAheadMessages,
     /// Size from which a batch for an MQTT client takes no further messages.
-    #[doc(hidden)]
     MqttBatchBytes,
     /// Subscriptions that an MQTT connection summarizes itself.
-    #[doc(hidden)]
     MqttOwnFilters,
     /// Events of MQTT connections that are stored at a time.
-    #[doc(hidden)]
     MqttEventBatch,
     /// Subscriptions after which a page of MQTT sessions ends.
-    #[doc(hidden)]
     MqttListedSubscriptions,
     /// Bytes of retained messages that a node admits without asking again.
-    #[doc(hidden)]
     RetainedAllowanceBytes,
     /// Audit events in one write.
-    #[doc(hidden)]
     AuditBatch,
     /// Commands that one request has in flight, unless they share a deadline.
-    #[doc(hidden)]
     ConcurrentCommands,
     /// Messages in one pull of a streaming consumer.
-    #[doc(hidden)]
     ConsumerPull,
     /// Partitions in which a member's stream pipelines its pulls.
-    #[doc(hidden)]
     PipelinedPartitions,
     /// Parsed schemas that a node caches.
-    #[doc(hidden)]
     CachedSchemas,
     /// Totals of stored bytes that are cached between measurements.
-    #[doc(hidden)]
     QuotaTotals,
     /// Dead letters in one allowance of a quota.
-    #[doc(hidden)]
     DeadLetterAllowance,
     /// Topics that are reserved against quotas at a time.
-    #[doc(hidden)]
     TopicReservations,
     /// Series in one request for the history of a node.
-    #[doc(hidden)]
     MonitorKeys,
     /// Nodes that one query of the monitor asks at a time.
-    #[doc(hidden)]
     MonitorCalls,
     /// Size of a read that is allowed however full the budget is.
-    #[doc(hidden)]
     ReadGrantBytes,
     /// Messages in an HTTP read for which the budget has no room.
-    #[doc(hidden)]
     ReducedReadMessages,
     /// Verifications of passwords in progress.
-    #[doc(hidden)]
     PasswordVerifications,
     /// Size up to which a frame of a metered stream does not count towards its quota.
-    #[doc(hidden)]
     UnmeteredFrameBytes,
     /// Fuel after which a slice of a query takes no further row.
-    #[doc(hidden)]
     QuerySliceFuel,
     /// Bytes that one fetch of a live query aims at.
-    #[doc(hidden)]
     LiveQueryPageBytes,
 }
 
@@ -775,7 +617,6 @@ impl Limit {
     }
 
     /// Returns how often an amount has reached this limit, or 0 if it is not shrunk on this thread.
-    #[doc(hidden)]
     #[must_use]
     pub fn times_reached(self) -> u64 {
         SHRUNK.with_borrow(|all| all.get(&self).map_or(0, |(_, times)| *times))

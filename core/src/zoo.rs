@@ -9,9 +9,6 @@
 
 mod tally;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::zoo::*;
 pub use tally::Tally;
 
 #[cfg(zoo)]
@@ -22,14 +19,12 @@ std::thread_local! {
 
 /// Plants a bug on this thread; `None` removes it.
 #[cfg(zoo)]
-#[doc(hidden)]
 pub fn plant_named(name: Option<&'static str>) {
     PLANTED.set(name);
 }
 
 /// Whether the bug with this name is planted on this thread.
 #[cfg(zoo)]
-#[doc(hidden)]
 #[must_use]
 pub fn is_planted(name: &str) -> bool {
     PLANTED.get() == Some(name)
@@ -37,7 +32,6 @@ pub fn is_planted(name: &str) -> bool {
 
 /// Always false without `--cfg zoo`.
 #[cfg(not(zoo))]
-#[doc(hidden)]
 #[must_use]
 #[inline]
 pub const fn is_planted(_: &str) -> bool {

@@ -26,9 +26,6 @@ use crate::archive::backups::{BackupStore, LocationError};
 use crate::call::ExitReason;
 use crate::call::{Call, ShardSenders, describe, enqueue};
 use crate::cluster_time::ClusterTime;
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::handle::*;
 use crate::data_dir::Identity;
 use crate::dead_letter_link::DeadLetterLink;
 use crate::driver::tasks::ExtensionSlot;
@@ -97,14 +94,12 @@ impl NodeHandle {
     }
 
     /// The time for which the oldest unfinished write or sync has waited for the disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn disk_wait(&self) -> Duration {
         self.disk_wait.longest()
     }
 
     /// The node's estimate of cluster time.
-    #[doc(hidden)]
     #[must_use]
     pub fn cluster_time(&self) -> WallTime {
         self.time.now()
@@ -396,7 +391,6 @@ impl NodeHandle {
     }
 
     /// Returns the bytes that each replica has on disk, or `None` if the node has stopped.
-    #[doc(hidden)]
     pub async fn replica_sizes(&self) -> Option<Vec<(PartitionId, u64)>> {
         let mut all = Vec::new();
         for shard in &self.inspectors.shards {

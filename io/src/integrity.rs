@@ -47,7 +47,6 @@ impl NodeHandle {
     }
 
     /// Returns the lag of some subscriptions in the partitions that this node serves.
-    #[doc(hidden)]
     pub async fn lags(&self, of: BTreeSet<SubscriptionId>) -> Option<Vec<CursorLag>> {
         let wanted = Arc::new(of);
         let mut all = Vec::new();

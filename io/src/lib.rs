@@ -14,8 +14,6 @@ pub mod cgroup;
 mod change_log;
 pub mod clock;
 mod cluster_time;
-#[cfg(not(no_compat))]
-mod compat;
 pub mod contacts;
 pub mod data_dir;
 pub mod dead_letter_link;
@@ -36,7 +34,6 @@ mod keyring;
 mod link_costs;
 mod load;
 pub mod membership;
-#[doc(hidden)]
 pub mod memory;
 pub mod monitoring;
 pub mod partition_stats;
@@ -59,12 +56,6 @@ pub mod trace;
 pub mod transport;
 mod writer;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use compat::*;
-#[doc(hidden)]
 pub use driver::scan::whole_batches;
-#[doc(hidden)]
 pub use start::recovery::recover_replica;
-#[doc(hidden)]
 pub use writer::FULL_PERCENT;

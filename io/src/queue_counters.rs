@@ -6,7 +6,6 @@ use crate::handle::NodeHandle;
 
 impl NodeHandle {
     /// Returns the sums over all shards, or `None` if the node has stopped.
-    #[doc(hidden)]
     pub async fn queue_counters(&self) -> Option<QueueCounters> {
         let mut total = QueueCounters::default();
         for shard in &self.inspectors.shards {

@@ -8,9 +8,6 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use tokio::sync::Notify;
 
 use crate::call::ExitReason;
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::reclaim::*;
 use crate::storage::{Reclaim, Storage, StorageStats};
 use crate::sync::watch::{WatchReceiver, WatchSender};
 

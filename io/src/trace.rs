@@ -13,10 +13,6 @@ use sprawl_core::tasks::TaskHost;
 use sprawl_core::testing::raft_model::RaftEvent;
 use sprawl_core::time::Now;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::trace::*;
-
 /// Observes a state machine before and after each step.
 pub trait Trace<M: Machine>: Send + Sync + 'static {
     /// Called before an input is handled.

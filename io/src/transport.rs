@@ -6,10 +6,6 @@ use sprawl_core::broker::event::Message;
 use sprawl_core::ids::ShardId;
 use tokio::sync::mpsc;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::transport::*;
-
 /// Delivers messages between shards: at most once, and in order for each pair of shards.
 pub trait Transport: Clone + Send + Sync + 'static {
     /// Sends a message. It is lost if the receiver has stopped, which the sender detects by

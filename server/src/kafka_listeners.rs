@@ -13,7 +13,6 @@ pub struct KafkaOptions {
     /// The longest transaction timeout that a producer may request; `None` means 15 minutes.
     pub transaction_timeout_max: Option<std::time::Duration>,
     /// The maximum size of a request in bytes; `None` means 100 MiB.
-    #[doc(hidden)]
     pub request_bytes_max: Option<usize>,
 }
 

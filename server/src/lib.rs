@@ -7,8 +7,6 @@
 //! telemetry are not compiled for simulation.
 
 mod accept;
-#[cfg(not(no_compat))]
-mod compat;
 #[cfg(not(madsim))]
 pub mod config;
 mod front_ends;
@@ -18,9 +16,6 @@ mod mqtt_listeners;
 pub mod providers;
 pub mod serve;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use compat::*;
 pub use sprawl_server_formats::{binary_batch, size, text};
 pub use sprawl_server_http::{message, problem};
 pub use sprawl_server_service::net::lazy_flush;
@@ -37,10 +32,6 @@ pub const LONG_VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BU
 /// Durations and times as text.
 pub mod duration {
     pub use sprawl_server_formats::duration::*;
-
-    #[cfg(not(no_compat))]
-    #[doc(hidden)]
-    pub use crate::compat::duration::*;
 }
 
 /// The Kafka wire protocol, and the settings of its listeners.

@@ -27,9 +27,6 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
 use crate::accept::{AcceptLoop, ConnectionSlots};
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::serve::*;
 use crate::front_ends::{self, MqttFrontEnd};
 use crate::kafka_listeners::{KafkaListener, KafkaOptions};
 use crate::mqtt_listeners::{MqttListener, MqttOptions};

@@ -16,7 +16,6 @@ pub mod origin_headers;
 mod partition;
 mod range_calls;
 mod read_ahead;
-#[doc(hidden)]
 pub mod redrive;
 pub mod replication;
 pub mod request;
@@ -26,9 +25,6 @@ pub mod shard;
 pub mod status;
 pub mod tombstone_copies;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::broker::*;
 pub use options::{AdaptiveOptions, ArchiveOptions, ShardOptions};
 pub use origin_headers::REDRIVEN_INTO;
 pub use shard::{DedupUsage, Shard, ShardSeed};

@@ -65,7 +65,6 @@ impl Hash for AdaptiveCounters {
 }
 
 /// A shard's counters of redriven and lost messages, as their partitions' leader.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueCounters {
     /// Copies of dead letters that were appended.
@@ -145,7 +144,6 @@ pub struct Backlog {
 }
 
 /// The messages of one partition that the consumers of a subscription could work on now.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct CursorLag {
     /// The partition.

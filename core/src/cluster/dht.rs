@@ -11,9 +11,6 @@ use serde::{Deserialize, Serialize};
 use super::metadata::{Partition, View};
 use super::topic::Topic;
 pub use super::topic::{Key, topic_key};
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::cluster::dht::*;
 use crate::ids::{DiskId, Epoch, PartitionId, TopicName};
 use crate::small_limits::Limit;
 

@@ -312,7 +312,6 @@ pub enum ControlRequest {
     /// Run a `Subscribe`, `CreateGroup`, `ConfigureGroup`, `ExtendGroup`, `UpdateSubscription` or
     /// `Set` that applies only while a topic follows the mirror with this token (rule F14a). The
     /// token has no effect below feature level 10.
-    #[doc(hidden)]
     Mirrored(u64, Box<ControlRequest>),
 }
 

@@ -61,7 +61,6 @@ impl ClientReport {
 
 /// The bytes that one replica of each partition has on disk. Absent partitions count as empty, so
 /// a report must not be sent while the sizes on a live node are unknown.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SizeReport {
     pub(crate) bytes: BTreeMap<PartitionId, u64>,

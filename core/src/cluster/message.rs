@@ -6,9 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use super::boot_history::BootHistory;
 use super::metadata::Registration;
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::cluster::message::*;
 use crate::ids::{
     Boot, ChangeIndex, ClusterId, DiskId, EntryIndex, Epoch, NodeId, PartitionId, SubscriptionId,
 };
@@ -60,12 +57,10 @@ pub enum ControlMessage {
     Rebalance,
     /// A `Join` with the directory's boot history. A node sends it after starts that it has not
     /// seen registered, because its boot number alone would then hide a rollback (rule C5).
-    #[doc(hidden)]
     Rejoin(Box<JoinAttempt>),
 }
 
 /// The content of a `Join` or a `Rejoin`.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct JoinAttempt {
     pub(super) registration: Registration,

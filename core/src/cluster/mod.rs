@@ -2,7 +2,6 @@
 
 pub mod access;
 pub mod backups;
-#[doc(hidden)]
 pub mod boot_history;
 pub mod bootstrap;
 pub mod change_summary;
@@ -30,9 +29,6 @@ pub mod subscription;
 pub mod time;
 pub mod topic;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::cluster::*;
 pub use control::Control;
 pub use gossip::Gossip;
 pub use time::ClusterClock;

@@ -7,9 +7,6 @@ use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 
 use super::pattern::TopicPattern;
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::cluster::subscription::*;
 use crate::ids::{ChangeIndex, Offset, SubscriptionId, TopicName};
 use crate::level::{BASE_LEVEL, MQTT_LEVEL, Versioned};
 use crate::mqtt_topic::TopicFilter;

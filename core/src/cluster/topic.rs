@@ -7,9 +7,6 @@ use serde::{Deserialize, Serialize};
 use sha2::Digest as _;
 use sha2::Sha256;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::cluster::topic::*;
 use crate::ids::{NAME_BYTES_MAX, PartitionId, TopicName};
 
 /// The maximum number of partitions of a topic.

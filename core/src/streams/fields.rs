@@ -14,7 +14,6 @@ use super::value::Value;
 
 impl Column {
     /// The type, if the column is `_payload` or `_headers`.
-    #[doc(hidden)]
     #[must_use]
     pub fn message_part(&self) -> Option<DataType> {
         let Self::Typed(field) = self else { return None };

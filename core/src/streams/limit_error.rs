@@ -7,7 +7,6 @@ use std::fmt::Display;
 pub(super) const LIMIT_NOTE: &str = "; see docs/reference/limits.md";
 
 /// Returns the error of a row that exceeds a limit.
-#[doc(hidden)]
 pub fn limit_error(description: impl Display) -> String {
     format!("{description}{LIMIT_NOTE}")
 }

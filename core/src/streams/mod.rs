@@ -34,7 +34,6 @@ mod watermark;
 pub use decode::{InputMessage, member_text};
 pub use expression::Expr;
 pub use extensions::{Environment, Extensions, FormatError, NoExtensions};
-#[doc(hidden)]
 pub use limit_error::limit_error;
 pub use modifier::{Distinct, Modifier};
 pub(crate) use pipeline::{Floors, Mode, Pipeline, SessionScan, Share};

@@ -45,10 +45,8 @@ pub enum Modifier {
     ReaderSchema(TopicName, u32),
     /// An event time that is more than this many milliseconds ahead of the time at which its
     /// message was stored does not move the watermark. It needs feature level 10.
-    #[doc(hidden)]
     ClockTolerance(i64),
     /// A job's results are retained messages for MQTT. It needs feature level 10.
-    #[doc(hidden)]
     MqttRetain,
 }
 
@@ -102,7 +100,6 @@ impl Plan {
     }
 
     /// The option `mqtt_retain`.
-    #[doc(hidden)]
     #[must_use]
     pub fn retains_for_mqtt(&self) -> bool {
         self.modifiers().any(|modifier| matches!(modifier, Modifier::MqttRetain))

@@ -194,7 +194,6 @@ impl QueryRun {
     }
 
     /// The size of the query's state and of the results that it holds, in bytes.
-    #[doc(hidden)]
     #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.branches.iter().map(|one| one.state.bytes()).sum::<usize>() + self.bytes

@@ -58,10 +58,8 @@ pub enum DataType {
     Other,
     /// The type of the field `_payload`, which is the whole payload unless that has such a field.
     /// No expression has this type or the next. Both need feature level 10.
-    #[doc(hidden)]
     Payload,
     /// The same for `_headers`, and the headers as a JSON object.
-    #[doc(hidden)]
     Headers,
 }
 

@@ -65,9 +65,6 @@ use sprawl_core::zoo::is_planted;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::archive::*;
 use crate::keyring::Keyring;
 use crate::storage::{ReadError, Storage};
 pub use browse::{ArchivedTopic, VerifiedSegment};
@@ -194,7 +191,6 @@ impl ArchiveClient {
     }
 
     /// The size of the cached blocks in bytes.
-    #[doc(hidden)]
     #[must_use]
     pub fn cached_bytes(&self) -> usize {
         self.cache.bytes()

@@ -8,10 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::archive::objects::*;
-
 /// Maximum number of names that `ObjectStore::list` returns per call.
 pub const LISTED_MAX: usize = 1_000;
 /// Lowest expected upload rate, in bytes per second.
@@ -68,7 +64,6 @@ pub trait ObjectStore: Debug + Send + Sync + 'static {
     /// Lists a page of names as `list` does, each with the size of its object.
     ///
     /// The page may have any length, and may omit objects: callers look those up with `get`.
-    #[doc(hidden)]
     fn list_sizes<'a>(
         &'a self,
         _prefix: &'a str,

@@ -39,7 +39,6 @@ impl ArchiveClient {
     /// Returns the time of the newest message of these partitions.
     ///
     /// If that message cannot be read, the time of its partition's last entry stands in for it.
-    #[doc(hidden)]
     pub async fn newest_message(&self, points: &[&RestorePoint]) -> Option<WallTime> {
         let lookups: Vec<_> = points.iter().map(|point| self.last_message_time(point)).collect();
         let results: Vec<_> = stream::iter(lookups).buffered(LOOKUP_CONCURRENCY).collect().await;

@@ -32,7 +32,6 @@ impl DataKeys {
     }
 
     /// Whether these keys include each of the `earlier` ones. For the simulator's checks.
-    #[doc(hidden)]
     #[must_use]
     pub fn includes(&self, earlier: &Self) -> bool {
         earlier.0.iter().all(|key| self.get(key.id()).is_some())

@@ -19,9 +19,6 @@ use sprawl_core::checksum::crc32c;
 use sprawl_core::small_limits::Limit;
 
 use super::Lane;
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::peer::frame::*;
 
 /// Size of a frame header in bytes.
 pub const HEADER_BYTES: usize = 24;

@@ -51,9 +51,6 @@ pub mod tcp;
 #[cfg(not(madsim))]
 pub mod tls;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::peer::*;
 pub use boots::KnownBoots;
 pub use counters::{Counter, Counters};
 pub use hello::{PeerIdentity, Refusal};

@@ -34,9 +34,6 @@ use sprawl_core::cluster::metadata::{Change, Registration};
 use sprawl_core::ids::ClusterId;
 use tokio::sync::mpsc;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::raft::*;
 use crate::discovery::Discovery;
 use crate::halt::HaltRecord;
 use crate::peer::Responder;

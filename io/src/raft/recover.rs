@@ -14,9 +14,6 @@ use sprawl_core::ids::{ClusterId, DiskId, NodeId, TopicName};
 
 use super::stored::{BadMetadata, Membership, StoredState, write_cell, write_entry};
 use super::type_config::{Command, Entry, LogId, RaftNode, TypeConfig, Vote};
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::raft::recover::*;
 use crate::storage::{Batch, Cell, CommitError, Disk, MetadataWrite, OpenError, Storage as _};
 
 /// The effect of recovering a cluster from one node's disk.

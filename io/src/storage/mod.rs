@@ -17,9 +17,6 @@ use sprawl_core::level::Versioned;
 use sprawl_core::tasks::PageStore;
 use sprawl_core::time::WallTime;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::storage::*;
 use crate::keyring::Keyring;
 
 #[cfg(not(madsim))]
@@ -196,7 +193,6 @@ pub trait Storage: Clone + Send + Sync + 'static {
 
     /// Does a part of the work of [`write`](Self::write) in advance. All shards call it at once, so
     /// that the one writer has less to do.
-    #[doc(hidden)]
     fn prepare(&self, _store: &mut WriteBatch) {}
 
     /// Writes a batch, which may be lost until it is synced. Called by one task at a time, possibly

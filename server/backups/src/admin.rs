@@ -106,7 +106,6 @@ impl Backups {
     }
 
     /// Starts a backup that may skip archiving the topics of clients.
-    #[doc(hidden)]
     pub async fn start_backup_with(
         &self,
         caller: &Caller,

@@ -106,7 +106,6 @@ impl ConnectorConfig {
     }
 
     /// Checks the options of a sink against the columns of its topic.
-    #[doc(hidden)]
     pub fn check_columns(&self, topic: Option<&RowType>) -> Result<(), ConfigError> {
         let Self::S3Sink(options) = self else { return Ok(()) };
         options.check_columns(topic)
@@ -146,7 +145,6 @@ impl ConnectorConfig {
     }
 
     /// Returns whether this is a sink that should keep JSON `null` apart from SQL `NULL`.
-    #[doc(hidden)]
     #[must_use]
     pub fn needs_json_nulls(&self) -> bool {
         matches!(self, Self::PostgresSink(options) if !options.accept_json_null_loss)

@@ -68,18 +68,15 @@ pub trait Connector: Send {
     fn set_derived(&mut self, _is_derived: bool) {}
 
     /// Tells a sink which fields make up the message keys, if a job or a source defines them.
-    #[doc(hidden)]
     fn set_key_fields(&mut self, _key: KeyFields) {}
 
     /// Returns whether a sink learns the meaning of keys from the messages that it sees. Before its
     /// first tombstone, the node then passes some of the topic's messages to [`Self::row_keys`].
-    #[doc(hidden)]
     fn needs_key_samples(&self) -> bool {
         false
     }
 
     /// Tells a sink whether later messages may free the unique values that a row needs.
-    #[doc(hidden)]
     fn set_passing_conflicts(&mut self, _can_pass: bool) {}
 
     /// Returns the messages after `checkpoint`, without waiting for new ones.
@@ -97,7 +94,6 @@ pub trait Connector: Send {
 
     /// Tells a source the failure after which an operator has resumed it. If that reported a loss
     /// of changes, the source may continue without them.
-    #[doc(hidden)]
     fn accept_failure(&mut self, _reason: &str) {}
 
     /// Describes each table of a source that exists, and changes nothing in the outside system.

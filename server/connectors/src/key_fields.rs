@@ -4,7 +4,6 @@
 //! nothing else, so a sink needs the names to find its row.
 
 /// The fields that make up the message keys of a job or a source.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyFields {
     /// For each value of the key, the fields that hold it. A job may select it twice, or never.

@@ -51,7 +51,6 @@ pub use connector::{Connector, ConnectorFuture, ConnectorIdentity};
 #[cfg(not(madsim))]
 pub use environment::Environment;
 pub use error::{ConfigError, ConnectorError, REASON_BYTES_MAX};
-#[doc(hidden)]
 pub use key_fields::KeyFields;
 pub use kind::{ConnectorKind, SinkEffect};
 #[cfg(not(madsim))]

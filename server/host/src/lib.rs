@@ -27,9 +27,7 @@ pub use details::{HostDetails, PacketSample, ProcessSample, TcpSample};
 #[cfg(not(madsim))]
 pub use machine::{Machine, default_cache_bytes};
 #[cfg(not(madsim))]
-#[doc(hidden)]
 pub use memory::{available_memory, watch_memory};
-#[doc(hidden)]
 pub use sample::percent;
 pub use sample::{DiskSample, HostSample, HostSampler, InterfaceSample};
 

@@ -14,7 +14,6 @@ pub trait Catalog {
     }
 
     /// Whether plans may also use the forms of feature level 10.
-    #[doc(hidden)]
     fn is_extended(&self) -> bool {
         false
     }
@@ -25,7 +24,6 @@ pub trait Catalog {
     }
 
     /// Returns the `sql_type` of the table's column that a column of a topic is a copy of.
-    #[doc(hidden)]
     fn source_type(&self, _topic: &TopicName, _column: &str) -> Option<String> {
         None
     }

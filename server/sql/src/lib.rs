@@ -65,7 +65,6 @@ pub fn custom_functions(plan: &Plan) -> BTreeSet<&str> {
 }
 
 /// The labels of each enum that a plan orders, as JSON arrays.
-#[doc(hidden)]
 #[must_use]
 pub fn ordered_enums(plan: &Plan) -> BTreeSet<&str> {
     let mut enums = BTreeSet::new();

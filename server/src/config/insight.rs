@@ -36,7 +36,6 @@ impl Eq for InsightConfig {}
 
 impl InsightConfig {
     /// Returns `--metrics-history-size` in bytes, or 0 if it is not set.
-    #[doc(hidden)]
     #[must_use]
     pub fn fixed_bytes(&self) -> u64 {
         self.history_bytes_max.unwrap_or(0) as u64

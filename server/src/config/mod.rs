@@ -47,9 +47,6 @@ mod spelling_tests;
 mod tests;
 mod value_error;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::config::*;
 use addresses::{host, seeds};
 pub use archive::{Archive, ObjectStoreConfig};
 pub use insight::InsightConfig;
@@ -251,10 +248,8 @@ pub struct ExtraConfig {
     /// The memory budget of the dedup windows in bytes; `None` for the default.
     pub dedup_max_bytes: Option<u64>,
     /// The memory limit in bytes; `None` for that of the cgroup or the machine.
-    #[doc(hidden)]
     pub memory_limit: Option<u64>,
     /// The size of the read cache in bytes, if it is set and does not follow the memory limit.
-    #[doc(hidden)]
     pub cache_max_bytes: Option<u64>,
     /// The cores against which CPU use is measured; `None` for all that the node can use.
     pub cpu_allowance: Option<crate::host::CpuAllowance>,
@@ -263,7 +258,6 @@ pub struct ExtraConfig {
     /// The longest timeout of a Kafka transaction; `None` for the default.
     pub kafka_transaction_timeout_max: Option<Duration>,
     /// The maximum size of a Kafka request in bytes; `None` for the default.
-    #[doc(hidden)]
     pub kafka_request_bytes_max: Option<usize>,
     /// The further MQTT listeners.
     pub mqtt_listeners: Vec<MqttListenerConfig>,

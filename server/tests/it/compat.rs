@@ -8,8 +8,6 @@ mod interface;
 mod kafka;
 mod openapi;
 mod optional_metrics;
-#[cfg(not(no_compat))]
-mod rust_items;
 mod secured;
 mod stored;
 mod tasks;

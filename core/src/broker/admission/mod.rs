@@ -38,9 +38,6 @@ mod window;
 
 use std::time::Duration;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::broker::admission::*;
 pub use fair_queue::FairQueue;
 pub(crate) use queue::{QueuedMessages, QueuedPublishes};
 pub use window::AdmissionWindow;

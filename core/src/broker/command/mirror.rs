@@ -29,7 +29,6 @@ pub enum MirrorCommand {
     End,
     /// Runs a cursor command, unless the topic no longer follows the mirror (rule F14a). The stamp
     /// of a `RecordOffset` is ignored. Needs feature level 10.
-    #[doc(hidden)]
     Cursor {
         /// The mirror's token.
         token: u64,

@@ -33,7 +33,6 @@ pub use cursor::{
     Handoff,
 };
 pub use cut::{CutCommand, CutResponse};
-#[doc(hidden)]
 pub use failure::FailureReport;
 pub use load::{LoadProgress, LoadStep};
 pub use mirror::{MirrorCommand, MirrorCopy, MirrorEnd};
@@ -75,7 +74,6 @@ pub enum Command {
     /// Load the partition, which has this origin, from a backup.
     Load(Origin, LoadStep),
     /// Remember a handler's error for the dead letters that may follow.
-    #[doc(hidden)]
     Failure(FailureReport),
     /// Like `Marker`, for a commit in several partitions, of which it names the next (rule O15).
     MarkerWithPeer(TransactionMarker, PartitionId),

@@ -25,9 +25,6 @@ use super::log::{Attempt, ControlRecord, Cursor, RangeSet};
 pub use super::request::AckToken;
 use super::status::Backlog;
 use crate::cluster::subscription::Subscription;
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::broker::delivery::*;
 use crate::ids::{Epoch, Offset, Priority, SubscriptionId};
 use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};

@@ -108,7 +108,6 @@ pub enum ArchiveWork {
         aborted: Vec<(Offset, Offset)>,
     },
     /// Like `CompactWithout`, for segments that begin with those of a restore's source.
-    #[doc(hidden)]
     CompactRestored {
         /// The leader epoch.
         epoch: Epoch,

@@ -115,7 +115,6 @@ pub enum ControlRecord {
     /// Lists or evicts ids of the dedup window.
     Dedup(Box<DedupRecord>),
     /// Merges the older blocks of the time index.
-    #[doc(hidden)]
     ThinTimeIndex {
         /// The largest merged block, in bytes.
         block_bytes_max: u64,
@@ -123,16 +122,13 @@ pub enum ControlRecord {
         block_millis_max: u64,
     },
     /// Forgets the Kafka producers that are idle and have no open transaction.
-    #[doc(hidden)]
     ExpireProducers {
         /// A producer is idle if its latest message is below this offset.
         below: Offset,
     },
     /// Removes the older control records of a log that has no messages.
-    #[doc(hidden)]
     TrimEmpty,
     /// A `Start` that identifies the entry before it, so that a repair can prove a copy (rule P8a).
-    #[doc(hidden)]
     StartAfter {
         /// The leader.
         leader: DiskId,

@@ -97,7 +97,6 @@ pub use checkpoint::{Checkpoint, is_intact_checkpoint};
 pub use committed_offset::{CommitStamp, CommittedOffset, OFFSET_METADATA_BYTES_MAX, OffsetRecord};
 pub use compaction::{Compaction, CompactionOptions};
 pub(crate) use compaction_round::CompactionRound;
-#[doc(hidden)]
 pub use compaction_scans::CompactionScans;
 pub use control::{Attempt, ControlRecord};
 pub(crate) use copies::Copied;
@@ -145,7 +144,6 @@ pub use survivors::{BlockSummary, CompactionRecord};
 pub(crate) use survivors::{SurvivorBlock, Survivors};
 pub use time_index::BLOCKS_MAX;
 pub(crate) use time_index::TimeIndex;
-#[doc(hidden)]
 pub use transaction_scan::{SegmentScan, TransactionScan};
 pub use transactions::{
     LatestTransaction, MarkerKind, OPEN_TRANSACTIONS_MAX, TRANSACTION_RANGES_MAX, TransactionMarker,

@@ -42,7 +42,6 @@ const SMALL_TABLE_MESSAGES: u64 = 1_000_000;
 
 impl ArchiveWork {
     /// Whether this is a compaction by key that may take long, and much memory.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_large_compaction(&self) -> bool {
         let Some((segments, terms)) = self.as_compaction() else { return false };

@@ -119,7 +119,6 @@ pub enum Request {
         options: PrefetchOptions,
     },
     /// An [`Await`](Self::Await) that takes its place among the waiting pulls (rule S12).
-    #[doc(hidden)]
     AwaitTurn {
         /// The subscription.
         subscription: SubscriptionId,

@@ -14,9 +14,6 @@ pub mod wire;
 use std::time::Duration;
 
 pub use super::request::Routed;
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::broker::routing::*;
 pub use forwarder::{READ_WAIT, RETRY_BACKOFF_MAX, RETRY_BACKOFF_MIN, ROUTE_WAIT};
 pub use sequencer::is_ordered;
 

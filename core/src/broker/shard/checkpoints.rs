@@ -13,7 +13,6 @@ const REPLAY_STATES_MIN: usize = 16;
 impl Shard {
     /// Scales the bytes between two rounds of checkpoints. A restart keeps a summary of each
     /// replayed entry in memory until it is committed again.
-    #[doc(hidden)]
     pub fn scale_replay(&mut self, scale: fn(usize) -> usize) {
         self.partitions.round_bytes = Some(scale(ROUND_BYTES));
     }

@@ -21,7 +21,6 @@ impl Shard {
     }
 
     /// Returns the numbers of redriven and lost messages.
-    #[doc(hidden)]
     #[must_use]
     pub fn queue_counters(&self) -> QueueCounters {
         self.resources.queue_counters

@@ -13,7 +13,6 @@ use crate::time::{Time, WallTime};
 
 impl Shard {
     /// Returns the lag of the selected subscriptions in the partitions that this shard serves.
-    #[doc(hidden)]
     #[must_use]
     pub fn lags(
         &self,

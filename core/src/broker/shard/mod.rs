@@ -230,7 +230,6 @@ impl Shard {
     }
 
     /// Returns the approximate bytes that each replica has on disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn replica_sizes(&self) -> Vec<(PartitionId, u64)> {
         self.partitions.iter().map(|(id, one)| (id, one.replica.local_bytes())).collect()

@@ -17,7 +17,6 @@ impl Shard {
     }
 
     /// Sets whether the disk will soon count as full.
-    #[doc(hidden)]
     pub fn set_nearly_full(&mut self, is_nearly_full: bool) {
         self.resources.is_nearly_full = is_nearly_full;
     }

@@ -18,9 +18,6 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::cluster::control::*;
 pub use admin::{
     CHANGE_WAIT, CHANGES_MAX, CREATIONS_MAX, DEFERRED_REQUESTS_MAX, SUBSCRIBE_WAIT, SUBSCRIBES_MAX,
 };

@@ -58,7 +58,6 @@ impl PendingRegistration {
 
 impl Control {
     /// Sets the history of the data directory, which begins with this boot.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_history(self, history: BootHistory) -> Self {
         Self { history, ..self }

@@ -21,9 +21,6 @@ mod voters;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::cluster::controller::*;
 pub use failover::{
     BALANCE_AFTER, BALANCE_INTERVAL, Failover, FailoverAction, LOAD_LEADER_COOLDOWN,
     LOAD_LEADER_MOVES_MAX, LOAD_REPLICA_COOLDOWN, LOAD_REPLICA_MOVES_MAX, LOAD_STALE_AFTER,

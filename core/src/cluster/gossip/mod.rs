@@ -49,9 +49,6 @@ use table::{MemberTable, UpdateOutcome};
 use update::{MemberUpdate, ReportedState};
 use zones::LocalRound;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::cluster::gossip::*;
 pub use counters::{DropReason, GossipCounters};
 pub use envelope::{DATAGRAM_BYTES_MAX, EXCHANGE_BYTES_MAX, GOSSIP_VERSION};
 pub use event::{GossipEffect, GossipInput};

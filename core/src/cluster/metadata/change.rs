@@ -478,7 +478,6 @@ pub enum Change {
     /// [`View::restore_obstacle`](super::View::restore_obstacle) finds one.
     RestoreCluster(Box<ClusterRestore>),
     /// Applies a mirror's change of a consumer. Does nothing unless a topic follows the mirror.
-    #[doc(hidden)]
     Mirrored(MirroredChange),
 }
 

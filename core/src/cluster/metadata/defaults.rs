@@ -13,7 +13,6 @@ use crate::time::WallTime;
 const CHANGED_AT: &str = "defaults.changed-at";
 
 /// A setting that has a default for the whole cluster. Times are in milliseconds.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClusterDefault {
     Partitions,
@@ -26,7 +25,6 @@ pub enum ClusterDefault {
 }
 
 /// The defaults that an administrator has set. A value of `None` turns a limit off.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterDefaults(pub BTreeMap<ClusterDefault, Option<u64>>);
 
@@ -139,7 +137,6 @@ impl ClusterDefaults {
 
 impl View {
     /// Returns the cluster's defaults.
-    #[doc(hidden)]
     #[must_use]
     pub fn defaults(&self) -> ClusterDefaults {
         let mut defaults = ClusterDefaults::default();
@@ -153,7 +150,6 @@ impl View {
 
     /// Returns the default settings of a topic. System topics have the built-in ones, because a
     /// limit that suits clients could reject or delete dead letters and events.
-    #[doc(hidden)]
     #[must_use]
     pub fn topic_defaults(&self, name: &TopicName, replication: Option<u32>) -> TopicConfig {
         let defaults = if name.is_system() { ClusterDefaults::default() } else { self.defaults() };

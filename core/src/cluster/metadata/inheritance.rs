@@ -29,7 +29,6 @@ struct Inheritance {
 
 impl View {
     /// Returns the marks that keep the limits in a patch from counting as inherited.
-    #[doc(hidden)]
     #[must_use]
     pub fn own_limits(&self, name: &TopicName, patch: &ConfigPatch) -> Vec<SettingUpdate> {
         if self.level < DEFAULTS_LEVEL {
@@ -72,7 +71,6 @@ impl View {
 
     /// Returns the change that makes a topic follow the current defaults, if it was created or
     /// configured from the older defaults `basis`. A node that lags does that.
-    #[doc(hidden)]
     #[must_use]
     pub fn missed_defaults(
         &self,

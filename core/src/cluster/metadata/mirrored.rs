@@ -8,7 +8,6 @@ use crate::error::{AppendError, Refused};
 use crate::wire;
 
 /// A change together with the token of the mirror that requested it.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct MirroredChange {
     pub(in crate::cluster) token: u64,

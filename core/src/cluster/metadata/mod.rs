@@ -59,10 +59,8 @@ pub use change::{
     RestoredTopic,
 };
 pub use cluster_restore::{ClusterRestore, is_own_topic};
-#[doc(hidden)]
 pub use defaults::{ClusterDefault, ClusterDefaults};
 pub use fingerprint::Fingerprint;
-#[doc(hidden)]
 pub use mirrored::MirroredChange;
 pub use pins::{PINS_MAX, Pins};
 pub use restore_cut::RestoreCut;
@@ -75,9 +73,6 @@ pub use write_mode::WriteMode;
 
 pub use nodes::{CAPACITY_MAX, NODES_MAX, Node, RETIRED_MAX, RegistrationError, Retired};
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::cluster::metadata::*;
 pub use candidates::{is_even, leads, preferred, unpinned_leads};
 pub use partitions::{IsrMember, IsrState, Partition, REPLICAS_MAX, REPLICATION_LEVEL};
 

@@ -101,7 +101,6 @@ impl View {
     }
 
     /// Returns all ranges of a partition, of which [`Self::key_range`] returns the largest.
-    #[doc(hidden)]
     #[must_use]
     pub fn key_ranges(&self, topic: &TopicName, number: u32) -> Vec<RangeInclusive<u64>> {
         let Some(table) = self.slot_owners(topic) else { return Vec::new() };

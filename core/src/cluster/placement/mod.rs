@@ -11,9 +11,6 @@ mod rank;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::cluster::placement::*;
 pub use moves::{Move, moves};
 
 use crate::ids::DiskId;

@@ -8,7 +8,6 @@ use crate::time::WallTime;
 
 impl History {
     /// Returns the steps that have changed from `since` on, of the subjects that fit `bytes_max`.
-    #[doc(hidden)]
     #[must_use]
     pub fn excerpt(&self, since: WallTime, bytes_max: usize) -> Self {
         let first = u32::try_from(since.0 / 1_000).unwrap_or(u32::MAX);
@@ -39,7 +38,6 @@ impl History {
     }
 
     /// Updates a copy with the original's excerpt since [`latest`](Self::latest).
-    #[doc(hidden)]
     pub fn follow(&mut self, excerpt: &Self) {
         if self.second.saturating_sub(excerpt.second) > CLOCK_STEP_SECONDS_MAX {
             // The original's clock was set back. The next excerpt is a whole one.
@@ -58,7 +56,6 @@ impl History {
 
     /// Adds the samples that only another version of this history has, such as those that a crash
     /// lost. Ignores a version that lies in the future.
-    #[doc(hidden)]
     pub fn merge(&mut self, other: &Self) {
         if other.second > self.second {
             return;

@@ -15,7 +15,6 @@ pub const PROFILES_BYTES_MAX: usize = 1 << 20;
 /// profiles and the group's own fields, they fit a row.
 pub const ASSIGNMENTS_BYTES_MAX: usize = 1_022 << 10;
 /// The maximum number of members of a group of Kafka clients. One step can write a row for each.
-#[doc(hidden)]
 pub const KAFKA_MEMBERS_MAX: usize = 4_096;
 /// The maximum number of protocols that a member offers.
 pub const PROTOCOLS_MAX: usize = 32;
@@ -271,7 +270,6 @@ impl MemberAssignment {
 
     /// Whether the assignments of a sync are within [`ASSIGNMENTS_BYTES_MAX`]. Their parsed
     /// partitions do not count, because a row can do without them.
-    #[doc(hidden)]
     #[must_use]
     pub fn fit_row(assignments: &[(String, Self)]) -> bool {
         let sizes =

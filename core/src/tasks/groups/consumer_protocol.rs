@@ -26,7 +26,6 @@ pub enum ConsumerAction {
     /// now. Replies with [`ConsumerReply::Member`].
     Match(String, TopicRegex),
     /// Replies with [`ConsumerReply::ClassicMembers`]. Needs feature level 10.
-    #[doc(hidden)]
     ListClassicMembers,
 }
 
@@ -131,7 +130,6 @@ pub enum ConsumerReply {
     /// The request was rejected.
     Refused(ConsumerError),
     /// The ids of the members that use the classic protocol.
-    #[doc(hidden)]
     ClassicMembers(BTreeSet<String>),
 }
 

@@ -41,7 +41,6 @@ pub use classic_protocol::{
     ClassicMember, ClassicReply, ClassicState, Committer, JoinKind, JoinedGeneration,
     KAFKA_MEMBERS_MAX, MemberAssignment, MemberProfile, PROFILES_BYTES_MAX, PROTOCOLS_MAX,
 };
-#[doc(hidden)]
 pub use consumer_format::{encode_assignment, parse_assignment, parse_subscription};
 pub use consumer_protocol::{
     Assignor, ConsumerAction, ConsumerDescription, ConsumerError, ConsumerHeartbeat,
@@ -57,5 +56,4 @@ pub use protocol::{
     GROUPS_PARTITIONS, GROUPS_TOPIC, GroupAction, GroupDescription, GroupReply, GroupRequest,
     MemberDescription,
 };
-#[doc(hidden)]
 pub use share_fetch::redelivery_limit;

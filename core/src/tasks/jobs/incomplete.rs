@@ -15,7 +15,6 @@ use crate::streams::Output;
 use crate::tasks::runtime::TaskContext;
 
 /// The cause of staleness that such a task gives. It follows the words "its job".
-#[doc(hidden)]
 pub const INCOMPLETE_CAUSE: &str = "has left out rows that exceed a limit";
 
 impl Job {

@@ -25,7 +25,6 @@ pub use definition::{
     JOB_PREFIX, JobControl, JobDefinition, JobRevision, LARGE_STATE_BYTES_MAX, PARALLELISM_MAX,
     STATE_BYTES_MAX, UNLIMITED_RETENTION, job_topic, job_topic_config,
 };
-#[doc(hidden)]
 pub use incomplete::INCOMPLETE_CAUSE;
 pub use protocol::{InputProgress, JobProgress, JobReply, JobReport, JobRequest};
 pub use query_ceilings::QueryCeilings;

@@ -43,12 +43,10 @@ pub use catch_up::{CatchUp, CatchUpStep};
 pub use coordinator::{OUTBOX_PATIENCE, SessionCoordinator};
 pub use cursor::{CURSOR_PACKET_IDS, SessionCursor};
 pub use interest::Interest;
-#[doc(hidden)]
 pub use merge_order::MergeOrder;
 pub use message::{MqttMessage, Qos};
 pub use progress::Progress;
 pub use queue::QUEUE_MESSAGES_MAX;
-#[doc(hidden)]
 pub use replay::{Replay, ReplayStep};
 pub use reply::{
     BacklogPage, Connected, Notices, Opened, QUEUE_PACKET_ID_MAX, QueuedDelivery, RetainedMessage,

@@ -58,7 +58,6 @@ impl Replay {
     }
 
     /// Sets the barriers to obey. Call it before the first step.
-    #[doc(hidden)]
     pub fn set_order(&mut self, order: MergeOrder) {
         self.order = order;
     }

@@ -197,7 +197,6 @@ impl Update {
     /// Returns an update that changes nothing, and that is refused as lagging while the session
     /// has messages in the outbox (rule H15). It has the number 0, so a task of release 0.2.0
     /// refuses it as superseded.
-    #[doc(hidden)]
     #[must_use]
     pub fn barrier(client: String, epoch: SessionEpoch) -> Self {
         Self { client, epoch, sequence: 0, operations: Vec::new(), receive_from: 0, receive_max: 0 }

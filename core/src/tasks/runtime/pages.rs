@@ -45,13 +45,11 @@ pub trait PageStore: fmt::Debug + Send + Sync {
     fn free(&self, address: u64);
 
     /// Returns the part of `wanted` bytes that one table may now keep in memory.
-    #[doc(hidden)]
     fn allowance(&self, wanted: usize) -> usize {
         wanted
     }
 
     /// Records a change of the bytes that one table keeps in memory.
-    #[doc(hidden)]
     fn on_table_resized(&self, _before: usize, _after: usize) {}
 }
 

@@ -48,7 +48,6 @@ pub trait Task: fmt::Debug + Send {
 
     /// Whether the task still gets `Loaded`, views and calls after the runtime has failed it (rule
     /// J2a), so that it can tell its callers. It must not emit messages in those steps.
-    #[doc(hidden)]
     fn reports_failure(&self) -> bool {
         false
     }

@@ -108,7 +108,6 @@ impl BackupStore {
     /// may omit any object, so a failure only ends it early.
     ///
     /// It is empty if the store is encrypted: only a read shows that an object's key still exists.
-    #[doc(hidden)]
     pub async fn listed_sizes(&self, prefix: &str) -> BTreeMap<String, u64> {
         let mut sizes = BTreeMap::new();
         let mut after = String::new();

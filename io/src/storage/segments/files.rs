@@ -96,7 +96,6 @@ pub trait File: Send + Sync {
     /// # Errors
     ///
     /// As [`write_at`](Self::write_at).
-    #[doc(hidden)]
     fn write_parts_at(&self, position: u64, parts: &[Bytes]) -> io::Result<()> {
         self.write_at(position, &parts.concat())
     }
@@ -136,7 +135,6 @@ pub trait File: Send + Sync {
     fn prefetch(&self, _position: u64, _length: u64) {}
 
     /// Makes reads through this handle fetch only the pages that they ask for.
-    #[doc(hidden)]
     fn disable_read_ahead(&self) {}
 }
 

@@ -27,7 +27,6 @@ pub use cluster::status::{ClientListener, ListenerProtocol};
 use monitoring::http_metrics::HttpMetrics;
 #[cfg(not(madsim))]
 pub use monitoring::otlp::start_metric_export;
-#[doc(hidden)]
 pub use short_path::ShortPath;
 
 mod audit;

@@ -48,7 +48,6 @@ pub struct ConnectionContext {
 }
 
 /// The context of a listener's connections, with the short path if it serves the full API.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Site {
     /// The router and the limits.
@@ -69,7 +68,6 @@ pub async fn serve_connection(stream: TcpStream, permit: ConnectionPermit, ctx: 
 }
 
 /// Like [`serve_connection`], with a short path.
-#[doc(hidden)]
 pub async fn serve_site(stream: TcpStream, permit: ConnectionPermit, site: Site) {
     let stream = TrackedStream::new(stream, permit.connection.clone());
     let stream = LazyFlush::new(WriteTimeout::new(stream, site.ctx.limits.write_wait_max));

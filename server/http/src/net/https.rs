@@ -38,7 +38,6 @@ pub async fn serve_connection(
 }
 
 /// Like [`serve_connection`], with a short path.
-#[doc(hidden)]
 pub async fn serve_site(
     socket: TcpStream,
     connection: Arc<Connection>,

@@ -110,7 +110,6 @@ impl Connectors {
     }
 
     /// Names the sources of this node whose dead letters show that their topics lack changes.
-    #[doc(hidden)]
     pub fn incomplete_sources(&self) -> Vec<String> {
         let workers = self.state.lock();
         let incomplete = workers.values().filter(|one| one.flags.is_incomplete.load(Relaxed));
@@ -118,7 +117,6 @@ impl Connectors {
     }
 
     /// Names the sinks of this node that may write JSON `null` as SQL `NULL`.
-    #[doc(hidden)]
     pub fn sinks_losing_json_nulls(&self) -> Vec<String> {
         let view = self.service.view();
         let workers = self.state.lock();

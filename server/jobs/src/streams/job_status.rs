@@ -80,13 +80,11 @@ struct TaskReports {
 
 impl JobInfo {
     /// Returns whether the job runs, but has left out rows that exceed a limit.
-    #[doc(hidden)]
     pub fn is_incomplete(&self) -> bool {
         self.error.as_ref().is_some_and(|error| error.contains(INCOMPLETE_CAUSE))
     }
 
     /// Returns whether the job fails rows, because an enum that it orders has other labels now.
-    #[doc(hidden)]
     pub fn orders_outdated_enum(&self, view: &View) -> bool {
         super::source_types::orders_outdated_enum(view, &self.job.definition.plan)
     }

@@ -17,7 +17,6 @@ const EXPANSION_MAX: usize = 64;
 
 impl Kafka {
     /// Replaces the default limit on the size of a request.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_request_limit(self, request_limit: Option<usize>) -> Self {
         Self { request_limit, ..self }

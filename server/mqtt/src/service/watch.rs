@@ -18,7 +18,6 @@ impl Mqtt {
     /// Starts the session task and the calls once a mapped topic exists, because other protocols
     /// can publish retained messages before any client connects (rule H8). Until then, the cluster
     /// stays empty, so that a backup can be restored into it.
-    #[doc(hidden)]
     pub async fn watch_once_in_use(&self) {
         let mapped = self.settings().topics();
         let is_in_use = || {

@@ -9,7 +9,6 @@
 //! and -512 verifiers, each with a 32-byte salt and 16,384 iterations, of its UTF-8 without
 //! `SASLprep`.
 
-#[doc(hidden)]
 pub mod budget;
 pub(crate) mod caller;
 pub(crate) mod certificates;

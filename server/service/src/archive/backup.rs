@@ -92,7 +92,6 @@ impl Service {
     }
 
     /// Archives the chosen topics and all metadata. The caller must be authorized.
-    #[doc(hidden)]
     pub async fn archive_topics(
         &self,
         is_chosen: fn(&TopicName) -> bool,

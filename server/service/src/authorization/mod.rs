@@ -112,7 +112,6 @@ impl Service {
 
     /// Like [`Self::authorize`], for a permission on a topic that the request has not named. If the
     /// caller may not see the topic, a denial calls it `description`. The audit log has its name.
-    #[doc(hidden)]
     pub fn authorize_unnamed(
         &self,
         caller: &Caller,

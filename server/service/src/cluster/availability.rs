@@ -57,7 +57,6 @@ impl Availability {
     }
 
     /// Returns whether a partition has a leader, but cannot commit for lack of replicas.
-    #[doc(hidden)]
     pub fn is_unwritable(view: &View, raft: &RaftStatus, partition: &Partition) -> bool {
         // A commit waits for the whole ISR, from which only a controller removes a node.
         let is_blocked = raft.leader.is_none() && partition.members().any(|disk| !view.is_up(disk));

@@ -56,7 +56,6 @@ impl Service {
 
     /// Completes a committed change of a topic that was planned with the defaults `basis`. This
     /// node may not have known the latest ones then, but its view now has every earlier change.
-    #[doc(hidden)]
     pub async fn follow_newer_defaults(
         &self,
         name: &TopicName,

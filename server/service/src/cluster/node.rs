@@ -99,7 +99,6 @@ impl Service {
 
     /// Returns cluster time. Messages are stamped with it, so use it instead of [`Self::now`] for
     /// a time that is compared with theirs.
-    #[doc(hidden)]
     pub fn cluster_time(&self) -> WallTime {
         self.node().cluster_time()
     }

@@ -85,7 +85,6 @@ impl Service {
     }
 
     /// Like [`Self::node_stats`], but asks no shard and leaves `shards` empty.
-    #[doc(hidden)]
     pub fn node_stats_without_shards(&self, caller: &Caller) -> Result<NodeStats, ServiceError> {
         self.authorize(caller, Need::MONITOR)?;
         let archive = self.0.node.archive();
@@ -103,7 +102,6 @@ impl Service {
 
     /// Returns the capacity of this node's disk and its free space in bytes, both within
     /// `--disk-max-size`. They are unknown in simulation, and without a data directory.
-    #[doc(hidden)]
     pub fn disk_capacity(&self) -> Option<(u64, u64)> {
         if self.0.in_memory {
             return None;

@@ -79,7 +79,6 @@ pub struct NewMessage {
 impl NewMessage {
     /// Delays the message until `deliver_at`, an RFC 3339 time. A past time is no error, because a
     /// retry of the publish may arrive after it.
-    #[doc(hidden)]
     pub fn scheduled(
         self,
         deliver_at: Option<&str>,

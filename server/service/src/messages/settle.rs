@@ -56,7 +56,6 @@ impl SettleRequest {
     }
 
     /// Adds the handler's error to a nack. A dead letter carries the last one of its message.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_error(self, error: Option<&str>) -> Self {
         Self { error: error.filter(|text| !text.is_empty()).map(FailureReport::shorten), ..self }

@@ -19,7 +19,6 @@ use crate::messages::origin::peek;
 use crate::{Service, ServiceError};
 
 /// The rules by which a listener stores MQTT messages in topics.
-#[doc(hidden)]
 pub trait TopicMapping: Debug + Send + Sync {
     /// Returns the topics that a filter can reach.
     fn reached_by(&self, filter: &TopicFilter) -> Vec<TopicName>;
@@ -33,7 +32,6 @@ pub trait TopicMapping: Debug + Send + Sync {
 
 impl Service {
     /// Sets the rules of the node's MQTT listeners. Only the first call counts.
-    #[doc(hidden)]
     pub fn map_mqtt_topics(&self, mapping: Box<dyn TopicMapping>) {
         self.0.mqtt_mapping.get_or_init(|| mapping);
     }

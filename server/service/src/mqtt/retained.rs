@@ -16,7 +16,6 @@ use crate::{Caller, Service, ServiceError};
 impl Service {
     /// Returns the retained message of an MQTT topic name. `topic` is the topic in which it was
     /// stored; by default, the one to which this node maps the name.
-    #[doc(hidden)]
     pub async fn mqtt_retained_message(
         &self,
         caller: &Caller,
@@ -65,14 +64,12 @@ impl Service {
 
     /// Returns the topic to which this node maps an MQTT topic name. Returns `None` if the name is
     /// invalid, or the node has no MQTT listener.
-    #[doc(hidden)]
     pub fn mqtt_topic_of(&self, name: &str) -> Option<TopicName> {
         let name = name.parse::<MqttTopic>().ok()?;
         Some(self.0.mqtt_mapping.get()?.topic_for(&name).clone())
     }
 
     /// Returns whether a topic stores MQTT messages, unless this node has no MQTT listener.
-    #[doc(hidden)]
     pub fn is_mqtt_topic(&self, topic: &TopicName) -> Option<bool> {
         Some(self.0.mqtt_mapping.get()?.is_mapped(topic))
     }

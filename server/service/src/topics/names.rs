@@ -11,7 +11,6 @@ use crate::{Caller, Service};
 
 impl Service {
     /// Parses the name of a topic to read or manage. The result does not reveal a hidden topic.
-    #[doc(hidden)]
     pub fn topic_name(&self, caller: &Caller, text: &str) -> Result<TopicName, BadName> {
         let name = TopicName::parse_any(text)?;
         let is_known = || {

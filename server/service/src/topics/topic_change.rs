@@ -229,7 +229,6 @@ impl Service {
     }
 
     /// Adds the dead-letter topics that follow a longer retention time to a change.
-    #[doc(hidden)]
     pub fn include_dead_letters(&self, caller: &Caller, change: &mut TopicChange) {
         let may_manage = |target: &TopicName| {
             self.permits(caller, Need::Topics(Action::Manage, target.as_str()))

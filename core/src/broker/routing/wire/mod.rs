@@ -28,9 +28,6 @@ use crate::broker::request::{
 use crate::broker::rpc::{Hops, PeerRequest, PeerResponse, RouteHint};
 use crate::cluster::dht::Route;
 use crate::cluster::subscription::Filter;
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::broker::routing::wire::*;
 use crate::ids::{
     Epoch, MessageId, Offset, PartitionId, Priority, Source, SubscriptionId, TopicName,
 };

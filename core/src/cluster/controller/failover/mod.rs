@@ -216,7 +216,6 @@ impl Failover {
     }
 
     /// Records the sizes of the partitions.
-    #[doc(hidden)]
     pub fn report_sizes(&mut self, report: SizeReport, now: Time) {
         self.balance.stored.report(report, now);
     }
