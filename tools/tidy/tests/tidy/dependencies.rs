@@ -115,6 +115,7 @@ const CORE_ALLOWED: [&str; 25] = [
     "rand_chacha",
     "regex-automata",
     "regex-syntax",
+    "rmp-serde",
     "serde",
     "serde_json",
     "sha2",

@@ -19,7 +19,7 @@ const BANNED_PATHS: [(&str, &str); 8] = [
 /// The files, and optionally single types, in which core may derive serde traits: data that is
 /// stored or sent. Of the time types, only wall-clock time qualifies.
 const SERDE: &[(&str, Option<&str>)] = &[
-    ("core/src/wire.rs", None),
+    ("core/src/wire/mod.rs", None),
     ("core/src/ids.rs", None),
     ("core/src/mqtt_topic.rs", None),
     ("core/src/time.rs", Some("WallTime")),

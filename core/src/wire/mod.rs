@@ -5,18 +5,21 @@
 //! error. Message payloads bypass bincode: a log entry (`Record`) carries its payload after its
 //! frame.
 //!
+//! That layout is positional. Types that must be able to gain fields use [`tagged`] instead.
+//!
 //! A frame is at most 64 MiB, or 1 GiB for partition state, which grows with the subscriptions.
 //! Decoding never panics. An id or counter of 2⁶³ or more is corrupt regardless of the checksum, so
 //! a decoded value can always be incremented.
 
-#[cfg(not(no_compat))]
-#[doc(hidden)]
-pub use crate::compat::wire::*;
+pub mod tagged;
+
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::error::{DecodeError, EncodeError};
 use bytes::BufMut;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+use crate::level::SAFE_DEFAULTS_LEVEL;
 
 /// The format version that this build writes.
 pub const FORMAT: u8 = 1;
@@ -111,7 +114,25 @@ fn write_frame<const BYTES_MAX: usize>(
     assert!(length <= BYTES_MAX, "frame of {length} bytes exceeds the limit");
 }
 
-/// Decodes the value in a frame.
+/// Encodes one value with tagged fields if the cluster's feature level allows that.
+///
+/// # Panics
+///
+/// As [`encode`].
+pub fn encode_at<T: Serialize>(level: u32, value: &T) -> Vec<u8> {
+    if level >= SAFE_DEFAULTS_LEVEL { tagged::encode(value) } else { encode(value) }
+}
+
+/// Decodes a frame of [`encode_at`], at any level.
+///
+/// # Errors
+///
+/// As [`decode`].
+pub fn decode_any<T: DeserializeOwned>(frame: &[u8]) -> Result<T, BadFrame> {
+    if tagged::is_tagged(frame) { tagged::decode(frame) } else { decode(frame) }
+}
+
+/// Decodes the value in a positional frame.
 ///
 /// # Errors
 ///

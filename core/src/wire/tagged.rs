@@ -1,0 +1,141 @@
+//! Frames with tagged fields, for values that must be able to gain fields (feature level 11).
+//!
+//! Such a frame is the byte [`FORMAT`], followed by one value in MessagePack. Fields and variants
+//! are stored by name, so renaming one changes the format. A reader ignores fields that it does not
+//! know, and a field with `#[serde(default)]` may be absent.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::{BadFrame, FRAME_BYTES_MAX, INITIAL_CAPACITY};
+
+/// The first byte of a frame with tagged fields. No positional frame begins with it.
+pub const FORMAT: u8 = 0x80;
+/// The deepest nesting of a value. It keeps a corrupt frame from overflowing the stack.
+const DEPTH_MAX: usize = 512;
+
+/// Encodes one value as a frame with tagged fields.
+///
+/// # Panics
+///
+/// Panics if the frame exceeds [`FRAME_BYTES_MAX`]. Everything stored or sent has a lower limit.
+pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
+    let mut frame = Vec::with_capacity(INITIAL_CAPACITY);
+    frame.push(FORMAT);
+    // `only` tells the two encodings apart by this flag, which bincode does not set.
+    let mut serializer =
+        rmp_serde::Serializer::new(&mut frame).with_struct_map().with_human_readable();
+    value.serialize(&mut serializer).expect("every stored or sent value can be encoded");
+    assert!(frame.len() <= FRAME_BYTES_MAX, "frame of {} bytes exceeds the limit", frame.len());
+    frame
+}
+
+/// Whether a frame has tagged fields.
+#[must_use]
+pub fn is_tagged(frame: &[u8]) -> bool {
+    frame.first() == Some(&FORMAT)
+}
+
+/// Decodes the value in a frame with tagged fields.
+///
+/// # Errors
+///
+/// Returns [`BadFrame`] for invalid input; no input causes a panic.
+pub fn decode<T: DeserializeOwned>(frame: &[u8]) -> Result<T, BadFrame> {
+    let (&format, mut body) = frame.split_first().ok_or(BadFrame::Empty)?;
+    if format != FORMAT {
+        return Err(BadFrame::Format(format));
+    }
+    if frame.len() > FRAME_BYTES_MAX {
+        return Err(BadFrame::TooLong);
+    }
+    let mut deserializer = rmp_serde::Deserializer::new(&mut body).with_human_readable();
+    deserializer.set_max_depth(DEPTH_MAX);
+    let value = <T as Deserialize>::deserialize(&mut deserializer)
+        .map_err(|error| BadFrame::Malformed(error.to_string()))?;
+    if !body.is_empty() {
+        return Err(BadFrame::Malformed(format!("{} trailing bytes", body.len())));
+    }
+    Ok(value)
+}
+
+/// For a new field of a type that older data also holds in positional frames:
+/// `#[serde(default, with = "wire::tagged::only")]`.
+///
+/// The field takes no bytes in a positional frame, and is read from one as its default. So any
+/// other value needs feature level 11.
+pub mod only {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    /// Writes the field, unless the frame is positional.
+    ///
+    /// # Errors
+    ///
+    /// Returns the serializer's error.
+    pub fn serialize<T: Serialize, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
+        if to.is_human_readable() { value.serialize(to) } else { to.serialize_unit() }
+    }
+
+    /// Reads the field, or returns its default if the frame is positional.
+    ///
+    /// # Errors
+    ///
+    /// Returns the deserializer's error.
+    pub fn deserialize<'de, T, D>(from: D) -> Result<T, D::Error>
+    where
+        T: Deserialize<'de> + Default,
+        D: Deserializer<'de>,
+    {
+        if from.is_human_readable() { T::deserialize(from) } else { Ok(T::default()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire;
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Old {
+        id: u128,
+        name: String,
+    }
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct New {
+        id: u128,
+        #[serde(default, with = "only")]
+        added: Option<u32>,
+        name: String,
+    }
+
+    fn old() -> Old {
+        Old { id: u128::MAX, name: "orders".to_owned() }
+    }
+
+    fn new(added: Option<u32>) -> New {
+        New { id: u128::MAX, added, name: "orders".to_owned() }
+    }
+
+    #[test]
+    fn type_can_gain_a_field() {
+        assert_eq!(decode(&encode(&new(Some(7)))), Ok(new(Some(7))));
+        assert_eq!(decode(&encode(&old())), Ok(new(None)));
+        assert_eq!(decode(&encode(&new(Some(7)))), Ok(old()));
+    }
+
+    #[test]
+    fn added_field_leaves_the_positional_frame_unchanged() {
+        assert_eq!(wire::encode(&new(Some(7))), wire::encode(&old()));
+        assert_eq!(wire::decode(&wire::encode(&old())), Ok(new(None)));
+    }
+
+    #[test]
+    fn truncated_and_extended_frames_are_refused() {
+        let frame = encode(&old());
+        for length in 0..frame.len() {
+            assert!(decode::<Old>(&frame[..length]).is_err(), "{length}");
+        }
+        assert!(decode::<Old>(&[&frame[..], &[0]].concat()).is_err());
+    }
+}
