@@ -16,13 +16,7 @@ use tempfile::TempDir;
 
 #[path = "../../../server/src/config/mod.rs"]
 #[expect(dead_code, unreachable_pub, reason = "only parsing is fuzzed")]
-#[allow(unused_imports, reason = "the `compat` stub below is empty")]
 mod config;
-
-/// Replaces the server's aliases for old names, which the included module re-exports.
-mod compat {
-    pub(crate) mod config {}
-}
 
 /// Replaces the server's module, which reads cgroup files and is not in the simulated build.
 mod host {
