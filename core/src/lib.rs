@@ -21,6 +21,7 @@ pub mod health;
 pub mod ids;
 pub mod insight;
 pub mod key_order;
+mod legacy;
 pub mod level;
 pub mod limits;
 pub mod marks;

@@ -53,7 +53,6 @@ pub(super) fn write_row(
                 let mut parser = serde_json::Deserializer::from_str(object(index));
                 parser.deserialize_map(&mut members).map_err(RowError::Json)?;
             }
-            Selected::Modifier(_) => {}
         }
         check(&out)?;
     }

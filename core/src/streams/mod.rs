@@ -19,7 +19,6 @@ mod join;
 mod limit_error;
 mod list;
 mod memory_rows;
-mod modifier;
 mod pipeline;
 pub mod plan;
 mod properties;
@@ -35,11 +34,10 @@ pub use decode::{InputMessage, member_text};
 pub use expression::Expr;
 pub use extensions::{Environment, Extensions, FormatError, NoExtensions};
 pub use limit_error::limit_error;
-pub use modifier::{Distinct, Modifier};
 pub(crate) use pipeline::{Floors, Mode, Pipeline, SessionScan, Share};
 pub use plan::{
-    Aggregate, AggregateFunction, Aggregation, Column, Join, JoinKind, Plan, Selected, Source,
-    TIME_MAX, WINDOWS_PER_ROW_MAX, Window,
+    Aggregate, AggregateFunction, Aggregation, Column, Distinct, Join, JoinKind, Plan, Selected,
+    Source, TIME_MAX, Unnest, WINDOWS_PER_ROW_MAX, Window,
 };
 pub use properties::{Division, TimeColumn};
 pub use query::{QUERY_BYTES_MAX, QUERY_STATE_BYTES_MAX, QueryResult, QueryRun, StateTooLarge};

@@ -1,24 +1,26 @@
 //! The plan of a query. A job stores its plan, so an upgrade never plans running state again.
 //!
-//! These are stored forms: add no fields, and append new variants at the end. All durations are in
-//! milliseconds.
+//! These are stored forms, with tagged fields from feature level 11. Older definitions hold them by
+//! position, so append new variants at the end. All durations are in milliseconds.
 
 use serde::{Deserialize, Serialize};
 
 use super::expression::Expr;
-use super::modifier::Modifier;
+use super::{OutputFormat, RowType};
 use crate::ids::TopicName;
+use crate::time::WallTime;
 
 /// The maximum number of hopping windows that hold one row.
 pub const WINDOWS_PER_ROW_MAX: i64 = 100;
 /// The maximum magnitude of an event time or a duration, in milliseconds: about 285,000 years.
 pub const TIME_MAX: i64 = 1 << 53;
 
-/// A query. Its operators run in the order of the fields.
+/// A query. Its operators run in the order of the fields up to `key`.
 ///
 /// The *input row* has the columns of `source`, followed by those of the join's source. The *result
 /// row* is the input row, or with an aggregation the group row.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Plan {
     /// The topic after FROM.
     pub source: Source,
@@ -29,7 +31,6 @@ pub struct Plan {
     /// The GROUP BY clause and the aggregate functions.
     pub aggregation: Option<Aggregation>,
     /// The output columns, over the result row. A later column replaces one of the same name.
-    /// The modifiers follow them.
     pub select: Vec<Selected>,
     /// The key of an output row, over the result row. If it is empty, a row keeps the key of its
     /// input message. The key of an aggregated table is its group's keys, then `window_start` if it
@@ -37,6 +38,49 @@ pub struct Plan {
     pub key: Vec<Expr>,
     /// The time by which the watermark trails the newest event time.
     pub grace: i64,
+    /// Whether the plan has exact values, and the layout of the state that suits tables on disk.
+    /// Only the plans of jobs from before release 0.2.0 lack this, and all fields below.
+    pub is_revised: bool,
+    /// Whether a message of the first source replaces the row of its key, and a tombstone deletes
+    /// that row.
+    pub follows_changes: bool,
+    /// The `UNNEST` clause.
+    pub unnest: Option<Unnest>,
+    /// The `DISTINCT` clause.
+    pub distinct: Option<Distinct>,
+    /// The plans whose results are added. They have no join, and no branches of their own.
+    pub union_all: Vec<Plan>,
+    /// The time without input after which a key is forgotten.
+    pub state_ttl: Option<i64>,
+    /// The types of a job's output columns.
+    pub row_type: Option<RowType>,
+    /// The encoding of a job's results.
+    pub format: Option<OutputFormat>,
+    /// The id of the schema whose names and defaults the nested records of each topic get.
+    pub reader_schemas: Vec<(TopicName, u32)>,
+    /// The most by which an event time may be ahead of the time at which its message was stored,
+    /// and still move the watermark.
+    pub clock_tolerance: Option<i64>,
+    /// Whether a job's results are retained messages for MQTT.
+    pub retains_for_mqtt: bool,
+}
+
+/// Repeats each row of the source for each element of an array.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Unnest {
+    /// The array, over the source's columns.
+    pub array: Expr,
+    /// Whether a row without elements appears once, with NULL.
+    pub is_left: bool,
+}
+
+/// `DISTINCT` or `DISTINCT ON`. Its expressions are over the result row.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Distinct {
+    /// The values that make two results duplicates. A table has them as its key.
+    pub on: Vec<Expr>,
+    /// The order whose first result is kept: expressions, and whether each is descending.
+    pub order: Vec<(Expr, bool)>,
 }
 
 /// A topic, read as rows.
@@ -173,11 +217,39 @@ pub enum Selected {
     Named(String, Expr),
     /// All fields of the [`Column::Payload`] at this index of the input row.
     AllFields(u32),
-    /// A further part of the plan, which yields no column.
-    Modifier(Modifier),
 }
 
 impl Plan {
+    /// Returns a plan that reads a source, and has no columns or clauses yet.
+    #[must_use]
+    pub fn of_source(source: Source) -> Self {
+        Self {
+            source,
+            join: None,
+            filter: None,
+            aggregation: None,
+            select: Vec::new(),
+            key: Vec::new(),
+            grace: 0,
+            is_revised: false,
+            follows_changes: false,
+            unnest: None,
+            distinct: None,
+            union_all: Vec::new(),
+            state_ttl: None,
+            row_type: None,
+            format: None,
+            reader_schemas: Vec::new(),
+            clock_tolerance: None,
+            retains_for_mqtt: false,
+        }
+    }
+
+    /// This plan, and those that `UNION ALL` adds to it.
+    pub fn branches(&self) -> impl Iterator<Item = &Self> {
+        std::iter::once(self).chain(&self.union_all)
+    }
+
     /// The first source, that of the join, and those of `UNION ALL`.
     pub fn sources(&self) -> impl Iterator<Item = &Source> {
         self.branches().flat_map(|plan| {
@@ -196,5 +268,17 @@ impl Plan {
     pub fn joined_table(&self) -> Option<&TopicName> {
         let join = self.join.as_ref().filter(|join| join.kind == JoinKind::Table)?;
         Some(&join.source.topic)
+    }
+
+    /// Whether an event time is beyond the option `clock_tolerance`.
+    pub(super) fn is_from_fast_clock(&self, time: i64, stored: WallTime) -> bool {
+        let ahead = time.saturating_sub_unsigned(stored.0);
+        ahead > 0 && self.clock_tolerance.is_some_and(|most| ahead > most)
+    }
+
+    /// The reader schema of a topic, in any branch.
+    pub(super) fn reader_schema(&self, topic: &TopicName) -> Option<u32> {
+        let mut schemas = self.branches().flat_map(|branch| &branch.reader_schemas);
+        schemas.find(|(own, _)| own == topic).map(|(_, id)| *id)
     }
 }

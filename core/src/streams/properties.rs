@@ -32,10 +32,10 @@ impl Plan {
     /// The way in which the tasks of a stream or a table with this plan share its work.
     #[must_use]
     pub fn division(&self, is_table: bool) -> Division {
-        let has_own_keys = is_table || self.aggregation.is_some() || self.distinct().is_some();
+        let has_own_keys = is_table || self.aggregation.is_some() || self.distinct.is_some();
         match (self.join.is_some(), has_own_keys) {
             (true, true) => Division::Single,
-            (false, false) if !self.follows_changes() => Division::Partitions,
+            (false, false) if !self.follows_changes => Division::Partitions,
             _ => Division::Keys,
         }
     }
@@ -43,7 +43,7 @@ impl Plan {
     /// Whether a result can replace or delete an earlier one. A window is written only once.
     #[must_use]
     pub fn emits_changes(&self, is_table: bool) -> bool {
-        self.window().is_none() && (is_table || self.follows_changes())
+        self.window().is_none() && (is_table || self.follows_changes)
     }
 
     /// The named output columns that pass a value on unchanged, and so can carry event time.
@@ -56,9 +56,9 @@ impl Plan {
                 bounds.get(index.checked_sub(aggregation.keys.len())?).copied()
             }
         };
-        let columns = self.columns().iter().filter_map(|item| match item {
+        let columns = self.select.iter().filter_map(|item| match item {
             Selected::Named(name, expr) => Some((name.as_str(), origin(copied_column(expr)?)?)),
-            Selected::AllFields(_) | Selected::Modifier(_) => None,
+            Selected::AllFields(_) => None,
         });
         columns.collect()
     }

@@ -210,12 +210,13 @@ impl QueryRun {
     fn new(plan: Plan, mode: Mode, descending: Vec<bool>, limit: usize) -> Self {
         let branch = |plan: &Plan| {
             let state = MemoryRows::default();
-            let pipeline = Pipeline::new(Arc::new(plan.first_branch()), mode, Share::ALL, &state);
+            let first = Plan { union_all: Vec::new(), ..Plan::clone(&plan) };
+            let pipeline = Pipeline::new(Arc::new(first), mode, Share::ALL, &state);
             let is_row_wise = plan.aggregation.is_none() && plan.key.is_empty();
             Branch { pipeline, state, is_row_wise }
         };
         let branches = plan.branches().map(branch).collect();
-        let order = Order { descending, is_null_largest: plan.is_revised() };
+        let order = Order { descending, is_null_largest: plan.is_revised };
         let topic = plan.source.topic;
         let (rows, bytes, first_cut, first_error) = Default::default();
         Self { branches, topic, order, limit, rows, bytes, first_cut, first_error }

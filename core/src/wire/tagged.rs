@@ -3,6 +3,9 @@
 //! Such a frame is the byte [`FORMAT`], followed by one value in MessagePack. Fields and variants
 //! are stored by name, so renaming one changes the format. A reader ignores fields that it does not
 //! know, and a field with `#[serde(default)]` may be absent.
+//!
+//! MessagePack has only one null, so it would read `Some(None)` as `None`. A field with nested
+//! options therefore needs [`compact`].
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -90,6 +93,42 @@ pub mod only {
     }
 }
 
+/// For nested options, and lists with a size budget: `#[serde(with = "wire::tagged::compact")]`.
+/// The field stays positional inside a tagged frame, so its items cannot gain fields.
+pub mod compact {
+    use bytes::Bytes;
+    use serde::de::{DeserializeOwned, Error as _};
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    /// Writes the field.
+    ///
+    /// # Errors
+    ///
+    /// Returns the serializer's error.
+    pub fn serialize<T: Serialize, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
+        if to.is_human_readable() {
+            return to.serialize_bytes(&crate::wire::encode(value));
+        }
+        value.serialize(to)
+    }
+
+    /// Reads the field.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the field is malformed.
+    pub fn deserialize<'de, T, D>(from: D) -> Result<T, D::Error>
+    where
+        T: DeserializeOwned,
+        D: Deserializer<'de>,
+    {
+        if from.is_human_readable() {
+            return crate::wire::decode(&Bytes::deserialize(from)?).map_err(D::Error::custom);
+        }
+        T::deserialize(from)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -128,6 +167,16 @@ mod tests {
     fn added_field_leaves_the_positional_frame_unchanged() {
         assert_eq!(wire::encode(&new(Some(7))), wire::encode(&old()));
         assert_eq!(wire::decode(&wire::encode(&old())), Ok(new(None)));
+    }
+
+    #[test]
+    fn compact_field_takes_no_names() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        struct List(#[serde(with = "compact")] Vec<Old>);
+        let list = List(vec![old(), old()]);
+        assert_eq!(wire::encode(&list), wire::encode(&list.0));
+        assert!(encode(&list).len() < encode(&list.0).len());
+        assert_eq!(decode(&encode(&list)), Ok(list));
     }
 
     #[test]

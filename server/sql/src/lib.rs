@@ -87,13 +87,13 @@ fn expressions(plan: &Plan) -> impl Iterator<Item = &Expr> {
         all.extend(aggregation.keys.iter().chain(&aggregation.having));
         all.extend(aggregation.aggregates.iter().map(|aggregate| &aggregate.argument));
     }
-    if let Some(distinct) = plan.distinct() {
+    if let Some(distinct) = plan.distinct.as_ref() {
         all.extend(distinct.on.iter().chain(distinct.order.iter().map(|(key, _)| key)));
     }
-    all.extend(plan.unnest().map(|(array, _)| array));
+    all.extend(plan.unnest.as_ref().map(|unnest| &unnest.array));
     all.extend(plan.select.iter().filter_map(|item| match item {
         Selected::Named(_, expr) => Some(expr),
-        Selected::AllFields(_) | Selected::Modifier(_) => None,
+        Selected::AllFields(_) => None,
     }));
     all.into_iter().chain(&plan.filter).chain(&plan.key)
 }

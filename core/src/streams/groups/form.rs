@@ -3,7 +3,7 @@
 //!
 //! A table with `GROUP BY`, but without a window or `HAVING`, has one row of the state per key.
 //! That row holds both the result and the accumulators. Other aggregations, and plans without the
-//! modifier `Revised`, store their groups apart from their results.
+//! flag `is_revised`, store their groups apart from their results.
 
 use super::hopping::Hop;
 use crate::streams::accumulator::Accumulator;
@@ -39,8 +39,8 @@ pub(super) enum Layout {
 
 impl Form {
     pub(in crate::streams) fn of(plan: &Plan, mode: Mode) -> Self {
-        let is_revised = plan.is_revised();
-        let is_retractable = plan.follows_changes() && mode != Mode::Batch;
+        let is_revised = plan.is_revised;
+        let is_retractable = plan.follows_changes && mode != Mode::Batch;
         // Merging distinct values could take longer than one step may.
         let has_values = is_retractable
             || (plan.aggregation.iter().flat_map(|one| &one.aggregates)).any(|aggregate| {

@@ -7,8 +7,7 @@ use crate::cluster::metadata::View;
 use crate::streams::memory_rows::MemoryRows;
 use crate::streams::state::Changes;
 use crate::streams::{
-    Aggregate, AggregateFunction, Environment, Expr, Mode, Modifier, NoExtensions, Plan, Source,
-    Value,
+    Aggregate, AggregateFunction, Environment, Expr, Mode, NoExtensions, Plan, Source, Value,
 };
 
 /// The end, the key, the start and the number of rows of a window.
@@ -32,10 +31,8 @@ fn aggregate(window: Window, arrivals: &[Arrival]) -> (Vec<(i64, i64, i64)>, Vec
     let view = View::default();
     let env = Environment::new(&view, &NoExtensions);
     let source = Source { topic: "t".parse().expect("a name"), columns: Vec::new(), time: None };
-    let (join, filter, select, key, grace) = Default::default();
-    let mut plan =
-        Plan { source, join, filter, aggregation: Some(aggregation.clone()), select, key, grace };
-    plan.add(Modifier::Revised);
+    let aggregated = Some(aggregation.clone());
+    let plan = Plan { aggregation: aggregated, is_revised: true, ..Plan::of_source(source) };
     let mut groups = Groups::new(Form::of(&plan, Mode::Stream));
     let mut rows = MemoryRows::default();
     let mut changes = Changes::default();

@@ -2,7 +2,7 @@
 //! `COUNT(DISTINCT)`, and the next `MIN` or `MAX` when the current one is retracted.
 //!
 //! `COUNT(DISTINCT)` has such rows except in sessions, one-off queries and plans without the
-//! modifier `Revised`, where the group holds a set. `MIN` and `MAX` need them only over an input
+//! flag `is_revised`, where the group holds a set. `MIN` and `MAX` need them only over an input
 //! with updates and deletes. The keys for `MAX` are inverted, so that a forward seek finds the next
 //! value.
 

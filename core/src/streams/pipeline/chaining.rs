@@ -76,10 +76,10 @@ impl Pipeline {
 
     /// Returns the floors of the results of a plan that keeps row order, given those of its input.
     pub(crate) fn pass_floors(&self, floors: &[(String, i64)]) -> Floors {
-        if self.plan.branches().count() > 1 || self.plan.follows_changes() {
+        if self.plan.branches().count() > 1 || self.plan.follows_changes {
             return Floors::new();
         }
-        if let ([Selected::AllFields(_)], None) = (self.plan.columns(), &self.plan.join) {
+        if let ([Selected::AllFields(_)], None) = (&self.plan.select[..], &self.plan.join) {
             return floors.to_vec();
         }
         let passed = self.plan.time_columns().into_iter().filter_map(|(name, origin)| {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::distinct::Candidate;
 use super::key_collisions::colliding_value;
 use super::{Mode, Step};
+use crate::streams::Unnest;
 use crate::streams::decode::InputMessage;
 use crate::streams::encode::write_row;
 use crate::streams::expression::{Expr, Operator};
@@ -46,7 +47,7 @@ pub(super) enum Evaluated {
 impl Step<'_> {
     /// Evaluates a row of a plan without a join.
     pub(super) fn evaluate_all(&self, row: &SourceRow) -> Result<Vec<Evaluated>, RowError> {
-        let Some((array, is_left)) = self.plan.unnest() else {
+        let Some(&Unnest { ref array, is_left }) = self.plan.unnest.as_ref() else {
             return self.evaluate(&row.values, row).map(Vec::from_iter);
         };
         let array = array.value_for(&row.values, self.env);
@@ -117,9 +118,9 @@ impl Step<'_> {
         window_end: Option<i64>,
     ) -> Result<Evaluated, RowError> {
         let keyed = self.deletion(values, origin)?;
-        let json = write_row(self.plan.columns(), values, self.result_bytes_max, self.env)?;
+        let json = write_row(&self.plan.select, values, self.result_bytes_max, self.env)?;
         let row = ResultRow { json: Some(json), window_end, ..keyed };
-        match self.plan.distinct() {
+        match self.plan.distinct.as_ref() {
             Some(distinct) => self.candidate(distinct, values, row).map(Evaluated::Candidate),
             None => Ok(Evaluated::Result(row)),
         }
@@ -192,7 +193,7 @@ impl Step<'_> {
         }
         let plan = self.plan;
         let form = self.groups.form;
-        let is_ranked = plan.distinct().is_some() || plan.follows_changes();
+        let is_ranked = plan.distinct.is_some() || plan.follows_changes;
         let (per_key, per_effect) = match &plan.aggregation {
             Some(all) => (
                 if form.is_in_table { 1 } else { 2 },
@@ -200,10 +201,10 @@ impl Step<'_> {
             ),
             None => (usize::from(self.mode.is_table()), usize::from(is_ranked)),
         };
-        let per_key = per_key + 2 * usize::from(self.root.state_ttl().is_some());
+        let per_key = per_key + 2 * usize::from(self.root.state_ttl.is_some());
         let keys = evaluated.iter().map(Evaluated::key).collect::<BTreeSet<_>>().len();
         // An update also retracts the effects of the previous version.
-        let versions = 1 + usize::from(plan.follows_changes());
+        let versions = 1 + usize::from(plan.follows_changes);
         let rows = (keys * per_key + evaluated.len() * per_effect) * form.groups_per_row();
         if rows * versions > STATE_ROWS_MAX {
             return Err(LimitError::StateRows { rows_max: STATE_ROWS_MAX }.into());
@@ -250,9 +251,9 @@ impl Step<'_> {
         self.has_input_keys()
             || self.mode.is_table()
                 && plan.aggregation.is_none()
-                && plan.distinct().is_none()
-                && plan.unnest().is_none()
-                && !plan.follows_changes()
+                && plan.distinct.is_none()
+                && plan.unnest.is_none()
+                && !plan.follows_changes
                 && self.root.branches().count() == 1
     }
 

@@ -31,7 +31,7 @@ pub(super) enum Subject {
 impl Step<'_> {
     /// Restarts the time to live of a key, if the plan has one.
     pub(super) fn touch(&mut self, describe: impl FnOnce() -> (Vec<u8>, Subject)) {
-        let Some(ttl) = self.root.state_ttl() else { return };
+        let Some(ttl) = self.root.state_ttl else { return };
         let (key, subject) = describe();
         let deadline = self.now.saturating_add(ttl);
         let deadline_key = Section::Deadline.key(&[&key]);
@@ -43,7 +43,7 @@ impl Step<'_> {
 
     /// Handles one timer, or removes one value of an expired group. Returns whether any was due.
     pub(super) fn expire_one(&mut self) -> bool {
-        if self.root.state_ttl().is_none() {
+        if self.root.state_ttl.is_none() {
             return false;
         }
         if self.purge_one() {

@@ -107,7 +107,7 @@ impl Step<'_> {
         });
         // A version that cannot be read still outdates the previous one.
         if keyed.is_ok() || self.is_revised {
-            let follows = self.plan.follows_changes() && self.mode != Mode::Batch;
+            let follows = self.plan.follows_changes && self.mode != Mode::Batch;
             let new = keyed.iter().flatten().find(|(key, _)| follows || self.share.owns(key));
             let new = new.map(|(key, row)| (&key[..], row));
             let row_key = self.row_key(input);
@@ -206,7 +206,7 @@ impl Step<'_> {
         key: &[u8],
         row: &SourceRow,
     ) -> Result<Option<Matches>, RowError> {
-        let follows = self.plan.follows_changes() && self.mode != Mode::Batch;
+        let follows = self.plan.follows_changes && self.mode != Mode::Batch;
         let is_change_stream = follows && self.keeps_message_keys();
         let may_defer = self.env.level() >= CHANGE_DATA_LEVEL && !is_change_stream;
         let candidates_max = if follows { NARROW_CANDIDATES_MAX } else { FAN_OUT_MAX };

@@ -243,7 +243,7 @@ impl Pipeline {
 
     /// Takes the results and the rejected rows. It follows a flush.
     pub(crate) fn take_output(&mut self) -> Output {
-        if self.mode != Mode::Batch && self.plan.is_revised() && !self.plan.key.is_empty() {
+        if self.mode != Mode::Batch && self.plan.is_revised && !self.plan.key.is_empty() {
             let keys = self.output.results.iter_mut().filter_map(|row| row.key.as_deref_mut());
             keys.for_each(super::encode::quote_null_text);
         }
@@ -263,7 +263,7 @@ impl Pipeline {
             root: &self.plan,
             plan: &self.plan,
             branch: 0,
-            is_revised: self.plan.is_revised(),
+            is_revised: self.plan.is_revised,
             mode: self.mode,
             share: self.share,
             result_bytes_max: self.result_bytes_max,

@@ -37,7 +37,7 @@ impl Step<'_> {
             return false;
         }
         // A new group must not find the values of one that has expired.
-        if root.state_ttl().is_some() && self.state.first(Section::Purge).is_some() {
+        if root.state_ttl.is_some() && self.state.first(Section::Purge).is_some() {
             return false;
         }
         let text =
@@ -189,10 +189,10 @@ impl Step<'_> {
             (Side::Right, Some(join)) if plan.joined_table().is_some() => {
                 self.update_joined_table(join, input, row)
             }
-            (Side::Left, _) if plan.follows_changes() && self.mode == Mode::Batch => {
+            (Side::Left, _) if plan.follows_changes && self.mode == Mode::Batch => {
                 self.hold(input, row)
             }
-            (Side::Left, _) if plan.follows_changes() => self.change(input, row),
+            (Side::Left, _) if plan.follows_changes => self.change(input, row),
             (Side::Left | Side::Right, _) => match row? {
                 Some(row) => self.append(side, row, Some(input)),
                 None if self.has_input_keys() => self.delete_key(input),

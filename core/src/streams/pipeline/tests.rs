@@ -11,8 +11,8 @@ use crate::ids::Offset;
 use crate::streams::expression::{Comparison, Operator};
 use crate::streams::memory_rows::MemoryRows;
 use crate::streams::{
-    Aggregate, AggregateFunction, Aggregation, Column, Distinct, Expr, Join, Modifier,
-    NoExtensions, QueryRun, Selected, Value,
+    Aggregate, AggregateFunction, Aggregation, Column, Distinct, Expr, Join, NoExtensions,
+    QueryRun, Selected, Value,
 };
 use crate::time::WallTime;
 
@@ -114,12 +114,12 @@ fn plan(left_join: Option<bool>, [is_filtered, is_grouped, has_having]: [bool; 3
     let named = |index: u32| Selected::Named(format!("c{index}"), Expr::Column(index));
     let select = columns.into_iter().map(named).collect();
     let filter = is_filtered.then(|| above(value, 0));
-    let mut plan = Plan { source: source(true), join, filter, aggregation, select, key, grace: 0 };
-    plan.add(Modifier::Revised);
+    let mut plan = Plan { join, filter, aggregation, select, key, ..Plan::of_source(source(true)) };
+    plan.is_revised = true;
     if !is_grouped {
         let on = plan.key.clone();
         let order = vec![(Expr::Column(value), true)];
-        plan.add(Modifier::Distinct(Distinct { on, order }));
+        plan.distinct = Some(Distinct { on, order });
     }
     plan
 }
@@ -152,7 +152,7 @@ proptest! {
         let view = View::default();
         let env = Environment::new(&view, &NoExtensions);
         let mut following = plan(left_join, shape);
-        following.add(Modifier::Changes);
+        following.follows_changes = true;
         let mut task = Task::new(following);
         let mut current = BTreeMap::new();
         for (is_left, key, row, next) in history {
@@ -182,9 +182,9 @@ fn keys_expire_with_all_of_their_state() {
     let env = Environment::new(&view, &NoExtensions);
     for (is_grouped, has_changes) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut plan = plan(None, [false, is_grouped, false]);
-        plan.add(Modifier::StateTtl(100));
+        plan.state_ttl = Some(100);
         if has_changes {
-            plan.add(Modifier::Changes);
+            plan.follows_changes = true;
         }
         let mut task = Task::new(plan);
         for (now, key) in [(0, 1_u8), (0, 2), (50, 1)] {
@@ -216,7 +216,7 @@ fn row_with_more_matches_than_fit_a_step_is_joined() {
     };
     let appending = plan(Some(true), [false, true, false]);
     let mut following = appending.clone();
-    following.add(Modifier::Changes);
+    following.follows_changes = true;
     let mut query = QueryRun::once(following.clone(), Vec::new(), 1);
     let mut tasks = [Task::new(appending), Task::new(following)];
     let orders = (0..2_100).map(|id| order(id, Some((Some(7), Some(id)))));
@@ -255,7 +255,7 @@ fn undecodable_state_is_reported() {
         let env = Environment::new(&view, &NoExtensions);
         // With HAVING, groups are stored apart from the table.
         let mut plan = plan(Some(false), [false, true, section == Section::Group]);
-        plan.add(Modifier::Changes);
+        plan.follows_changes = true;
         let mut task = Task::new(plan);
         task.push(&message(false, 1, Some((Some(7), Some(3)))), &env);
         task.push(&message(true, 1, Some((Some(1), Some(7)))), &env);

@@ -109,7 +109,7 @@ impl Task for ConnectorTask {
 impl ConnectorTask {
     fn load(&mut self, ctx: &TaskContext<'_>) {
         let rows = [PROGRESS_KEY, HEALTH_KEY].into_iter().filter_map(|key| ctx.get(key));
-        for row in rows.filter_map(|row| wire::decode(row).ok()) {
+        for row in rows.filter_map(|row| wire::decode_any(row).ok()) {
             match row {
                 ConnectorRow::ProgressV1(progress) => self.progress = progress,
                 ConnectorRow::HealthV1(health) => self.health = health,
@@ -169,7 +169,7 @@ impl ConnectorTask {
             transferred: self.progress.transferred.saturating_add(commit.transferred),
             dead_letters: self.progress.dead_letters.saturating_add(commit.dead_letters),
         };
-        let row = wire::encode(&ConnectorRow::ProgressV1(self.progress.clone()));
+        let row = wire::encode_at(ctx.view.level, &ConnectorRow::ProgressV1(self.progress.clone()));
         ctx.put(PROGRESS_KEY, row).expect("a checked commit fits the step");
         for OutboxMessage { topic, message } in commit.messages {
             let owners = self.routes.get(&topic).and_then(|routes| routes.current.as_ref());
@@ -215,7 +215,7 @@ impl ConnectorTask {
         }
         if health != self.health {
             ctx.check_writable()?;
-            let row = wire::encode(&ConnectorRow::HealthV1(health.clone()));
+            let row = wire::encode_at(ctx.view.level, &ConnectorRow::HealthV1(health.clone()));
             ctx.put(HEALTH_KEY, row).expect("the outbox leaves space for a small row");
             self.health = health;
         }

@@ -109,11 +109,11 @@ impl Group {
     pub(super) fn start_generation(&mut self, generation: Generation, ctx: &mut TaskContext<'_>) {
         self.generation = generation;
         let row = GroupRow { created: self.created, generation, view: ctx.view.version };
-        ctx.put(GroupRow::key(&self.id), row.encode()).expect(FITS);
+        ctx.put(GroupRow::key(&self.id), row.encode(ctx.view.level)).expect(FITS);
         for id in std::mem::take(&mut self.changed) {
             let key = MemberRow::key(&self.id, id);
             match self.members.get(&id) {
-                Some(row) => ctx.put(&key, row.encode()).expect(FITS),
+                Some(row) => ctx.put(&key, row.encode(ctx.view.level)).expect(FITS),
                 None => ctx.delete(&key).expect(FITS),
             }
         }

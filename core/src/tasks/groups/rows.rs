@@ -56,7 +56,7 @@ impl Row {
     pub(super) fn decode(key: &[u8], value: &[u8]) -> Option<Self> {
         let mut parts = key.splitn(2, |&byte| byte == SEPARATOR);
         let group = std::str::from_utf8(parts.next()?).ok()?.parse().ok()?;
-        Some(match wire::decode(value).ok()? {
+        Some(match wire::decode_any(value).ok()? {
             Value::Group(row) => Self::Group(group, row),
             Value::Member(row) => {
                 let member = u64::from_be_bytes(parts.next()?.try_into().ok()?);
@@ -71,8 +71,8 @@ impl GroupRow {
         group.as_str().as_bytes()
     }
 
-    pub(super) fn encode(self) -> Vec<u8> {
-        wire::encode(&Value::Group(self))
+    pub(super) fn encode(self, level: u32) -> Vec<u8> {
+        wire::encode_at(level, &Value::Group(self))
     }
 }
 
@@ -81,7 +81,7 @@ impl MemberRow {
         [GroupRow::key(group), &[SEPARATOR], &member.0.to_be_bytes()].concat()
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
-        wire::encode(&Value::Member(self.clone()))
+    pub(super) fn encode(&self, level: u32) -> Vec<u8> {
+        wire::encode_at(level, &Value::Member(self.clone()))
     }
 }

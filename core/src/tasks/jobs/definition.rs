@@ -1,8 +1,12 @@
 //! A job's entries in the metadata. They are settings of its topic, `_sys.jobs.NAME`.
 
 use std::collections::BTreeSet;
+use std::io::Read as _;
 use std::time::Duration;
 
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::bufread::{DeflateDecoder, DeflateEncoder};
 use serde::{Deserialize, Serialize};
 
 use super::statement::stated_option;
@@ -11,9 +15,10 @@ use crate::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, SettingV
 use crate::cluster::topic::{DEAD_LETTERS, TopicConfig};
 use crate::ids::{Offset, PartitionId, TopicName};
 use crate::level::LARGE_TABLES_LEVEL;
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::streams::Plan;
 use crate::time::WallTime;
-use crate::wire;
+use crate::wire::{self, FRAME_BYTES_MAX};
 use crate::zoo::is_planted;
 
 /// The prefix of the topics of jobs.
@@ -35,7 +40,8 @@ const REVISION: &str = "job.revision";
 const ACCEPTANCE: &str = "job.acceptance";
 const KEPT_SINCE: &str = "job.kept_since";
 
-/// The part of a job that only CREATE OR REPLACE changes. This is a stored form: add no fields.
+/// The part of a job that only CREATE OR REPLACE changes. This is a stored form, with tagged fields
+/// from feature level 11.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct JobDefinition {
     /// The statement that created the job.
@@ -87,6 +93,14 @@ enum Stored<T> {
     V1(T),
 }
 
+/// A stored definition. Append new variants at the end.
+#[derive(Serialize, Deserialize)]
+enum StoredDefinition {
+    Positional(Box<JobDefinition>),
+    /// A frame with tagged fields. It is deflated, so that the largest plan still fits a setting.
+    Tagged(Bytes),
+}
+
 /// Returns the topic of the job with this name; `None` if the name is invalid.
 #[must_use]
 pub fn job_topic(name: &str) -> Option<TopicName> {
@@ -103,7 +117,16 @@ impl JobDefinition {
     /// Reads the definition of the job with this topic.
     #[must_use]
     pub fn of(view: &View, topic: &TopicName) -> Option<Self> {
-        read(view, topic, DEFINITION).map(Self::without_default_retention)
+        let definition = match wire::decode(stored_bytes(view, topic, DEFINITION)?).ok()? {
+            StoredDefinition::Positional(definition) => *definition,
+            StoredDefinition::Tagged(deflated) => {
+                let mut frame = Vec::new();
+                let mut inflated = DeflateDecoder::new(&deflated[..]).take(FRAME_BYTES_MAX as u64);
+                inflated.read_to_end(&mut frame).ok()?;
+                wire::tagged::decode(&frame).ok()?
+            }
+        };
+        Some(definition.without_default_retention())
     }
 
     /// Returns the topic of the job that writes its results to `output`.
@@ -131,10 +154,19 @@ impl JobDefinition {
         Actor::new("job", name, view.owner_at(&SettingKey::task_owner(topic)), reads, writes)
     }
 
-    /// Returns the write that stores the definition.
+    /// Returns the write that stores the definition in a cluster with this feature level.
     #[must_use]
-    pub fn to_update(&self, topic: &TopicName) -> SettingUpdate {
-        update(topic, DEFINITION, self)
+    pub fn to_update(&self, topic: &TopicName, level: u32) -> SettingUpdate {
+        let stored = if level >= SAFE_DEFAULTS_LEVEL {
+            let frame = wire::tagged::encode(self);
+            let mut deflated = Vec::new();
+            let mut encoder = DeflateEncoder::new(&frame[..], Compression::best());
+            encoder.read_to_end(&mut deflated).expect("reading from memory cannot fail");
+            StoredDefinition::Tagged(deflated.into())
+        } else {
+            StoredDefinition::Positional(Box::new(self.clone()))
+        };
+        (key(topic, DEFINITION), Some(SettingValue::Bytes(wire::encode(&stored).into())))
     }
 
     /// Whether the errors topic gets the rejected rows themselves (rule F2g).
@@ -247,9 +279,13 @@ fn key(topic: &TopicName, name: &str) -> SettingKey {
     SettingKey { scope: SettingScope::Topic(topic.clone()), name }
 }
 
-fn read<T: serde::de::DeserializeOwned>(view: &View, topic: &TopicName, name: &str) -> Option<T> {
+fn stored_bytes<'a>(view: &'a View, topic: &TopicName, name: &str) -> Option<&'a [u8]> {
     let SettingValue::Bytes(bytes) = &**view.settings.get(&key(topic, name))? else { return None };
-    wire::decode(bytes).ok().map(|Stored::V1(value)| value)
+    Some(bytes)
+}
+
+fn read<T: serde::de::DeserializeOwned>(view: &View, topic: &TopicName, name: &str) -> Option<T> {
+    wire::decode(stored_bytes(view, topic, name)?).ok().map(|Stored::V1(value)| value)
 }
 
 fn update(topic: &TopicName, name: &str, value: &impl Serialize) -> SettingUpdate {

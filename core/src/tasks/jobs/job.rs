@@ -131,8 +131,9 @@ impl Job {
         if view.level >= CHAINS_LEVEL {
             self.find_upstreams(ctx);
             if self.successor.is_none() && ctx.get(rows::INSTALLED).is_none() {
+                let row = wire::encode_at(view.level, &(&self.definition, self.revision));
                 // After an error, the next view tries again.
-                _ = ctx.put(rows::INSTALLED, wire::encode(&(&self.definition, self.revision)));
+                _ = ctx.put(rows::INSTALLED, row);
             }
         }
         self.update_inputs(ctx);

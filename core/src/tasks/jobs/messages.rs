@@ -76,7 +76,7 @@ fn route_output(
     routes: Option<&KeyOwners>,
     view: &View,
 ) -> Vec<(TopicPartition, Vec<ExtendedMessage>)> {
-    let is_retained = definition.plan.retains_for_mqtt();
+    let is_retained = definition.plan.retains_for_mqtt;
     let flagged = messages.map(|(mut message, input_partition)| {
         if is_retained {
             message.headers.push((RETAIN.to_owned(), Some(Bytes::from_static(b"1"))));

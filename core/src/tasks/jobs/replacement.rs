@@ -131,7 +131,7 @@ impl Replacement {
     }
 
     fn enter(&mut self, stage: Option<Stage>, ctx: &mut TaskContext<'_>) -> Option<()> {
-        let row = stage.as_ref().map(|stage| rows::write(rows::STAGE, stage));
+        let row = stage.as_ref().map(|stage| rows::write_tagged(rows::STAGE, stage, ctx));
         commit(vec![row.unwrap_or_else(|| rows::deletion(rows::STAGE))], ctx)?;
         rare_branch("job-replacement-advanced", None);
         self.stage = stage;
@@ -151,7 +151,7 @@ impl Job {
     /// resume may accept it.
     pub(super) fn adopt_successor(&mut self, ctx: &mut TaskContext<'_>) -> Option<()> {
         let successor @ (new, _) = self.successor.as_ref()?;
-        let mut writes = vec![rows::write(rows::INSTALLED, successor)];
+        let mut writes = vec![rows::write_tagged(rows::INSTALLED, successor, ctx)];
         // Without a stored definition, the task does not know which plan its results come from.
         let is_known = ctx.get(rows::INSTALLED).is_some();
         if !is_known || has_other_results(&self.definition.plan, &new.plan) {
@@ -185,8 +185,8 @@ impl Job {
         let starts_again = has_state || replay.is_some();
         let replay = if is_planted("replaced-job-repeats") { None } else { replay };
         let mut writes = vec![
-            rows::write(rows::INSTALLED, successor),
-            rows::write(rows::STAGE, &Stage::Clearing(replay)),
+            rows::write_tagged(rows::INSTALLED, successor, ctx),
+            rows::write_tagged(rows::STAGE, &Stage::Clearing(replay), ctx),
             rows::deletion(&Section::Failure.key(&[])),
             rows::deletion(rows::GAPS),
             rows::deletion(rows::INCOMPLETE),

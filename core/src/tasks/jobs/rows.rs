@@ -54,7 +54,7 @@ impl StoredRows for TaskContext<'_> {
 }
 
 pub(super) fn read<T: DeserializeOwned>(key: &[u8], ctx: &TaskContext<'_>) -> Option<T> {
-    wire::decode(ctx.get(key)?).ok()
+    wire::decode_any(ctx.get(key)?).ok()
 }
 
 /// Whether a row exists, but cannot be decoded.
@@ -64,6 +64,11 @@ pub(super) fn is_damaged<T: DeserializeOwned>(key: &[u8], ctx: &TaskContext<'_>)
 
 pub(super) fn write(key: &[u8], value: &impl Serialize) -> Write {
     (Bytes::copy_from_slice(key), Some(wire::encode(value).into()))
+}
+
+/// Like [`write`], with tagged fields if the cluster's level allows them.
+pub(super) fn write_tagged(key: &[u8], value: &impl Serialize, ctx: &TaskContext<'_>) -> Write {
+    (Bytes::copy_from_slice(key), Some(wire::encode_at(ctx.view.level, value).into()))
 }
 
 pub(super) fn deletion(key: &[u8]) -> Write {

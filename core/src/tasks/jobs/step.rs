@@ -353,9 +353,9 @@ impl Job {
         let is_skipping = stored_failure(ctx).is_some_and(|one| one.cause != Cause::Limit);
         if let Some((message, cause)) = progress.failure {
             let failure = Failure { message, resumes: self.control.resumes, cause };
-            rows.push(rows::write(&failure_key, &failure));
+            rows.push(rows::write_tagged(&failure_key, &failure, ctx));
             if cause == Cause::Loss {
-                rows.push(rows::write(rows::GAPS, &progress.reported_gaps));
+                rows.push(rows::write_tagged(rows::GAPS, &progress.reported_gaps, ctx));
             }
         } else if !is_skipping || !self.inputs.has_gap_after(&progress.taken, ctx) {
             rows.push(rows::deletion(&failure_key));

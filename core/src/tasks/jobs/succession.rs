@@ -20,7 +20,7 @@ use super::definition::{JobDefinition, JobRevision};
 use super::protocol::JobProgress;
 use crate::cluster::metadata::{SettingUpdate, View};
 use crate::ids::{Offset, PartitionId, TopicName};
-use crate::streams::{Division, JoinKind, Modifier, Plan, Selected, Window};
+use crate::streams::{Division, JoinKind, Plan, Window};
 use crate::time::WallTime;
 use crate::zoo::is_planted;
 
@@ -132,12 +132,12 @@ impl Rebuild<'_> {
             return false;
         }
         let is_joined = new.plan.joined_table() == Some(&input.topic);
-        let lacks_versions = input.is_compacted && !is_joined && !new.plan.follows_changes();
+        let lacks_versions = input.is_compacted && !is_joined && !new.plan.follows_changes;
         let removed_until = i64::try_from(input.removed_until.0).unwrap_or(i64::MAX);
         match self.dependence(&input.topic) {
             Dependence::Nothing => false,
             Dependence::EventTime(reach) => {
-                let tolerance = new.plan.clock_tolerance().unwrap_or(0);
+                let tolerance = new.plan.clock_tolerance.unwrap_or(0);
                 let needed_until = removed_until.saturating_add(tolerance).saturating_add(reach);
                 let watermark = self.progress.and_then(|progress| progress.watermark);
                 lacks_versions || is_trimmed && watermark.is_none_or(|time| time < needed_until)
@@ -185,8 +185,8 @@ impl Rebuild<'_> {
         if self.new.is_table || plan.joined_table() == Some(topic) || plan.emits_changes(false) {
             return Dependence::Everything;
         }
-        if plan.distinct().is_some() {
-            return match plan.state_ttl() {
+        if plan.distinct.is_some() {
+            return match plan.state_ttl {
                 Some(ttl) if plan.join.is_none() => Dependence::StoredWithin(ttl),
                 Some(_) | None => Dependence::Everything,
             };
@@ -219,8 +219,7 @@ fn has_same_options(old: &JobDefinition, new: &JobDefinition) -> bool {
     let is_default = |option| old.stated(option).is_none() && new.stated(option).is_none();
     let has_windows = new.is_table && new.plan.window().is_some();
     (old.plan.grace == new.plan.grace || is_default("grace"))
-        && (old.plan.clock_tolerance() == new.plan.clock_tolerance()
-            || is_default("clock_tolerance"))
+        && (old.plan.clock_tolerance == new.plan.clock_tolerance || is_default("clock_tolerance"))
         && (old.retention == new.retention || !has_windows)
         && old.idle_timeout == new.idle_timeout
         && old.errors == new.errors
@@ -242,15 +241,13 @@ fn can_change_results(old: &JobDefinition, new: &JobDefinition) -> bool {
     after.window.is_none()
         && before.having.is_some() == after.having.is_some()
         && old.plan.key == new.plan.key
-        && old.plan.format() == new.plan.format()
-        && old.plan.retains_for_mqtt() == new.plan.retains_for_mqtt()
+        && old.plan.format == new.plan.format
+        && old.plan.retains_for_mqtt == new.plan.retains_for_mqtt
 }
 
 /// Returns a plan without the options that only decide when its watermark moves.
 fn without_timing(plan: &Plan) -> Plan {
-    let mut plan = Plan { grace: 0, ..plan.clone() };
-    plan.select.retain(|item| !matches!(item, Selected::Modifier(Modifier::ClockTolerance(_))));
-    plan
+    Plan { grace: 0, clock_tolerance: None, ..plan.clone() }
 }
 
 /// Returns the part of a plan that decides its groups, its joined rows and its distinct keys.
@@ -260,11 +257,5 @@ fn without_results(plan: &Plan) -> Plan {
     if let Some(aggregation) = &mut plan.aggregation {
         aggregation.having = None;
     }
-    plan.select.retain(|item| match item {
-        Selected::Named(..) | Selected::AllFields(_) => false,
-        Selected::Modifier(modifier) => {
-            !matches!(modifier, Modifier::RowType(_) | Modifier::Format(_) | Modifier::MqttRetain)
-        }
-    });
-    plan
+    Plan { select: Vec::new(), row_type: None, format: None, retains_for_mqtt: false, ..plan }
 }

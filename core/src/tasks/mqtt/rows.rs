@@ -109,11 +109,17 @@ pub(super) fn usage(limit: usize, ctx: &TaskContext<'_>) -> (usize, usize) {
 }
 
 pub(super) fn read<T: DeserializeOwned>(key: &[u8], ctx: &TaskContext<'_>) -> Option<T> {
-    wire::decode(&ctx.read(key)?).ok()
+    wire::decode_any(&ctx.read(key)?).ok()
 }
 
 pub(super) fn write(key: &[u8], value: &impl Serialize, ctx: &mut TaskContext<'_>) {
     ctx.put(key, wire::encode(value)).expect("the step and the table were checked for space");
+}
+
+/// Like [`write`], with tagged fields if the cluster's level allows them.
+pub(super) fn write_tagged(key: &[u8], value: &impl Serialize, ctx: &mut TaskContext<'_>) {
+    let row = wire::encode_at(ctx.view.level, value);
+    ctx.put(key, row).expect("the step and the table were checked for space");
 }
 
 pub(super) fn delete(key: &[u8], ctx: &mut TaskContext<'_>) {

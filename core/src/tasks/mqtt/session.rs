@@ -301,7 +301,7 @@ impl Session {
 
     pub(super) fn save(&mut self, ctx: &mut TaskContext<'_>) {
         self.row.sent_below = self.queue.sent_below;
-        rows::write(&self.key(), &self.row, ctx);
+        rows::write_tagged(&self.key(), &self.row, ctx);
     }
 
     pub(super) fn wakeup(&self) -> Option<Time> {

@@ -68,7 +68,7 @@ impl Sessions {
     pub(super) fn load(&mut self, ctx: &mut TaskContext<'_>) {
         let decode = |(key, value): (bytes::Bytes, bytes::Bytes)| {
             let client = String::from_utf8(key[rows::SESSION.len()..].to_vec()).ok()?;
-            Some((client, wire::decode(&value).ok()?))
+            Some((client, wire::decode_any(&value).ok()?))
         };
         let stored: Vec<(String, SessionRow)> =
             ctx.scan_paged(rows::SESSION, &[]).filter_map(decode).collect();

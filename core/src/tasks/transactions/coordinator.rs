@@ -152,7 +152,7 @@ impl TransactionCoordinator {
             return Err(TABLE_FULL);
         }
         let row = TransactionRow::new(init, ctx.now.wall);
-        ctx.put(id.as_str().as_bytes(), row.encode()).map_err(|_| TABLE_FULL)?;
+        ctx.put(id.as_str().as_bytes(), row.encode(ctx.view.level)).map_err(|_| TABLE_FULL)?;
         self.stored.add(id);
         Ok(TransactionReply::Producer(row.producer))
     }

@@ -33,7 +33,7 @@ enum Value {
     Transaction(TransactionRow),
 }
 
-/// The row of a transactional id, which is its key. This is a stored form: it cannot gain fields.
+/// The row of a transactional id, which is its key. This is a stored form.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct TransactionRow {
     pub(super) producer: KafkaProducer,
@@ -48,6 +48,7 @@ pub(super) struct TransactionRow {
     /// The time at which `state` was entered.
     pub(super) since: WallTime,
     /// The participants of a transaction that is open or ending.
+    #[serde(with = "wire::tagged::compact")]
     pub(super) participants: BTreeSet<Participant>,
 }
 
@@ -78,11 +79,11 @@ impl TransactionRow {
     }
 
     pub(super) fn decode(value: &[u8]) -> Option<Self> {
-        wire::decode(value).ok().map(|Value::Transaction(row)| row)
+        wire::decode_any(value).ok().map(|Value::Transaction(row)| row)
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
-        wire::encode(&Value::Transaction(self.clone()))
+    pub(super) fn encode(&self, level: u32) -> Vec<u8> {
+        wire::encode_at(level, &Value::Transaction(self.clone()))
     }
 
     /// The marker that every participant must get in the current state.

@@ -416,7 +416,7 @@ impl Transaction {
         ctx: &mut TaskContext<'_>,
     ) -> Result<(), LimitExceeded> {
         self.assert_transition(&row);
-        ctx.put(self.id.as_str().as_bytes(), row.encode())?;
+        ctx.put(self.id.as_str().as_bytes(), row.encode(ctx.view.level))?;
         let old = std::mem::replace(&mut self.row, row);
         if old.state == TransactionState::Open && self.row.state == TransactionState::Open {
             // New participants neither restart the timeout nor void earlier confirmations.

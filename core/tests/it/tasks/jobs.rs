@@ -43,15 +43,8 @@ fn start() -> BrokerCluster {
 }
 
 fn create_paused_job(cluster: &mut BrokerCluster) {
-    let plan = Plan {
-        source: streams::Source { topic: name("in"), columns: vec![Column::Payload], time: None },
-        join: None,
-        filter: None,
-        aggregation: None,
-        select: vec![Selected::AllFields(0)],
-        key: Vec::new(),
-        grace: 0,
-    };
+    let source = streams::Source { topic: name("in"), columns: vec![Column::Payload], time: None };
+    let plan = Plan { select: vec![Selected::AllFields(0)], ..Plan::of_source(source) };
     let definition = JobDefinition {
         sql: String::new(),
         explanation: String::new(),
@@ -65,7 +58,8 @@ fn create_paused_job(cluster: &mut BrokerCluster) {
         created: WallTime(0),
     };
     let control = JobControl { is_paused: true, ..JobControl::default() };
-    let updates = vec![definition.to_update(&name(JOB)), control.to_update(&name(JOB))];
+    let definition = definition.to_update(&name(JOB), cluster.view(1).level);
+    let updates = vec![definition, control.to_update(&name(JOB))];
     commit(cluster, CatalogChange { updates, topics: vec![(name(JOB), job_topic_config(1))] });
 }
 

@@ -25,11 +25,11 @@ pub(super) fn advice(view: &View, job: &JobDefinition) -> Option<String> {
     if orders_outdated_enum(view, plan) {
         return Some(format!("the job {OUTDATED_ENUM}"));
     }
-    if plan.is_revised() || view.level < CHAINS_LEVEL {
+    if plan.is_revised || view.level < CHAINS_LEVEL {
         return super::untyped_keys::advice(view, job);
     }
     let keeps_rows = plan.join.is_none() && plan.aggregation.is_none() && plan.key.is_empty();
-    let is_copy = plan.filter.is_none() && matches!(plan.columns(), [Selected::AllFields(_)]);
+    let is_copy = plan.filter.is_none() && matches!(plan.select[..], [Selected::AllFields(_)]);
     let topic = &plan.source.topic;
     let fault = if has_changes(view, topic) && !(keeps_rows && job.is_table) {
         format!("reads each update of '{topic}' as a new row, and ignores deletes")
@@ -121,8 +121,11 @@ fn has_source_json(view: &View, topic: &TopicName) -> bool {
 
 fn may_select_json(plan: &Plan) -> bool {
     let is_json = |data_type: DataType| matches!(data_type, DataType::Any | DataType::Json);
-    plan.columns().iter().any(|item| matches!(item, Selected::AllFields(_)))
-        || plan.row_type().is_none_or(|row| row.fields.iter().any(|one| is_json(one.data_type)))
+    plan.select.iter().any(|item| matches!(item, Selected::AllFields(_)))
+        || plan
+            .row_type
+            .as_ref()
+            .is_none_or(|row| row.fields.iter().any(|one| is_json(one.data_type)))
 }
 
 /// Returns whether a job is a stream whose results replace and delete each other.

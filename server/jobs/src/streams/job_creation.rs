@@ -112,7 +112,7 @@ impl Jobs {
             check_not_reserved(caller.protocol, &definition.errors)?;
         }
         let output = &definition.output;
-        if definition.plan.retains_for_mqtt() && self.service.is_mqtt_topic(output) == Some(false) {
+        if definition.plan.retains_for_mqtt && self.service.is_mqtt_topic(output) == Some(false) {
             return Err(ServiceError::Invalid(format!(
                 "mqtt_retain needs a topic that stores MQTT messages; add a rule for topic \
                  '{output}' to --mqtt-rules"
@@ -147,8 +147,8 @@ impl Jobs {
         job: &JobEntry,
     ) -> Result<Option<u32>, ServiceError> {
         let JobDefinition { plan, output, .. } = &*job.definition;
-        let Some(row_type) = plan.row_type() else { return Ok(None) };
-        self.service.output_schema(caller, output, plan.format(), row_type).await
+        let Some(row_type) = plan.row_type.as_ref() else { return Ok(None) };
+        self.service.output_schema(caller, output, plan.format, row_type).await
     }
 
     /// Returns the ends of a plan's sources, except those of a joined table, which is read whole.
@@ -184,7 +184,8 @@ pub(super) fn creation(view: &View, job: &JobEntry, partitions: Option<u32>) -> 
         let retentions = output.retention.zip(input.config.retention);
         output.retention = retentions.map(|(usual, of_input)| usual.max(of_input));
     }
-    let mut updates = vec![definition.to_update(&job.topic), job.control.to_update(&job.topic)];
+    let mut updates =
+        vec![definition.to_update(&job.topic, view.level), job.control.to_update(&job.topic)];
     if job.revision != JobRevision::default() {
         updates.push(job.revision.to_update(&job.topic));
     }
@@ -209,7 +210,7 @@ pub(super) fn output_type(
     replaces: bool,
 ) -> Option<SettingUpdate> {
     let topic = &job.output;
-    let own = job.plan.row_type()?;
+    let own = job.plan.row_type.as_ref()?;
     if replaces || !view.topics.contains_key(topic) {
         return Some(RowType::setting(topic, Some(own)));
     }

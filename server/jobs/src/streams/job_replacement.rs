@@ -95,7 +95,8 @@ impl Jobs {
             return Ok(succession);
         }
         if self.schema_of_results(caller, new).await? != old.revision.schema {
-            let has_new_rows = old.definition.plan.row_type() != new.definition.plan.row_type();
+            let has_new_rows =
+                old.definition.plan.row_type.as_ref() != new.definition.plan.row_type.as_ref();
             // A table writes only the rows that change, so the others would keep the old schema.
             succession = if new.definition.is_table && !has_new_rows {
                 Succession::Rebuilds
@@ -232,7 +233,7 @@ fn check_replacement(view: &View, old: &JobEntry, new: &JobEntry) -> Result<(), 
         format!("it is a {}", if before.is_table { "table" } else { "stream" })
     } else if before.output != after.output {
         format!("its topic must stay '{}'", before.output)
-    } else if before.is_table && before.plan.retains_for_mqtt() && !after.plan.retains_for_mqtt() {
+    } else if before.is_table && before.plan.retains_for_mqtt && !after.plan.retains_for_mqtt {
         "without mqtt_retain, its retained messages would no longer follow its rows".to_owned()
     } else if old.parallelism != new.parallelism {
         format!("its parallelism must stay {}", old.parallelism)

@@ -71,7 +71,7 @@ fn passed_on(plan: &Plan, input: &KeyFields) -> KeyFields {
 
 /// Returns the names of the output columns whose expressions pass a test.
 fn selected_as(plan: &Plan, is_wanted: impl Fn(&Expr) -> bool) -> Vec<String> {
-    let names = plan.columns().iter().filter_map(|item| {
+    let names = plan.select.iter().filter_map(|item| {
         let Selected::Named(name, expr) = item else { return None };
         is_wanted(without_casts(expr)).then(|| name.clone())
     });
@@ -80,11 +80,11 @@ fn selected_as(plan: &Plan, is_wanted: impl Fn(&Expr) -> bool) -> Vec<String> {
 
 /// Returns whether `*` selects a field, and no later column replaces it.
 fn is_kept_by_star(plan: &Plan, field: &str) -> bool {
-    for item in plan.columns().iter().rev() {
+    for item in plan.select.iter().rev() {
         match item {
             Selected::AllFields(_) => return true,
             Selected::Named(name, _) if name == field => return false,
-            Selected::Named(..) | Selected::Modifier(_) => {}
+            Selected::Named(..) => {}
         }
     }
     false

@@ -18,7 +18,7 @@ pub(super) fn source_type(view: &View, topic: &TopicName, column: &str) -> Optio
     if plan.branches().count() > 1 {
         return None;
     }
-    for item in plan.columns().iter().rev() {
+    for item in plan.select.iter().rev() {
         match item {
             Selected::Named(name, expr) if name == column => {
                 let (source, index) = locate(&plan, input_index(&plan, expr)?)?;
@@ -27,7 +27,7 @@ pub(super) fn source_type(view: &View, topic: &TopicName, column: &str) -> Optio
             // After a join, a later `*` may or may not have replaced the column.
             Selected::AllFields(_) if plan.join.is_some() => return None,
             Selected::AllFields(_) => return source_type(view, &plan.source.topic, column),
-            Selected::Named(..) | Selected::Modifier(_) => {}
+            Selected::Named(..) => {}
         }
     }
     None

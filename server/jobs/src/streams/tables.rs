@@ -78,7 +78,7 @@ impl Jobs {
             let mut written = Vec::new();
             let value = json.unwrap_or_else(|| Value::Text(text.clone()));
             match value {
-                _ if !plan.is_revised() => return value,
+                _ if !plan.is_revised => return value,
                 // The text has all digits of a number.
                 Value::Float(_) => written.extend(text.trim().bytes()),
                 _ => value.write_json(&mut written),

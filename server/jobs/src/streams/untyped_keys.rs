@@ -14,7 +14,7 @@ use super::job::JobEntry;
 
 /// Warns if a job's rows are identified by an untyped key: its own, or one from a stream before it.
 pub(super) fn advice(view: &View, job: &JobDefinition) -> Option<String> {
-    if !job.plan.is_revised() || !(job.is_table || is_compacted(view, job)) {
+    if !job.plan.is_revised || !(job.is_table || is_compacted(view, job)) {
         return None;
     }
     let jobs = LazyCell::new(|| JobEntry::all(view).collect::<Vec<_>>());
@@ -51,12 +51,12 @@ fn has_untyped_key(job: &JobDefinition) -> bool {
 
 /// The type of the output column that holds the key.
 fn selected_type(plan: &Plan, key: &Expr) -> Option<DataType> {
-    plan.columns().iter().find_map(|item| {
+    plan.select.iter().find_map(|item| {
         let Selected::Named(name, expr) = item else { return None };
         if expr != key {
             return None;
         }
-        plan.row_type()?.field(name).map(|field| field.data_type)
+        plan.row_type.as_ref()?.field(name).map(|field| field.data_type)
     })
 }
 

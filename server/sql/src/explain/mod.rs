@@ -5,7 +5,7 @@ mod render;
 use sprawl_core::streams::plan::{
     Aggregate, AggregateFunction, Aggregation, Join, JoinKind, Selected, Source, Window,
 };
-use sprawl_core::streams::{Expr, Plan, Value};
+use sprawl_core::streams::{Expr, Plan, Unnest, Value};
 use sprawl_core::tasks::jobs::UNLIMITED_RETENTION;
 
 pub(crate) use self::render::column_name;
@@ -40,10 +40,10 @@ pub(crate) fn explain_job(job: &CreateJob) -> String {
         });
         steps.push(format!("Keep the newest row for each key{}", expiry.unwrap_or_default()));
     }
-    if let Some(ttl) = plan.state_ttl() {
+    if let Some(ttl) = plan.state_ttl {
         steps.push(format!("Forget a key after {} without input", format_duration(ttl)));
     }
-    if plan.retains_for_mqtt() {
+    if plan.retains_for_mqtt {
         steps.push("Retain the newest result of each key for MQTT".to_owned());
     }
     let has_key = job.kind == JobKind::Table || plan.aggregation.is_none() || !plan.key.is_empty();
@@ -100,11 +100,11 @@ impl Steps {
         let prefix = if plan.join.is_some() { "left." } else { "" };
         let mut steps = Self { lines: Vec::new(), names: names(&plan.source, prefix) };
         steps.push(read);
-        if plan.follows_changes() {
+        if plan.follows_changes {
             steps.push("Follow the updates and deletes of each message key".to_owned());
         }
-        if let Some((array, is_left)) = plan.unnest() {
-            let otherwise = if is_left { ", or keep it once if there is none" } else { "" };
+        if let Some(Unnest { array, is_left }) = &plan.unnest {
+            let otherwise = if *is_left { ", or keep it once if there is none" } else { "" };
             let array = render(array, &steps.names);
             steps.push(format!("Repeat each row for each element of {array}{otherwise}"));
         }
@@ -119,16 +119,15 @@ impl Steps {
         if let Some(aggregation) = &plan.aggregation {
             steps.aggregate(aggregation, &time);
         }
-        let columns = plan.select.iter().filter_map(|item| match item {
-            Selected::AllFields(index) => Some(render(&Expr::Column(*index), &steps.names)),
+        let columns = plan.select.iter().map(|item| match item {
+            Selected::AllFields(index) => render(&Expr::Column(*index), &steps.names),
             Selected::Named(name, expr) => match (identifier(name), render(expr, &steps.names)) {
-                (name, text) if name == text => Some(name),
-                (name, text) => Some(format!("{text} AS {name}")),
+                (name, text) if name == text => name,
+                (name, text) => format!("{text} AS {name}"),
             },
-            Selected::Modifier(_) => None,
         });
         steps.push(format!("Select {}", columns.collect::<Vec<_>>().join(", ")));
-        if let Some(distinct) = plan.distinct() {
+        if let Some(distinct) = plan.distinct.as_ref() {
             let order = steps
                 .order(distinct.order.iter().map(|(key, is_descending)| (key, *is_descending)));
             let order = if order.is_empty() { order } else { format!(", the first by {order}") };

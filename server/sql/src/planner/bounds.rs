@@ -51,7 +51,7 @@ pub(super) fn key_bounds(query: &Plan, table: &Plan) -> (Option<Value>, Option<V
 /// The type of the first value of a table's key.
 #[must_use]
 pub fn key_type(table: &Plan) -> DataType {
-    let field = table.row_type().and_then(|row| row.field(key_column(table)?));
+    let field = table.row_type.as_ref().and_then(|row| row.field(key_column(table)?));
     field.map_or(DataType::Any, |field| field.data_type)
 }
 
@@ -110,13 +110,13 @@ fn key_column(table: &Plan) -> Option<&str> {
     let field = field.and_then(Column::field_name);
     let is_replaced = |item: &Selected| match item {
         Selected::Named(name, expr) => Some(name.as_str()) == field && expr != key,
-        Selected::AllFields(_) | Selected::Modifier(_) => false,
+        Selected::AllFields(_) => false,
     };
     // A later item replaces an earlier one of the same name, and * may have any name.
     for item in table.select.iter().rev() {
         match item {
             Selected::Named(name, expr) if expr == key => return Some(name),
-            Selected::Named(..) | Selected::Modifier(_) => {}
+            Selected::Named(..) => {}
             Selected::AllFields(_) if table.select.iter().any(is_replaced) => return None,
             Selected::AllFields(_) => return field,
         }

@@ -31,7 +31,7 @@ pub(super) fn check(
         ("a session window", "use TUMBLE or HOP")
     } else if plan.join.is_some() && plan.joined_table().is_none() {
         ("a join with a stream", "put the stream first")
-    } else if !is_table && plan.distinct().is_some() {
+    } else if !is_table && plan.distinct.is_some() {
         ("DISTINCT outside a table", "write CREATE TABLE")
     } else if keeps_keys && key.is_some() {
         ("a stream with the option key", "write CREATE TABLE")
@@ -47,7 +47,7 @@ pub(super) fn check(
 }
 
 fn check_distinct(select: &Select, plan: &Plan, is_table: bool) -> Result<()> {
-    let Some((clause, distinct)) = select.distinct.as_ref().zip(plan.distinct()) else {
+    let Some((clause, distinct)) = select.distinct.as_ref().zip(plan.distinct.as_ref()) else {
         return Ok(());
     };
     if plan.aggregation.is_some() {

@@ -1,7 +1,7 @@
 //! Plans `CREATE STREAM` and `CREATE TABLE`, and refuses the jobs that could not run correctly.
 
 use sprawl_core::ids::TopicName;
-use sprawl_core::streams::{Division, Expr, Modifier, Plan};
+use sprawl_core::streams::{Division, Expr, Plan};
 
 use super::options::Options;
 use super::select::{Context, Planned, Purpose};
@@ -28,10 +28,10 @@ pub(super) fn plan_job(create: &Create, catalog: &dyn Catalog) -> Result<CreateJ
     let Planned { mut plan, row_type, .. } = plan_branches(&create.select, context)?;
     check_key(create, &settings, &plan)?;
     settings.add_timing(&mut plan, catalog)?;
-    if plan.is_revised() {
+    if plan.is_revised {
         check_ttl(create, &settings, &plan)?;
-        plan.add(Modifier::RowType(row_type));
-        settings.modifiers()?.for_each(|modifier| plan.add(modifier));
+        plan.row_type = Some(row_type);
+        settings.add_ttl_and_format(&mut plan)?;
     } else if let Some(setting) = settings.get("state_ttl").or(settings.get("format")) {
         return needs_upgrade(setting.name.at, &format!("the option {}", setting.name.value));
     }
@@ -118,7 +118,7 @@ fn check_key(create: &Create, settings: &Options<'_>, plan: &Plan) -> Result<()>
 }
 
 fn check_ttl(create: &Create, settings: &Options<'_>, plan: &Plan) -> Result<()> {
-    let has_keys = create.kind == JobKind::Table || plan.distinct().is_some();
+    let has_keys = create.kind == JobKind::Table || plan.distinct.is_some();
     match settings.get("state_ttl") {
         Some(ttl) if !has_keys || plan.window().is_some() => {
             let message = "state_ttl applies only to DISTINCT, and to a table without a window";

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use sprawl_core::cluster::topic::{DEAD_LETTERS, PARTITIONS_MAX};
 use sprawl_core::ids::TopicName;
-use sprawl_core::streams::{Modifier, OutputFormat, Plan};
+use sprawl_core::streams::{OutputFormat, Plan};
 use sprawl_core::tasks::jobs::{LARGE_STATE_BYTES_MAX, PARALLELISM_MAX, UNLIMITED_RETENTION};
 use sprawl_core::zoo::is_planted;
 use sprawl_server_formats::size;
@@ -71,7 +71,7 @@ impl<'a> Options<'a> {
         }
         let tolerance = self.read("clock_tolerance", milliseconds)?;
         if catalog.is_extended() && plan.source.time.is_some() {
-            plan.add(Modifier::ClockTolerance(tolerance.unwrap_or(DEFAULT_CLOCK_TOLERANCE_MS)));
+            plan.clock_tolerance = Some(tolerance.unwrap_or(DEFAULT_CLOCK_TOLERANCE_MS));
         }
         Ok(())
     }
@@ -91,17 +91,18 @@ impl<'a> Options<'a> {
                         with a window, write CREATE STREAM";
             return refuse(setting.name.at, message, hint);
         }
-        plan.add(Modifier::MqttRetain);
+        plan.retains_for_mqtt = true;
         Ok(())
     }
 
-    /// Reads the options that are modifiers of the plan.
-    pub(super) fn modifiers(&self) -> Result<impl Iterator<Item = Modifier>> {
-        let ttl = self.read("state_ttl", |setting| match milliseconds(setting)? {
+    /// Gives a plan the options `state_ttl` and `format`.
+    pub(super) fn add_ttl_and_format(&self, plan: &mut Plan) -> Result<()> {
+        plan.state_ttl = self.read("state_ttl", |setting| match milliseconds(setting)? {
             ..=0 => Err(invalid(setting, "it must be positive")),
-            ttl => Ok(Modifier::StateTtl(ttl)),
+            ttl => Ok(ttl),
         })?;
-        Ok(ttl.into_iter().chain(self.read("format", format)?.map(Modifier::Format)))
+        plan.format = self.read("format", format)?;
+        Ok(())
     }
 
     /// Reads the options that are not part of the plan, for the job with this name.

@@ -1,7 +1,7 @@
 //! Builds the plan of a `SELECT`.
 
 use sprawl_core::streams::plan::{Aggregation, Column, JoinKind, Selected, Source};
-use sprawl_core::streams::{Distinct, Expr, Modifier, Plan, RowType};
+use sprawl_core::streams::{Distinct, Expr, Plan, RowType, Unnest};
 
 use super::continuous;
 use super::grouping::{Grouping, window_call};
@@ -98,27 +98,19 @@ pub(super) fn plan_select(
         || select.having.is_some()
         || binder.slots().iter().any(|slot| matches!(slot, Slot::Aggregate(_)));
     let layout = Layout::new(binder);
-    let plan = Plan {
-        source,
-        join,
-        filter,
-        aggregation: None,
-        select: Vec::new(),
-        key: Vec::new(),
-        grace,
-    };
+    let plan = Plan { join, filter, grace, ..Plan::of_source(source) };
     let mut plan = lay_out(&layout, plan, is_aggregated.then_some(grouping), results)?;
     if catalog.is_typed() {
-        plan.add(Modifier::Revised);
+        plan.is_revised = true;
         add_reader_schemas(&mut plan, catalog);
     }
     if let Some((mut array, unnest)) = array.zip(select.unnest.as_ref()) {
         layout.over_source(&mut array);
-        plan.add(Modifier::Unnest { array, is_left: unnest.is_left });
+        plan.unnest = Some(Unnest { array, is_left: unnest.is_left });
     }
     // A live query cannot take a row back, so without aggregates it shows each new version.
     if left.has_changes && !scans_table && (is_aggregated || !matches!(purpose, Purpose::Live)) {
-        plan.add(Modifier::Changes);
+        plan.follows_changes = true;
     }
     continuous::check(select, &plan, purpose, left.has_changes)?;
     Ok(Planned { plan, names, row_type, order })
@@ -128,7 +120,7 @@ fn add_reader_schemas(plan: &mut Plan, catalog: &dyn Catalog) {
     let topics: Vec<_> = plan.sources().map(|source| source.topic.clone()).collect();
     for topic in topics {
         if let Some(id) = catalog.reader_schema(&topic) {
-            plan.add(Modifier::ReaderSchema(topic, id));
+            plan.reader_schemas.push((topic, id));
         }
     }
 }
@@ -205,7 +197,7 @@ fn lay_out(
         for (key, direction) in results.ordering.ranking {
             distinct.order.push((over_result(key)?, direction == Direction::Descending));
         }
-        plan.add(Modifier::Distinct(distinct));
+        plan.distinct = Some(distinct);
     }
     if let Some(Grouping { mut keys, window, .. }) = grouping {
         keys.iter_mut().for_each(|key| layout.over_input(key));

@@ -1,6 +1,6 @@
 //! Plans all `SELECT`s of a statement, and checks that those of `UNION ALL` fit together.
 
-use sprawl_core::streams::{DataType, Modifier, RowType};
+use sprawl_core::streams::{DataType, RowType};
 use sqlparser::ast;
 
 use super::select::{Context, Planned, Purpose, plan_select};
@@ -26,14 +26,14 @@ pub(super) fn plan_branches(select: &Select, context: Context<'_>) -> Result<Pla
         let next = plan_select(branch, Some(&first.names), context)?;
         check_branch(branch, &next, context.purpose)?;
         check_types(branch, &first.row_type, &next.row_type)?;
-        let is_mixed = next.plan.follows_changes() != first.plan.follows_changes();
+        let is_mixed = next.plan.follows_changes != first.plan.follows_changes;
         if is_mixed && matches!(context.purpose, Purpose::Job { .. }) {
             let message = "a job cannot combine rows that change with rows that are only appended";
             let hint = "turn the stream into a table first, or read the table with HISTORY(name)";
             return refuse(branch.from.name.at, message, hint);
         }
         first.row_type = first.row_type.union(&next.row_type);
-        first.plan.add(Modifier::UnionAll(Box::new(next.plan)));
+        first.plan.union_all.push(next.plan);
     }
     Ok(first)
 }

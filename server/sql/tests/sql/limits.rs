@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use sprawl_core::cluster::metadata::FEATURE_LEVEL;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::streams::{Environment, Plan, QueryRun};
 use sprawl_core::tasks::jobs::JobDefinition;
@@ -52,6 +53,7 @@ fn depth_of_an_expression_is_limited() {
             let deepest = nested(opening, closing, DEPTH_MAX - 1);
             assert_eq!(evaluate(&deepest, &[("a", "1")]).as_deref(), Ok(value), "{deepest}");
             let plan = query(&format!("SELECT {deepest} FROM t")).plan;
+            assert_eq!(wire::tagged::decode(&wire::tagged::encode(&plan)), Ok(plan.clone()));
             assert_eq!(wire::decode::<Plan>(&wire::encode(&plan)), Ok(plan));
             let longest = (SQL_BYTES_MAX - 20) / (opening.len() + closing.len());
             for count in [DEPTH_MAX, longest] {
@@ -117,6 +119,8 @@ fn largest_job_fits_in_a_setting() {
         created: WallTime(0),
     };
     assert!(wire::length(&definition) + spare < 60 << 10);
+    let (_, tagged) = definition.to_update(&definition.output, FEATURE_LEVEL);
+    assert!(wire::length(&tagged) < wire::length(&definition));
 }
 
 const VALID: [&str; 5] = [

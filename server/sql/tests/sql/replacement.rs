@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use sprawl_core::cluster::metadata::FEATURE_LEVEL;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Offset, PartitionId};
 use sprawl_core::streams::Counters;
@@ -53,7 +54,7 @@ fn succession(old: &str, new: &str) -> Succession {
 /// Returns a definition as a node reads it from the metadata.
 fn stored(definition: &JobDefinition) -> JobDefinition {
     let topic = job_topic("x").expect("a valid name");
-    let (key, value) = definition.to_update(&topic);
+    let (key, value) = definition.to_update(&topic, FEATURE_LEVEL);
     let mut view = View::default();
     view.settings.insert(key, value.expect("a value").into());
     JobDefinition::of(&view, &topic).expect("a definition")

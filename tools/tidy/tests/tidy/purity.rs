@@ -91,7 +91,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/streams/join.rs", None),
     ("core/src/streams/pipeline/mod.rs", None),
     ("core/src/streams/list.rs", None),
-    ("core/src/streams/modifier.rs", None),
+    ("core/src/legacy/plan.rs", None),
     ("core/src/streams/pipeline/changes.rs", Some("Version")),
     ("core/src/streams/pipeline/deferred.rs", None),
     ("core/src/streams/pipeline/expiry.rs", Some("Subject")),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::broker::log::{CommittedOffset, LatestTransaction};
 use crate::cluster::metadata::View;
 use crate::ids::{ChangeIndex, PartitionId, SubscriptionId};
-use crate::level::KAFKA_4_LEVEL;
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::wire;
 
 /// The starts of the keys of commits, of floors, of settled offsets and of transactions.
@@ -33,24 +33,25 @@ pub(super) struct CommitRow {
 pub(super) struct TransactionRow {
     pub(super) latest: LatestTransaction,
     /// The offsets of the open transaction, sorted by partition.
+    #[serde(with = "wire::tagged::compact")]
     pub(super) offsets: Vec<(PartitionId, CommitRow)>,
     /// The order among open transactions with an offset for the same partition; 0 if absent.
-    #[serde(skip)]
+    #[serde(default, with = "wire::tagged::only")]
     pub(super) ranks: BTreeMap<PartitionId, u64>,
 }
 
 impl TransactionRow {
     pub(super) fn decode(value: &[u8]) -> Option<Self> {
         let ranked = || wire::decode(value).ok().map(|(row, ranks)| Self { ranks, ..row });
-        wire::decode(value).ok().or_else(ranked)
+        wire::decode_any(value).ok().or_else(ranked)
     }
 
-    /// From feature level 9, the ranks follow the row if there are any.
+    /// At feature level 10, the ranks follow the row if there are any.
     pub(super) fn encode(&self, view: &View) -> Vec<u8> {
-        match self.ranks.is_empty() || view.level < KAFKA_4_LEVEL {
-            true => wire::encode(self),
-            false => wire::encode(&(self, &self.ranks)),
+        if view.level < SAFE_DEFAULTS_LEVEL && !self.ranks.is_empty() {
+            return wire::encode(&(self, &self.ranks));
         }
+        wire::encode_at(view.level, self)
     }
 
     /// Returns the rank of a partition's offset, if the transaction has one.

@@ -163,7 +163,7 @@ impl From<JobInfo> for Job {
             waiting_for: tasks.iter().find_map(|task| task.waiting_for.clone()),
             advice: info.advice.clone(),
             revision: job.revision.number,
-            columns: definition.plan.row_type().into_iter().flat_map(columns_of).collect(),
+            columns: definition.plan.row_type.as_ref().into_iter().flat_map(columns_of).collect(),
         }
     }
 }

@@ -161,7 +161,7 @@ impl StreamsWorkload {
     fn has_old_plan(&self, query: Query) -> bool {
         let topic = job_topic(query.name()).expect("the job name is valid");
         let definition = JobDefinition::of(&self.observer.newest_view(), &topic);
-        self.has_upgrades && definition.is_some_and(|job| !job.plan.is_revised())
+        self.has_upgrades && definition.is_some_and(|job| !job.plan.is_revised)
     }
 
     /// Returns the number of input rows that each job has reported, if that number keeps rising.

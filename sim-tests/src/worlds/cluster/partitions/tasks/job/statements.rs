@@ -103,7 +103,7 @@ impl JobPlan {
         let is_paused = (topic == job_topic("copy") && self.copy_paused_ms > 0)
             || self.trim.is_some_and(|trim| trim.starts_paused);
         let mut updates = vec![
-            definition.to_update(&topic),
+            definition.to_update(&topic, cluster.view().level),
             JobControl { is_paused, ..JobControl::default() }.to_update(&topic),
             revision.to_update(&topic),
         ];

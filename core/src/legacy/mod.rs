@@ -1,0 +1,3 @@
+//! The layouts of older releases, and their conversion to the current types.
+
+mod plan;
