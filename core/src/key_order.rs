@@ -84,20 +84,15 @@ impl KeyOrder {
         if view.level < CHAINS_LEVEL {
             return from;
         }
-        let (offset, keeps_packs, filters) = match from {
-            FetchFrom::Offset(offset) => (offset, false, None),
-            FetchFrom::Packs(offset) => (offset, true, None),
-            FetchFrom::Matching(offset, filters) => (offset, false, Some(filters)),
-            FetchFrom::Time(_)
-            | FetchFrom::Id(_)
-            | FetchFrom::Ordered { .. }
-            | FetchFrom::Delayed(_) => return from,
-        };
+        let FetchFrom::Offset(offset, mut options) = from else { return from };
         let donors = match view.topics.get(topic) {
             Some(found) if view.has_moved_ranges(topic) => found.partitions.len() as u32,
             _ => 0,
         };
-        FetchFrom::Ordered { offset, donors, keeps_packs, filters }
+        if !options.includes_carried {
+            options.donors.get_or_insert(donors);
+        }
+        FetchFrom::Offset(offset, options)
     }
 
     /// Notes the end of a partition that a fetch has returned.
@@ -278,7 +273,7 @@ pub(crate) fn end_request(topic: &TopicName, partition: u32) -> Request {
     Request::Fetch {
         topic: topic.clone(),
         partition,
-        from: FetchFrom::Offset(Offset(NUMBER_MAX)),
+        from: FetchFrom::offset(Offset(NUMBER_MAX)),
         count_max: 1,
         wait: Duration::ZERO,
     }

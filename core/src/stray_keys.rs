@@ -54,7 +54,7 @@ pub struct StrayKeys {
 #[must_use]
 pub fn tombstone_copy(publish: &PublishRequest, now: WallTime) -> Option<ExtendedMessage> {
     let envelope = &publish.draft.envelope;
-    if !publish.draft.payload.is_empty() || !publish.terms.delay.is_zero() {
+    if !publish.draft.payload.is_empty() || !publish.options.delay.is_zero() {
         return None;
     }
     let key = Bytes::from(envelope.key.clone()?);

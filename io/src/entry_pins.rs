@@ -96,7 +96,12 @@ mod tests {
             Envelope { id, key, sequence: None, content_type: None, headers: Vec::new() };
         let draft = Draft { envelope, payload: Bytes::new() };
         let topic = "new".parse().expect("the name is valid");
-        [PublishRequest { source: Source(source), topic, draft, terms: PublishOptions::default() }]
+        [PublishRequest {
+            source: Source(source),
+            topic,
+            draft,
+            options: PublishOptions::default(),
+        }]
     }
 
     #[test]

@@ -146,9 +146,7 @@ impl TraceState {
             Request::Publish(PublishRequest { topic, draft, .. }) => {
                 self.publishes.insert(id, (topic.clone(), draft.clone()));
             }
-            Request::Pull { subscription, .. }
-            | Request::PullAfter { subscription, .. }
-            | Request::Prefetch { subscription, .. } => {
+            Request::Pull { subscription, .. } => {
                 self.pulls.on_start(id, subscription.as_str(), elapsed());
             }
             Request::PublishBatch(..)
@@ -157,7 +155,6 @@ impl TraceState {
             | Request::Command(_)
             | Request::Settle { .. }
             | Request::Await { .. }
-            | Request::AwaitTurn { .. }
             | Request::Local(_)
             | Request::Describe => {}
         }

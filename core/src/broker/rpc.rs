@@ -22,7 +22,7 @@ pub struct PeerRequest {
     pub lasts: Duration,
     /// The partitions of the request in ascending order, each with the leader epoch in which the
     /// sender believes that the receiver leads it. Empty if the request names no partition.
-    pub believed: Vec<(PartitionId, Epoch)>,
+    pub leader_epochs: Vec<(PartitionId, Epoch)>,
     /// The request.
     pub request: Arc<Request>,
 }

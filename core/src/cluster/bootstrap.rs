@@ -161,7 +161,7 @@ impl Bootstrap {
 
     /// Decides the next step from the responses so far.
     #[must_use]
-    pub fn verdict(&self) -> BootstrapDecision {
+    pub fn decision(&self) -> BootstrapDecision {
         let belongs = |(_, response): &(&SocketAddr, &SeedResponse)| response.cluster.is_some();
         let mut members = self.responses.iter().filter(belongs).map(|(seed, _)| *seed);
         let next = members.clone().find(|seed| Some(*seed) > self.last_failed_join);
@@ -239,7 +239,7 @@ mod tests {
                 return;
             }
             node.bootstrap.answered(address(seed), response.clone());
-            match node.bootstrap.verdict() {
+            match node.bootstrap.decision() {
                 BootstrapDecision::Found => {
                     self.clusters += 1;
                     node.cluster = Some(ClusterId(self.clusters as u128));
@@ -335,18 +335,18 @@ mod tests {
         let set = Some(BTreeSet::from([DiskId(1), DiskId(2)]));
         bootstrap.answered(seeds[0], SeedResponse { disk: DiskId(2), cluster: None, set });
         assert_eq!(
-            bootstrap.verdict(),
+            bootstrap.decision(),
             BootstrapDecision::Wait(WaitReason::Silent(vec![seeds[1]]))
         );
         let mut forced = Bootstrap { is_forced: true, ..bootstrap.clone() };
         for _ in 0..FORCE_AFTER_ROUNDS {
-            assert_eq!(forced.verdict(), bootstrap.verdict(), "the seed may only be slow");
+            assert_eq!(forced.decision(), bootstrap.decision(), "the seed may only be slow");
             forced.asked();
         }
-        assert_eq!(forced.verdict(), BootstrapDecision::Found);
+        assert_eq!(forced.decision(), BootstrapDecision::Found);
         let cluster = Some(ClusterId(1));
         bootstrap.answered(seeds[1], SeedResponse { disk: DiskId(3), cluster, set: None });
-        assert_eq!(bootstrap.verdict(), BootstrapDecision::Join(seeds[1]));
+        assert_eq!(bootstrap.decision(), BootstrapDecision::Join(seeds[1]));
     }
 
     #[test]
@@ -358,7 +358,7 @@ mod tests {
             bootstrap.answered(address(number as usize), response);
         }
         for expected in [1, 3, 1, 3] {
-            assert_eq!(bootstrap.verdict(), BootstrapDecision::Join(address(expected)));
+            assert_eq!(bootstrap.decision(), BootstrapDecision::Join(address(expected)));
             bootstrap.turned_away(address(expected));
         }
     }
@@ -367,15 +367,15 @@ mod tests {
     fn unresolved_name_blocks_bootstrap_but_not_joining() {
         let mut bootstrap = Bootstrap::new(DiskId(1), BTreeSet::new(), false);
         bootstrap.set_seeds(BTreeSet::new(), true);
-        assert_eq!(bootstrap.verdict(), BootstrapDecision::Wait(WaitReason::Unresolved));
+        assert_eq!(bootstrap.decision(), BootstrapDecision::Wait(WaitReason::Unresolved));
         assert_eq!(bootstrap.answer().set, None);
         bootstrap.set_seeds([address(2)].into(), true);
         let cluster = Some(ClusterId(7));
         bootstrap.answered(address(2), SeedResponse { disk: DiskId(2), cluster, set: None });
-        assert_eq!(bootstrap.verdict(), BootstrapDecision::Join(address(2)));
+        assert_eq!(bootstrap.decision(), BootstrapDecision::Join(address(2)));
         bootstrap.set_seeds([address(3)].into(), false);
         assert_eq!(
-            bootstrap.verdict(),
+            bootstrap.decision(),
             BootstrapDecision::Wait(WaitReason::Silent(vec![address(3)]))
         );
     }
@@ -383,7 +383,7 @@ mod tests {
     #[test]
     fn node_without_seeds_bootstraps() {
         assert_eq!(
-            Bootstrap::new(DiskId(1), BTreeSet::new(), false).verdict(),
+            Bootstrap::new(DiskId(1), BTreeSet::new(), false).decision(),
             BootstrapDecision::Found
         );
     }

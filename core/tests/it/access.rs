@@ -37,7 +37,7 @@ fn publish(node: &mut Node, topic: &TopicName, ids: std::ops::Range<u64>) {
             source: Source(1),
             topic,
             draft,
-            terms: PublishOptions::default(),
+            options: PublishOptions::default(),
         }));
         node.sync();
     }
@@ -59,7 +59,7 @@ fn advance(node: &mut Node, seconds: u64) {
 /// Fetches ten messages, and returns their offsets.
 fn page(node: &mut Node, from: u64) -> Vec<u64> {
     let topic = topic();
-    let from = FetchFrom::Offset(Offset(from));
+    let from = FetchFrom::offset(Offset(from));
     let id = node.request(Request::Fetch {
         topic,
         partition: 0,

@@ -37,7 +37,7 @@ fn submission(id: &str, source: u64) -> PublishRequest {
         source: Source(source),
         topic: topic(),
         draft,
-        terms: PublishOptions::default(),
+        options: PublishOptions::default(),
     }
 }
 
@@ -183,7 +183,7 @@ fn alternating_subscriptions_both_receive_every_topic() {
             source: Source(1),
             topic,
             draft,
-            terms: PublishOptions::default(),
+            options: PublishOptions::default(),
         }));
     }
     node.sync();
@@ -203,8 +203,7 @@ fn alternating_subscriptions_both_receive_every_topic() {
     for _ in 0..8 {
         for (subscription, received) in subscriptions.iter().zip(&mut received) {
             let subscription = subscription.clone();
-            let id =
-                node.request(Request::Pull { subscription, count_max: 1, wait: Duration::ZERO });
+            let id = node.request(Request::pull(subscription, 1, Duration::ZERO));
             match node.responses.remove(&id) {
                 Some(Response::Pulled(messages)) => {
                     received.extend(messages.into_iter().map(|message| message.topic));

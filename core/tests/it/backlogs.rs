@@ -18,14 +18,14 @@ const HOUR: Duration = Duration::from_secs(3_600);
 
 /// Publishes `count` messages whose ids start with `key`.
 fn publish(node: &mut Node, key: &str, count: usize, priority: u8) {
-    let terms = PublishOptions {
+    let options = PublishOptions {
         priority: Priority::new(priority).expect("valid priority"),
         ..PublishOptions::default()
     };
     let one = |number| {
         let mut draft = draft(&format!("{key}-{number}"));
         draft.envelope.key = Some(key.to_owned());
-        PublishRequest { source: Source(1), topic: topic(), draft, terms }
+        PublishRequest { source: Source(1), topic: topic(), draft, options }
     };
     for first in (0..count).step_by(1_000) {
         let batch = (first..count.min(first + 1_000)).map(one).collect();
@@ -35,7 +35,7 @@ fn publish(node: &mut Node, key: &str, count: usize, priority: u8) {
 }
 
 fn start_pull(node: &mut Node, count_max: usize, wait: Duration) -> RequestId {
-    node.request(Request::Pull { subscription: subscription(), count_max, wait })
+    node.request(Request::pull(subscription(), count_max, wait))
 }
 
 fn pull(node: &mut Node, count_max: usize) -> Vec<AckToken> {

@@ -77,12 +77,12 @@ fn publish(node: &mut Node, (id, key): (&str, &str), bytes: usize, delay: Durati
     let mut draft = draft(id);
     draft.envelope.key = Some(key.to_owned());
     draft.payload = vec![7; bytes].into();
-    let terms = PublishOptions { delay, ..PublishOptions::default() };
+    let options = PublishOptions { delay, ..PublishOptions::default() };
     let id = node.request(Request::Publish(PublishRequest {
         source: Source(1),
         topic: topic(),
         draft,
-        terms,
+        options,
     }));
     node.sync();
     published(node.responses.get(&id)).expect("the message is stored")
@@ -146,7 +146,7 @@ fn consume(node: &mut Node) -> Vec<u64> {
         }
         all.extend(pulled);
         let subscription = subscription();
-        node.request(Request::Settle { subscription, tokens, verdict: Settlement::Ack });
+        node.request(Request::Settle { subscription, tokens, settlement: Settlement::Ack });
     }
 }
 

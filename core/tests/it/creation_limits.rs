@@ -100,7 +100,7 @@ fn batch_creates_topics_up_to_limit_and_rejects_the_rest() {
             source: Source(1),
             topic,
             draft: draft(name),
-            terms: PublishOptions::default(),
+            options: PublishOptions::default(),
         }
     };
     let items = ["a", "b", "c"].map(message).to_vec();

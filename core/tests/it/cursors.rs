@@ -121,12 +121,12 @@ impl Fixture {
         self.publish_with(keys, PublishOptions::default());
     }
 
-    fn publish_with(&mut self, keys: &str, terms: PublishOptions) {
+    fn publish_with(&mut self, keys: &str, options: PublishOptions) {
         let message = |key: char| {
             self.published += 1;
             let mut draft = draft(&self.published.to_string());
             draft.envelope.key = (key != '-').then(|| key.to_string());
-            PublishRequest { source: Source(1), topic: topic(), draft, terms }
+            PublishRequest { source: Source(1), topic: topic(), draft, options }
         };
         let items = keys.chars().map(message).collect();
         self.node.request(Request::PublishBatch(items, Routed::default()));
@@ -158,7 +158,7 @@ impl Fixture {
     }
 
     fn start_pull(&mut self, member: impl Into<Option<MemberId>>, wait: Duration) -> RequestId {
-        self.node.request(Request::Pull { subscription: consumer(member), count_max: 100, wait })
+        self.node.request(Request::pull(consumer(member), 100, wait))
     }
 
     fn pulled(&mut self, id: RequestId) -> Vec<AckToken> {
@@ -190,11 +190,11 @@ impl Fixture {
         &mut self,
         member: impl Into<Option<MemberId>>,
         tokens: &[AckToken],
-        verdict: Settlement,
+        settlement: Settlement,
     ) -> u32 {
         let subscription = consumer(member);
         let tokens = tokens.to_vec();
-        match self.call(Request::Settle { subscription, tokens, verdict }) {
+        match self.call(Request::Settle { subscription, tokens, settlement }) {
             Some(Response::Settled { count, .. }) => count,
             other => panic!("expected a settle response, got {other:?}"),
         }

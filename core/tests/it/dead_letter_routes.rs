@@ -151,7 +151,7 @@ fn publish_that_was_admitted_for_an_existing_topic_creates_none() {
             source,
             topic,
             draft: draft("m"),
-            terms: PublishOptions::default(),
+            options: PublishOptions::default(),
         }))
     });
     node.sync();

@@ -19,7 +19,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// Returns the id and headers of every message in a topic.
 pub(crate) fn read_topic(node: &mut Node, topic: &str) -> Vec<(String, Vec<(String, String)>)> {
     let topic = topic.parse().expect("valid name");
-    let from = FetchFrom::Offset(Offset(0));
+    let from = FetchFrom::offset(Offset(0));
     let id = node.request(Request::Fetch {
         topic,
         partition: 0,
@@ -47,7 +47,7 @@ fn dead_letter_has_origin_header_despite_client_headers() {
         source: Source(1),
         topic,
         draft,
-        terms: PublishOptions::default(),
+        options: PublishOptions::default(),
     }));
     node.sync();
     let leased = node.pull().into_iter().map(|(.., token)| token).collect();
@@ -123,7 +123,7 @@ fn dead_letters_of_one_partition_do_not_starve_another() {
             source: Source(1),
             topic: name.parse().expect("valid name"),
             draft: draft(&format!("{name}-{number}")),
-            terms: PublishOptions::default(),
+            options: PublishOptions::default(),
         };
         node.request(Request::PublishBatch((0..EACH).map(one).collect(), Routed::default()));
     }
@@ -131,8 +131,7 @@ fn dead_letters_of_one_partition_do_not_starve_another() {
     let mut leased = 0;
     while leased < topics.len() * EACH {
         let subscription = subscription();
-        let id =
-            node.request(Request::Pull { subscription, count_max: 1_000, wait: Duration::ZERO });
+        let id = node.request(Request::pull(subscription, 1_000, Duration::ZERO));
         match node.responses.remove(&id) {
             Some(Response::Pulled(messages)) if !messages.is_empty() => leased += messages.len(),
             other => panic!("after {leased}: {other:?}"),
@@ -187,7 +186,7 @@ fn dead_letter_topic_size_limit_applies_to_clients_only() {
         source: Source(1),
         topic: name,
         draft,
-        terms: PublishOptions::default(),
+        options: PublishOptions::default(),
     }));
     assert!(matches!(node.responses[&id], Response::Refused(Refused::PayloadTooLarge(_, 1))));
 }
@@ -196,19 +195,19 @@ fn dead_letter_topic_size_limit_applies_to_clients_only() {
 fn dead_letter_keeps_original_attributes_and_does_not_expire() {
     let mut node = subscribed(DeliveryPatch::default());
     let priority = Priority::new(9).expect("valid priority");
-    let terms = PublishOptions { ttl: Some(90 * SECOND), priority, ..PublishOptions::default() };
+    let options = PublishOptions { ttl: Some(90 * SECOND), priority, ..PublishOptions::default() };
     let mut draft = draft("m");
     draft.envelope.key = Some("k".to_owned());
     draft.envelope.content_type = Some("text/plain".to_owned());
     draft.envelope.sequence =
         Some(Sequence { producer: "p".parse().expect("valid name"), number: 7 });
     let original =
-        PublishRequest { source: Source(1), topic: topic(), draft: draft.clone(), terms };
+        PublishRequest { source: Source(1), topic: topic(), draft: draft.clone(), options };
     node.request(Request::Publish(original));
     node.sync();
     assert_eq!(reject(&mut node), 1);
     let topic = "_dead.orders".parse().expect("valid name");
-    let from = FetchFrom::Offset(Offset(0));
+    let from = FetchFrom::offset(Offset(0));
     let wait = Duration::ZERO;
     let id = node.request(Request::Fetch { topic, partition: 0, from, count_max: 1, wait });
     let Response::Fetched { records, .. } = &node.responses[&id] else {

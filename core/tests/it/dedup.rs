@@ -17,7 +17,7 @@ fn publish(node: &mut Node, topic: &str, id: usize, bytes: usize) -> bool {
     let draft = Draft { payload: vec![7; bytes].into(), ..draft(&id.to_string()) };
     let topic = topic.parse().expect("a topic");
     let request =
-        PublishRequest { source: Source(1), topic, draft, terms: PublishOptions::default() };
+        PublishRequest { source: Source(1), topic, draft, options: PublishOptions::default() };
     let request = node.request(Request::Publish(request));
     node.sync();
     published(node.responses.get(&request)).expect("the message is stored").1

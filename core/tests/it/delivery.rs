@@ -43,9 +43,9 @@ pub(crate) fn offsets(node: &mut Node) -> Vec<u64> {
     node.pull().into_iter().map(|(offset, ..)| offset).collect()
 }
 
-pub(crate) fn settle(node: &mut Node, tokens: Vec<AckToken>, verdict: Settlement) -> u32 {
+pub(crate) fn settle(node: &mut Node, tokens: Vec<AckToken>, settlement: Settlement) -> u32 {
     let subscription = subscription();
-    let id = node.request(Request::Settle { subscription, tokens, verdict });
+    let id = node.request(Request::Settle { subscription, tokens, settlement });
     match node.responses.remove(&id) {
         Some(Response::Settled { count, .. }) => count,
         other => panic!("expected an immediate settle response, got {other:?}"),
@@ -112,8 +112,8 @@ fn expired_message_is_neither_delivered_nor_fetched() {
 #[test]
 fn ttl_shorter_than_delay_is_rejected() {
     let mut node = subscribed(DeliveryPatch::default());
-    let terms = PublishOptions { ttl: Some(SECOND), ..with_delay(2 * SECOND) };
-    let id = node.publish_with("never", terms);
+    let options = PublishOptions { ttl: Some(SECOND), ..with_delay(2 * SECOND) };
+    let id = node.publish_with("never", options);
     let refused = Some(&Response::Refused(Refused::ExpiresBeforeDue));
     assert_eq!(format!("{:?}", node.responses.get(&id)), format!("{refused:?}"));
 }
@@ -238,20 +238,20 @@ fn pattern_subscription_includes_topics_created_later() {
     node.subscribe_to(pattern, StartFrom::Latest, DeliveryPatch::default());
     node.sync();
     let topic = "orders.eu.paid".parse().expect("valid name");
-    let terms = PublishOptions::default();
+    let options = PublishOptions::default();
     let other = "bills".parse().expect("valid name");
     let draft = |id: &str| crate::harness::draft(id);
     node.request(Request::Publish(PublishRequest {
         source: Source(1),
         topic,
         draft: draft("a"),
-        terms,
+        options,
     }));
     node.request(Request::Publish(PublishRequest {
         source: Source(1),
         topic: other,
         draft: draft("b"),
-        terms,
+        options,
     }));
     node.sync();
     let pulled = node.pull();
@@ -267,7 +267,7 @@ fn pattern_over_hundreds_of_topics_starts_at_a_timestamp() {
             source: Source(1),
             topic: format!("orders.{number}").parse().expect("valid name"),
             draft: crate::harness::draft(&format!("{when}-{number}")),
-            terms: PublishOptions::default(),
+            options: PublishOptions::default(),
         };
         node.request(Request::PublishBatch((0..TOPICS).map(one).collect(), Routed::default()));
         node.sync();
@@ -322,18 +322,18 @@ fn retention_removes_old_messages_for_fetches_and_subscriptions() {
 #[test]
 fn batch_has_one_outcome_per_message() {
     let mut node = Node::start(Disk::default());
-    let item = |topic: &str, id: &str, terms| {
+    let item = |topic: &str, id: &str, options| {
         let topic = topic.parse().expect("valid name");
-        PublishRequest { source: Source(1), topic, draft: crate::harness::draft(id), terms }
+        PublishRequest { source: Source(1), topic, draft: crate::harness::draft(id), options }
     };
     let moved = PublishOptions { expected: Some(Offset(7)), ..PublishOptions::default() };
-    let terms = PublishOptions::default();
+    let options = PublishOptions::default();
     let items = vec![
-        item("a", "1", terms),
-        item("b", "2", terms),
-        item("a", "1", terms),
+        item("a", "1", options),
+        item("b", "2", options),
+        item("a", "1", options),
         item("a", "3", moved),
-        item("c", "4", terms),
+        item("c", "4", options),
     ];
     let id = node.request(Request::PublishBatch(items, Routed::default()));
     node.sync();
@@ -442,7 +442,7 @@ fn publish_large(node: &mut Node, numbers: std::ops::Range<u64>) {
             source: Source(1),
             topic,
             draft,
-            terms: PublishOptions::default(),
+            options: PublishOptions::default(),
         }));
     }
     node.sync();
@@ -453,7 +453,7 @@ fn leased_but_unread_messages_keep_their_order_behind_high_priority() {
     let mut node = subscribed(DeliveryPatch::default());
     publish_large(&mut node, 0..20);
     let subscription = subscription();
-    let id = node.request(Request::Pull { subscription, count_max: 20, wait: Duration::ZERO });
+    let id = node.request(Request::pull(subscription, 20, Duration::ZERO));
     let Some(Response::Pulled(messages)) = node.responses.remove(&id) else {
         panic!("expected an immediate pull response");
     };
@@ -477,8 +477,7 @@ fn leased_but_unread_messages_keep_their_order() {
     let mut order = Vec::new();
     while order.len() < 40 {
         let subscription = subscription();
-        let id =
-            node.request(Request::Pull { subscription, count_max: 1_000, wait: Duration::ZERO });
+        let id = node.request(Request::pull(subscription, 1_000, Duration::ZERO));
         let Some(Response::Pulled(messages)) = node.responses.remove(&id) else {
             panic!("expected an immediate pull response");
         };
@@ -503,7 +502,7 @@ fn producer_sequence_detects_duplicates_past_dedup_window_and_restart() {
             source: Source(1),
             topic: topic(),
             draft,
-            terms: PublishOptions::default(),
+            options: PublishOptions::default(),
         }))
     };
     let first = numbered(&mut node, "a", 1);

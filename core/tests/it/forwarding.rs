@@ -58,7 +58,7 @@ fn subscribe(nodes: &mut BrokerCluster, topics: &[&str]) {
 
 fn pull(nodes: &mut BrokerCluster, disk: u128, wait: Duration) -> RequestId {
     let subscription = subscription();
-    nodes.send(disk, Request::Pull { subscription, count_max: 100, wait })
+    nodes.send(disk, Request::pull(subscription, 100, wait))
 }
 
 fn pulled(nodes: &mut BrokerCluster, id: RequestId) -> Vec<Delivered> {
@@ -72,9 +72,9 @@ fn settle(
     nodes: &mut BrokerCluster,
     disk: u128,
     tokens: Vec<AckToken>,
-    verdict: Settlement,
+    settlement: Settlement,
 ) -> (u32, usize) {
-    let request = Request::Settle { subscription: subscription(), tokens, verdict };
+    let request = Request::Settle { subscription: subscription(), tokens, settlement };
     let id = nodes.send(disk, request);
     match nodes.env.responses.remove(&id) {
         Some(Response::Settled { count, expired }) => (count, expired.len()),
@@ -122,7 +122,7 @@ fn pipelined_pull_of_a_plain_subscription_is_forwarded_at_the_base_level() {
 #[test]
 fn long_poll_fetch_is_forwarded() {
     let mut nodes = three_nodes();
-    let from = FetchFrom::Offset(Offset(0));
+    let from = FetchFrom::offset(Offset(0));
     let topic = name("t2");
     let id = nodes.send(
         1,
@@ -477,10 +477,10 @@ fn forwarded_settlement_is_accepted_rejected_or_unknown() {
     nodes.publish(1, "t2", "a");
     let id = pull(&mut nodes, 1, Duration::ZERO);
     let tokens: Vec<_> = pulled(&mut nodes, id).into_iter().map(|one| one.token).collect();
-    let request = |tokens: &[AckToken], verdict| Request::Settle {
+    let request = |tokens: &[AckToken], settlement| Request::Settle {
         subscription: subscription(),
         tokens: tokens.to_vec(),
-        verdict,
+        settlement,
     };
     let nack = Settlement::Nack { delay: None, dead_letter: false };
     nodes.set_link(2, Link::Down);

@@ -438,16 +438,16 @@ impl Node {
         self.publish_with(id, PublishOptions::default())
     }
 
-    pub(crate) fn publish_with(&mut self, id: &str, terms: PublishOptions) -> RequestId {
-        self.publish_draft(draft(id), terms)
+    pub(crate) fn publish_with(&mut self, id: &str, options: PublishOptions) -> RequestId {
+        self.publish_draft(draft(id), options)
     }
 
-    pub(crate) fn publish_draft(&mut self, draft: Draft, terms: PublishOptions) -> RequestId {
+    pub(crate) fn publish_draft(&mut self, draft: Draft, options: PublishOptions) -> RequestId {
         self.request(Request::Publish(PublishRequest {
             source: Source(1),
             topic: topic(),
             draft,
-            terms,
+            options,
         }))
     }
 
@@ -486,7 +486,7 @@ impl Node {
 
     pub(crate) fn pull(&mut self) -> Vec<(u64, u32, sprawl_core::broker::request::AckToken)> {
         let subscription = subscription();
-        let id = self.request(Request::Pull { subscription, count_max: 10, wait: Duration::ZERO });
+        let id = self.request(Request::pull(subscription, 10, Duration::ZERO));
         match self.responses.remove(&id) {
             Some(Response::Pulled(messages)) => messages
                 .into_iter()
@@ -502,7 +502,7 @@ impl Node {
     /// Fetches from an offset without waiting.
     pub(crate) fn fetch(&mut self, from: Offset) -> Option<Response> {
         let topic = topic();
-        let from = FetchFrom::Offset(from);
+        let from = FetchFrom::offset(from);
         let id = self.request(Request::Fetch {
             topic,
             partition: 0,

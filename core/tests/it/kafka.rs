@@ -64,7 +64,7 @@ fn produce(node: &mut Node, sequence: Option<u32>, created: u64) -> Result<(u64,
 
 fn mark(node: &mut Node, number: u64, kind: MarkerKind) {
     let marker = TransactionMarker { producer: PRODUCER, number, kind };
-    let response = call(node, command(topic(), Command::Marker(marker)));
+    let response = call(node, command(topic(), Command::Marker { marker, peer: None }));
     assert!(matches!(response, Response::Command(_)), "{response:?}");
 }
 

@@ -92,8 +92,8 @@ fn undelivered_message_cannot_be_settled() {
     node.sync();
     node.subscribe();
     node.sync();
-    for verdict in [Settlement::Ack, NACK, Settlement::Extend { by: None }] {
-        assert_eq!(settle(&mut node, old.clone(), verdict), 0, "{verdict:?}");
+    for settlement in [Settlement::Ack, NACK, Settlement::Extend { by: None }] {
+        assert_eq!(settle(&mut node, old.clone(), settlement), 0, "{settlement:?}");
     }
     assert_eq!(offsets(&mut node), [0, 1]);
 }
@@ -169,7 +169,7 @@ fn live_lease_keeps_the_subscription() {
 fn waiting_pull_keeps_the_subscription() {
     let expires = Some(60 * SECOND);
     let mut node = with_messages(DeliveryPatch { expires, ..DeliveryPatch::default() }, 0);
-    node.request(Request::Pull { subscription: subscription(), count_max: 1, wait: 200 * SECOND });
+    node.request(Request::pull(subscription(), 1, 200 * SECOND));
     assert!(survives(&mut node, 200));
     assert!(!survives(&mut node, 100));
 }

@@ -19,7 +19,7 @@ fn publish_to_each(node: &mut Node, topics: usize, bytes: usize) -> RequestId {
         let mut draft = draft("m");
         draft.payload = Bytes::from(vec![0; bytes]);
         let topic = format!("many.{number}").parse().expect("valid name");
-        PublishRequest { source: Source(1), topic, draft, terms: PublishOptions::default() }
+        PublishRequest { source: Source(1), topic, draft, options: PublishOptions::default() }
     };
     node.request(Request::PublishBatch((0..topics).map(one).collect(), Routed::default()))
 }
@@ -36,7 +36,7 @@ fn ten_topics(bytes: usize) -> Node {
 }
 
 fn pull(node: &mut Node, count_max: usize, wait: Duration) -> RequestId {
-    node.request(Request::Pull { subscription: subscription(), count_max, wait })
+    node.request(Request::pull(subscription(), count_max, wait))
 }
 
 fn pulled(node: &mut Node, id: RequestId) -> Vec<Delivered> {

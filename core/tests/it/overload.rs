@@ -129,7 +129,7 @@ impl Workload {
             source,
             topic: (self.topics)(at),
             draft,
-            terms: PublishOptions::default(),
+            options: PublishOptions::default(),
         };
         let id = self.node.request(Request::Publish(submission));
         self.pending.insert(id, (at, self.node.now.since_start));
@@ -254,7 +254,7 @@ fn burst_within_the_queue_limit_is_not_rejected() {
             source: Source(1),
             topic: topic(),
             draft,
-            terms: PublishOptions::default(),
+            options: PublishOptions::default(),
         };
         ids.push(node.request(Request::Publish(submission)));
     }

@@ -37,7 +37,7 @@ pub(crate) fn key_in(quarter: u64) -> String {
 pub(crate) fn keyed(id: &str, key: &str) -> PublishRequest {
     let mut draft = draft(id);
     draft.envelope.key = Some(key.to_owned());
-    PublishRequest { source: Source(1), topic: topic(), draft, terms: PublishOptions::default() }
+    PublishRequest { source: Source(1), topic: topic(), draft, options: PublishOptions::default() }
 }
 
 /// Returns the partition, offset and duplicate flag of a successful publish.
@@ -331,7 +331,7 @@ fn consume(node: &mut Node) -> Vec<u32> {
     node.request(Request::Settle {
         subscription: subscription(),
         tokens,
-        verdict: Settlement::Ack,
+        settlement: Settlement::Ack,
     });
     settle(node);
     numbers
@@ -383,7 +383,7 @@ fn gap_that_compaction_leaves_does_not_carry_a_subscription_past_a_barrier() {
     settle(&mut node);
     assert!(consume(&mut node).is_empty(), "the new message overtook the old one");
     let subscription = subscription();
-    node.request(Request::Settle { subscription, tokens: held, verdict: Settlement::Ack });
+    node.request(Request::Settle { subscription, tokens: held, settlement: Settlement::Ack });
     settle(&mut node);
     assert_eq!(consume(&mut node), [0, 0]);
 }
@@ -391,7 +391,7 @@ fn gap_that_compaction_leaves_does_not_carry_a_subscription_past_a_barrier() {
 #[test]
 fn reader_whose_view_lacks_a_donor_is_refused() {
     let mut node = subscribed(ShardOptions::default());
-    let guarded = |node: &Node| KeyOrder::guard(&node.view, &topic(), FetchFrom::Offset(Offset(0)));
+    let guarded = |node: &Node| KeyOrder::guard(&node.view, &topic(), FetchFrom::offset(Offset(0)));
     let is_served = |node: &mut Node, from: &FetchFrom| {
         let topic = topic();
         let from = from.clone();

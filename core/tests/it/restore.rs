@@ -151,11 +151,14 @@ fn outcome_of_a_transaction_is_uploaded_without_a_new_segment() {
     publish(&mut node, 0..1);
     let producer = KafkaProducer { id: 7, epoch: 0 };
     let marker = |kind| TransactionMarker { producer, number: 1, kind };
-    node.request(command(topic(), Command::Marker(marker(MarkerKind::Begin))));
+    node.request(command(
+        topic(),
+        Command::Marker { marker: marker(MarkerKind::Begin), peer: None },
+    ));
     advance(&mut node, 200);
     let open = own_restore_point(&node);
 
-    let commit = Command::MarkerWithPeer(marker(MarkerKind::Commit), PartitionId(9));
+    let commit = Command::Marker { marker: marker(MarkerKind::Commit), peer: Some(PartitionId(9)) };
     node.request(command(topic(), commit));
     advance(&mut node, 5);
     let committed = own_restore_point(&node);

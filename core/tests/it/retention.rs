@@ -42,8 +42,8 @@ fn uncached() -> ShardOptions {
 
 fn publish(node: &mut Node, id: &str, bytes: usize, delay: Duration) {
     let draft = Draft { payload: vec![7; bytes].into(), ..draft(id) };
-    let terms = PublishOptions { delay, ..PublishOptions::default() };
-    node.publish_draft(draft, terms);
+    let options = PublishOptions { delay, ..PublishOptions::default() };
+    node.publish_draft(draft, options);
     node.sync();
 }
 
@@ -69,8 +69,8 @@ fn status(node: &Node) -> PartitionStatus {
 /// Pulls and acknowledges; returns the offsets.
 fn consume(node: &mut Node) -> Vec<u64> {
     let (offsets, tokens) = node.pull().into_iter().map(|(at, _, token)| (at, token)).unzip();
-    let verdict = sprawl_core::broker::request::Settlement::Ack;
-    node.request(Request::Settle { subscription: subscription(), tokens, verdict });
+    let settlement = sprawl_core::broker::request::Settlement::Ack;
+    node.request(Request::Settle { subscription: subscription(), tokens, settlement });
     advance(node, SECOND);
     offsets
 }

@@ -148,7 +148,7 @@ fn pull_from_an_offline_partition_reports_the_damage() {
     log.push(Bytes::from(flipped));
     let mut node = node.crash();
     for wait in [Duration::ZERO, Duration::from_secs(5)] {
-        let id = node.request(Request::Pull { subscription: subscription(), count_max: 1, wait });
+        let id = node.request(Request::pull(subscription(), 1, wait));
         let response = node.responses.get(&id);
         assert!(matches!(response, Some(Response::Refused(Refused::Damaged(_)))), "{response:?}");
     }
@@ -189,7 +189,7 @@ fn only_unacknowledged_messages_are_redelivered() {
     assert_eq!(node.pull(), []);
     let tokens = vec![first[0].2, first[2].2];
     let subscription = subscription();
-    let id = node.request(Request::Settle { subscription, tokens, verdict: Settlement::Ack });
+    let id = node.request(Request::Settle { subscription, tokens, settlement: Settlement::Ack });
     let response = node.responses.get(&id);
     assert!(matches!(response, Some(Response::Settled { count: 2, .. })), "{response:?}");
 
@@ -265,8 +265,8 @@ proptest! {
                         |change| matches!(change, Change::Subscribe { .. }));
                     if known {
                         let tokens = node.pull().into_iter().map(|(.., token)| token).collect();
-                        let verdict = Settlement::Ack;
-                        node.request(Request::Settle { subscription: id, tokens, verdict });
+                        let settlement = Settlement::Ack;
+                        node.request(Request::Settle { subscription: id, tokens, settlement });
                     }
                 }
                 Step::Crash => {

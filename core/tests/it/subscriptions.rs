@@ -78,7 +78,7 @@ fn unused_subscription_expires() {
         node.sync();
     }
     let subscription = subscription();
-    let id = node.request(Request::Pull { subscription, count_max: 10, wait: Duration::ZERO });
+    let id = node.request(Request::pull(subscription, 10, Duration::ZERO));
     let response = node.responses.remove(&id);
     let refused = matches!(response, Some(Response::Refused(Refused::NoSubscription(_))));
     assert!(refused, "{response:?}");

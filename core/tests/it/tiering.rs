@@ -231,7 +231,7 @@ fn read_of_concurrently_evicted_entries_falls_back_to_object_store() {
             wait: Duration::ZERO,
         })
     };
-    let reads = [FetchFrom::Offset(Offset(3)), FetchFrom::Time(WallTime(1_000_250))];
+    let reads = [FetchFrom::offset(Offset(3)), FetchFrom::Time(WallTime(1_000_250))];
     let reads = reads.map(|from| fetch(&mut node, from));
     advance(&mut node, 200);
     assert_eq!((node.deferred.len(), status(&node).disk.messages), (2, 0));
@@ -310,7 +310,7 @@ fn partial_segment_uploads_are_staggered() {
             source: Source(1),
             topic,
             draft,
-            terms: PublishOptions::default(),
+            options: PublishOptions::default(),
         }));
         node.sync();
     }
@@ -352,7 +352,7 @@ fn publish_values(node: &mut Node, values: &[(&str, &'static str)]) {
             source: Source(1),
             topic,
             draft,
-            terms: PublishOptions::default(),
+            options: PublishOptions::default(),
         }));
         node.sync();
         node.advance(Duration::from_millis(100));
@@ -530,7 +530,7 @@ fn new_leader_continues_the_wait_for_compaction() {
 fn acknowledge_all(node: &mut Node) {
     let tokens = node.pull().into_iter().map(|(.., token)| token).collect();
     let subscription = subscription();
-    node.request(Request::Settle { subscription, tokens, verdict: Settlement::Ack });
+    node.request(Request::Settle { subscription, tokens, settlement: Settlement::Ack });
 }
 
 #[test]
@@ -663,7 +663,7 @@ fn archived_topic_is_restored_in_another_cluster() {
     for (_, _, token) in node.pull().into_iter().take(7) {
         let subscription = subscription();
         let tokens = vec![token];
-        node.request(Request::Settle { subscription, tokens, verdict: Settlement::Ack });
+        node.request(Request::Settle { subscription, tokens, settlement: Settlement::Ack });
     }
     advance(&mut node, 200);
     publish(&mut node, 100..105);

@@ -317,29 +317,10 @@ impl ArchiveClient {
                 self.upload_segment(home, packed).await?;
                 Ok(ArchiveDone::Put(Box::new(segment)))
             }
-            ArchiveWork::Compact { epoch, segments, terms, bytes_max } => {
-                let generation = Generation { epoch, compaction: number };
-                let job =
-                    CompactionJob { home, generation, segments, sources: Vec::new(), bytes_max };
-                self.compact(job, Compaction::new(terms)).await
-            }
-            ArchiveWork::CompactWithout { epoch, segments, terms, bytes_max, aborted } => {
-                let generation = Generation { epoch, compaction: number };
-                let job =
-                    CompactionJob { home, generation, segments, sources: Vec::new(), bytes_max };
-                self.compact(job, Compaction::new(terms).without(&aborted)).await
-            }
-            ArchiveWork::CompactRestored {
-                epoch,
-                segments,
-                sources,
-                terms,
-                bytes_max,
-                aborted,
-            } => {
+            ArchiveWork::Compact { epoch, segments, sources, options, bytes_max, aborted } => {
                 let generation = Generation { epoch, compaction: number };
                 let job = CompactionJob { home, generation, segments, sources, bytes_max };
-                self.compact(job, Compaction::new(terms).without(&aborted)).await
+                self.compact(job, Compaction::new(options).without(&aborted)).await
             }
             ArchiveWork::Sweep { epoch, named: referenced } => {
                 let swept = self.sweep(cluster, partition, epoch, &referenced).await;

@@ -37,7 +37,7 @@ pub(crate) struct Inbox {
     /// Messages from the control state machines of other nodes.
     pub(crate) peers: mpsc::Receiver<Incoming>,
     /// Node liveness, as reported by gossip.
-    pub(crate) verdicts: WatchReceiver<Arc<LivenessMap>>,
+    pub(crate) liveness: WatchReceiver<Arc<LivenessMap>>,
     pub(crate) stopped: WatchReceiver<Option<ExitReason>>,
 }
 
@@ -135,7 +135,7 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
                 }),
                 status = self.raft.status.changed() => Some(ControlInput::Raft(status)),
                 Some(incoming) = self.inbox.peers.recv() => self.on_peer_message(&incoming),
-                verdicts = self.inbox.verdicts.changed() => Some(ControlInput::Judged(verdicts)),
+                liveness = self.inbox.liveness.changed() => Some(ControlInput::Judged(liveness)),
                 Some(request) = self.raft.join_requests.recv() => {
                     Some(self.on_join_request(request))
                 }

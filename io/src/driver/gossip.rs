@@ -115,7 +115,7 @@ impl SecuritySource {
 pub(crate) struct Outputs {
     pub(crate) membership: WatchSender<Arc<Membership>>,
     /// Node liveness, for the control loop. Notifies only when a node's liveness changes.
-    pub(crate) verdicts: WatchSender<Arc<LivenessMap>>,
+    pub(crate) liveness: WatchSender<Arc<LivenessMap>>,
     pub(crate) latencies: WatchSender<Arc<[PeerLatency]>>,
 }
 
@@ -302,7 +302,7 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
 
     fn publish_members(&self, members: Arc<Members>) {
         let machine = &self.runner.machine;
-        self.outputs.verdicts.set(Arc::new(verdicts(&members)));
+        self.outputs.liveness.set(Arc::new(liveness(&members)));
         self.outputs.latencies.set(machine.latencies().into());
         let before = self.outputs.membership.subscribe().get();
         let counters = machine.counters().clone();
@@ -359,14 +359,14 @@ fn retire(known: &mut Arc<BTreeSet<DiskId>>, all: Arc<BTreeSet<DiskId>>) -> Goss
 }
 
 /// Maps member states to the liveness that the control state machine uses.
-fn verdicts(members: &Members) -> LivenessMap {
+fn liveness(members: &Members) -> LivenessMap {
     let liveness = members.all.iter().map(|member| {
-        let verdict = match member.state() {
+        let liveness = match member.state() {
             MemberState::Healthy => Liveness::Live,
             MemberState::Suspect => Liveness::Suspect,
             MemberState::Failed | MemberState::Left => Liveness::Failed,
         };
-        (member.disk, verdict)
+        (member.disk, liveness)
     });
     LivenessMap(liveness.collect())
 }

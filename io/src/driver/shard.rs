@@ -311,10 +311,7 @@ where
 
     fn on_request(&mut self, request: Request, reply: oneshot::Sender<Response>) {
         let mut pulled_subscription = None;
-        if let Request::Pull { subscription, .. }
-        | Request::PullAfter { subscription, .. }
-        | Request::Prefetch { subscription, .. } = &request
-        {
+        if let Request::Pull { subscription, .. } = &request {
             pulled_subscription = Some(subscription.clone());
         }
         let id = self.clients.insert(WaitingClient { reply, pulled_subscription });
@@ -353,7 +350,7 @@ where
             Completion::Undelivered(subscription, tokens) => {
                 let (discarded_reply, _) = oneshot::channel();
                 self.on_request(
-                    Request::Settle { subscription, tokens, verdict: Settlement::Release },
+                    Request::Settle { subscription, tokens, settlement: Settlement::Release },
                     discarded_reply,
                 );
             }

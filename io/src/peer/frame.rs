@@ -100,7 +100,7 @@ pub enum BadFrame {
     Body,
     /// The body could not be decompressed.
     #[error("failed to decompress the frame body")]
-    Packed,
+    Compression,
 }
 
 impl Frame {
@@ -116,14 +116,14 @@ impl Frame {
         HEADER_BYTES + self.body.len()
     }
 
-    /// Writes the frame header. Its length and checksum describe the compressed body `packed` if
+    /// Writes the frame header. Its length and checksum describe the body `compressed` if
     /// given, and otherwise the uncompressed body.
     ///
     /// # Panics
     ///
     /// If the body exceeds the lane's frame size limit, which the caller must have checked.
-    pub fn put_header(&self, packed: Option<&Bytes>, to: &mut BytesMut) {
-        let body = packed.unwrap_or(&self.body);
+    pub fn put_header(&self, compressed: Option<&Bytes>, to: &mut BytesMut) {
+        let body = compressed.unwrap_or(&self.body);
         let length = body.len();
         assert!(
             length <= self.lane.body_bytes_max(),
@@ -133,7 +133,7 @@ impl Frame {
         to.put_u32_le(length as u32);
         to.put_u8(self.kind as u8);
         to.put_u8(self.lane.number());
-        to.put_u8(packed.is_some().into());
+        to.put_u8(compressed.is_some().into());
         to.put_u8(0);
         to.put_u64_le(self.id);
         to.put_u32_le(crc32c(body));
@@ -153,16 +153,16 @@ impl Default for FrameCompressor {
 
 impl FrameCompressor {
     /// Compresses a frame's body. Returns `None` if it is short, or shrinks by an eighth or less.
-    pub fn pack(&mut self, frame: &Frame) -> Option<Bytes> {
+    pub fn compress(&mut self, frame: &Frame) -> Option<Bytes> {
         let length = frame.body.len();
         if length < Limit::PeerCompressedBytes.get(COMPRESS_BYTES_MIN) {
             return None;
         }
-        let mut packed = vec![0; 4 + zstd_safe::compress_bound(length)];
-        packed[..4].copy_from_slice(&(length as u32).to_le_bytes());
-        let bytes = self.0.compress(&mut packed[4..], &frame.body, COMPRESSION_LEVEL).ok()?;
-        packed.truncate(4 + bytes);
-        (packed.len() < length - length / 8).then(|| packed.into())
+        let mut compressed = vec![0; 4 + zstd_safe::compress_bound(length)];
+        compressed[..4].copy_from_slice(&(length as u32).to_le_bytes());
+        let bytes = self.0.compress(&mut compressed[4..], &frame.body, COMPRESSION_LEVEL).ok()?;
+        compressed.truncate(4 + bytes);
+        (compressed.len() < length - length / 8).then(|| compressed.into())
     }
 }
 
@@ -191,7 +191,7 @@ pub fn take(read: &mut BytesMut) -> Result<Option<Frame>, BadFrame> {
     let bytes = fields.get_u32_le() as usize;
     let kind = fields.get_u8();
     let lane = fields.get_u8();
-    let is_packed = fields.get_u8() == 1;
+    let is_compressed = fields.get_u8() == 1;
     fields.advance(1);
     let id = fields.get_u64_le();
     let body_checksum = fields.get_u32_le();
@@ -211,17 +211,17 @@ pub fn take(read: &mut BytesMut) -> Result<Option<Frame>, BadFrame> {
     if crc32c(&body) != body_checksum {
         return Err(BadFrame::Body);
     }
-    let body = if is_packed { decompress_body(&body, lane)? } else { body };
+    let body = if is_compressed { decompress_body(&body, lane)? } else { body };
     Ok(Some(Frame { kind, lane, id, body }))
 }
 
-fn decompress_body(packed: &[u8], lane: Lane) -> Result<Bytes, BadFrame> {
-    let (length, packed) = packed.split_first_chunk::<4>().ok_or(BadFrame::Packed)?;
+fn decompress_body(compressed: &[u8], lane: Lane) -> Result<Bytes, BadFrame> {
+    let (length, compressed) = compressed.split_first_chunk::<4>().ok_or(BadFrame::Compression)?;
     let length = u32::from_le_bytes(*length) as usize;
     if length > lane.body_bytes_max() {
         return Err(BadFrame::TooLong { bytes: length });
     }
     let mut body = vec![0; length];
-    let unpacked = zstd_safe::decompress(&mut body[..], packed);
-    if unpacked == Ok(length) { Ok(body.into()) } else { Err(BadFrame::Packed) }
+    let decompressed = zstd_safe::decompress(&mut body[..], compressed);
+    if decompressed == Ok(length) { Ok(body.into()) } else { Err(BadFrame::Compression) }
 }

@@ -218,7 +218,7 @@ async fn write_batch<W: AsyncWrite + Unpin>(
 ) -> std::io::Result<()> {
     counters.frames_sent.add(batch.len());
     for QueuedFrame { frame, .. } in batch.drain(..) {
-        let compressed = compressor.as_mut().and_then(|compressor| compressor.pack(&frame));
+        let compressed = compressor.as_mut().and_then(|compressor| compressor.compress(&frame));
         frame.put_header(compressed.as_ref(), buffer);
         let body = compressed.unwrap_or(frame.body);
         counters.bytes_sent.add(HEADER_BYTES + body.len());

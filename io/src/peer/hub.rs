@@ -93,7 +93,7 @@ impl<S: Sockets> Hub<S> {
         reports: mpsc::Sender<RouteInput>,
     ) -> (Self, Inbound, NewLinks) {
         let Options { disk, boot, run, mut name, address, cluster, .. } = options;
-        let Options { key, entropy, pace, packs, versions, .. } = options;
+        let Options { key, entropy, pace, compresses, versions, .. } = options;
         let rng = SharedRng::new(entropy);
         while name.len() > NAME_BYTES_MAX {
             name.pop();
@@ -105,7 +105,7 @@ impl<S: Sockets> Hub<S> {
         let hub = Self {
             sockets,
             timeouts: pace,
-            compress: packs,
+            compress: compresses,
             counters: Arc::default(),
             rng,
             inboxes,

@@ -61,7 +61,7 @@ pub struct Options {
     /// Timeouts and intervals.
     pub pace: Timeouts,
     /// Whether to compress large frames. Useful on slow or metered links.
-    pub packs: bool,
+    pub compresses: bool,
     /// The oldest and newest supported protocol versions.
     pub versions: (u16, u16),
 }
@@ -80,7 +80,7 @@ impl Options {
             key: None,
             entropy,
             pace: Timeouts::default(),
-            packs: false,
+            compresses: false,
             versions: VERSIONS,
         }
     }

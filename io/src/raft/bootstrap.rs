@@ -65,7 +65,7 @@ impl<N: Network> Joiner<'_, N> {
             let next = Instant::now() + QUERY_INTERVAL;
             let resolved = self.resolve(&bootstrap).await;
             self.query_seeds(&mut bootstrap, &resolved).await;
-            match bootstrap.verdict() {
+            match bootstrap.decision() {
                 BootstrapDecision::Found => {
                     return Ok(Membership {
                         node: BOOTSTRAP_NODE_ID,

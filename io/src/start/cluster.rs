@@ -40,7 +40,7 @@ pub struct Cluster {
     /// The cluster key.
     pub key: Option<ClusterKey>,
     /// Whether to compress traffic to other nodes.
-    pub packs: bool,
+    pub compresses: bool,
     /// The number of log entries between metadata snapshots.
     pub snapshot_entries: u64,
     /// The highest feature level that the node advertises. This is the build's own level, except in
@@ -63,7 +63,7 @@ impl Cluster {
             gossips_by_zone: false,
             capacity: CAPACITY_NORMAL,
             key: None,
-            packs: false,
+            compresses: false,
             snapshot_entries: SNAPSHOT_ENTRIES,
             level: FEATURE_LEVEL,
         }

@@ -27,7 +27,7 @@ use crate::trace::Trace;
 /// The channels between the gossip loop and the rest of the node.
 pub(super) struct GossipHandle {
     pub(super) membership: WatchReceiver<Arc<Membership>>,
-    pub(super) verdicts: WatchReceiver<Arc<LivenessMap>>,
+    pub(super) liveness: WatchReceiver<Arc<LivenessMap>>,
     pub(super) latencies: WatchReceiver<Arc<[PeerLatency]>>,
     /// Set by the control loop to the decommissioned nodes.
     pub(super) retired: WatchSender<Arc<BTreeSet<DiskId>>>,
@@ -94,7 +94,7 @@ pub(super) fn spawn_gossip<C: Clock, T: Trace<Gossip>, S: Sockets>(
 ) -> std::io::Result<(GossipHandle, oneshot::Receiver<()>)> {
     let no_members = Members { own: seed.disk, cluster: seed.cluster, all: Vec::new() };
     let membership = WatchSender::new(Arc::new(Membership::initial(no_members)));
-    let verdicts = WatchSender::new(Arc::default());
+    let liveness = WatchSender::new(Arc::default());
     let retired = WatchSender::new(Arc::default());
     let is_leaving = WatchSender::new(false);
     let registered = WatchSender::new(false);
@@ -102,7 +102,7 @@ pub(super) fn spawn_gossip<C: Clock, T: Trace<Gossip>, S: Sockets>(
     let (stopped_sender, gossip_stopped) = oneshot::channel();
     let handle = GossipHandle {
         membership: membership.subscribe(),
-        verdicts: verdicts.subscribe(),
+        liveness: liveness.subscribe(),
         latencies: latencies.subscribe(),
         retired: retired.clone(),
         is_leaving: is_leaving.clone(),
@@ -120,7 +120,7 @@ pub(super) fn spawn_gossip<C: Clock, T: Trace<Gossip>, S: Sockets>(
         stopped: stop.subscribe(),
     };
     let seeds = seed.contacts.clone();
-    let outputs = gossip::Outputs { membership, verdicts, latencies };
+    let outputs = gossip::Outputs { membership, liveness, latencies };
     let mut may_gossip = registered.subscribe();
     spawn("sprawl-gossip".to_owned(), stop, async move {
         if known {

@@ -301,7 +301,7 @@ fn peer_options(
         cluster,
         key: options.cluster.key.clone(),
         run: own_registration.run,
-        packs: options.cluster.packs,
+        compresses: options.cluster.compresses,
         versions: (peer::VERSIONS.0, newest),
         ..peer::Options::new(
             (own_registration.disk, own_registration.boot),
@@ -446,10 +446,10 @@ where
         );
 
         let (control, requests) = mpsc::channel(Limit::QueuedRequests.get(INBOX_REQUESTS_MAX));
-        let GossipHandle { membership, verdicts, latencies, retired, is_leaving, registered } =
+        let GossipHandle { membership, liveness, latencies, retired, is_leaving, registered } =
             gossip;
         let stopped = self.stop.subscribe();
-        let inbox = control::Inbox { reports, requests, peers, verdicts, stopped };
+        let inbox = control::Inbox { reports, requests, peers, liveness, stopped };
         let time = ClusterTime::new(self.clock.clone(), self.origin);
         let version = WatchSender::new(seed.view.version);
         let view_version = version.subscribe();

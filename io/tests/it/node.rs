@@ -58,7 +58,7 @@ async fn publish(node: &NodeHandle, id: &str) -> (u64, bool) {
 async fn publish_to(node: &NodeHandle, topic: &str, draft: Draft) -> (u64, bool) {
     let topic = topic.parse().expect("valid topic name");
     let submission =
-        PublishRequest { source: Source(1), topic, draft, terms: PublishOptions::default() };
+        PublishRequest { source: Source(1), topic, draft, options: PublishOptions::default() };
     match node.request(Request::Publish(submission)).await {
         Response::Published { offset, duplicate, .. } => (offset.0, duplicate),
         other => panic!("{other:?}"),
@@ -67,7 +67,7 @@ async fn publish_to(node: &NodeHandle, topic: &str, draft: Draft) -> (u64, bool)
 
 async fn fetch(node: &NodeHandle, topic: &str) -> Response {
     let topic = topic.parse().expect("valid topic name");
-    let from = FetchFrom::Offset(Offset(0));
+    let from = FetchFrom::offset(Offset(0));
     node.request(Request::Fetch {
         topic,
         partition: 0,

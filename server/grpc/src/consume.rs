@@ -72,8 +72,8 @@ pub(crate) async fn extend(
 pub(crate) async fn fetch(call: &Call, request: pb::FetchRequest) -> CallResult<pb::FetchResponse> {
     let topic: TopicName = fields::topic(call, &request.topic)?;
     let from = match request.start {
-        None => FetchFrom::Offset(Offset(0)),
-        Some(Start::Offset(offset)) => FetchFrom::Offset(fields::offset("offset", offset)?),
+        None => FetchFrom::offset(Offset(0)),
+        Some(Start::Offset(offset)) => FetchFrom::offset(fields::offset("offset", offset)?),
         Some(Start::At(at)) => FetchFrom::Time(fields::time("at", at)?),
     };
     let read = FetchRequest {

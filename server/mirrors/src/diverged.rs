@@ -48,7 +48,7 @@ impl Mirrors {
         while next < range.until {
             let topic = range.topic.clone();
             let partition = range.partition;
-            let from = FetchFrom::Offset(next);
+            let from = FetchFrom::offset(next);
             let fetch = Request::Fetch {
                 topic,
                 partition,
@@ -107,7 +107,7 @@ impl Mirrors {
                     source: Source::TASKS,
                     topic: topic.clone(),
                     draft,
-                    terms: PublishOptions::default(),
+                    options: PublishOptions::default(),
                 };
                 response::published(
                     self.service.request(Request::Publish(publish), Duration::ZERO).await,

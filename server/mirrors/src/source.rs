@@ -236,7 +236,7 @@ impl Mirrors {
         }
         let bytes_max = u64::from(request.number).clamp(1, FETCH_BYTES_MAX) as usize;
         let keeps_packs = request.packs && self.service.view().level >= PACKS_LEVEL;
-        let form: FetchKind = if keeps_packs { FetchFrom::Packs } else { FetchFrom::Offset };
+        let form: FetchKind = if keeps_packs { FetchFrom::packs } else { FetchFrom::offset };
         let pages = self.read_mirror_pages(caller, &positions, form, bytes_max).await;
         let is_news = |(page, (.., from)): (&Option<SourcePage>, &ReadPosition)| {
             page.as_ref().is_some_and(|page| page.next != *from)
@@ -343,7 +343,7 @@ impl Mirrors {
     }
 
     async fn lag_at(&self, position: ReadPosition) -> Option<SourceLag> {
-        let page = self.read_at(&position, FetchFrom::Offset, 1, Duration::ZERO).await?;
+        let page = self.read_at(&position, FetchFrom::offset, 1, Duration::ZERO).await?;
         let stored = page.records.first().map(|record| record.header().time);
         let age = stored.map_or(0, |stored| self.service.cluster_time().0.saturating_sub(stored.0));
         let mut lag =

@@ -176,7 +176,7 @@ async fn explain_transaction(service: &Service, warning: &mut Warning, position:
     let Some(topic) = warning.topic.clone() else { return };
     let (partition, next) = position;
     let wait = Duration::ZERO;
-    let from = FetchFrom::Offset(next);
+    let from = FetchFrom::offset(next);
     let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
     if let Ok(answer) = timeout(READ_WAIT, service.request(request, wait)).await
         && let Ok(page) = response::fetched(answer)

@@ -67,7 +67,7 @@ async fn read_keys(service: &Service, growth: &Growth) -> Option<Vec<(u64, Optio
     let request = Request::Fetch {
         topic: growth.partition.topic.clone(),
         partition: growth.partition.number,
-        from: FetchFrom::Offset(Offset(growth.end.saturating_sub(back))),
+        from: FetchFrom::offset(Offset(growth.end.saturating_sub(back))),
         count_max: MESSAGES,
         wait: Duration::ZERO,
     };

@@ -201,7 +201,7 @@ impl Cursor {
         };
         let topic = of.topic.clone();
         let partition = of.number;
-        let from = FetchFrom::Offset(self.next);
+        let from = FetchFrom::offset(self.next);
         let wait = Duration::ZERO;
         let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
         if let Ok(answer) = timeout(READ_WAIT, service.request(request, wait)).await

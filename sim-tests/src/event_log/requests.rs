@@ -53,12 +53,7 @@ impl Subject {
             Request::Settle { tokens, .. } => {
                 subject.partitions.extend(tokens.iter().map(|token| token.partition));
             }
-            Request::Pull { .. }
-            | Request::PullAfter { .. }
-            | Request::Prefetch { .. }
-            | Request::Await { .. }
-            | Request::AwaitTurn { .. }
-            | Request::Describe => {}
+            Request::Pull { .. } | Request::Await { .. } | Request::Describe => {}
         }
         subject
     }

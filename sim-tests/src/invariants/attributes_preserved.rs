@@ -22,22 +22,22 @@ pub(crate) fn check_attributes(
     findings: &Findings,
 ) {
     let timing = header.timing;
-    let terms = published.terms;
-    let (end, span) = timing.expires.zip(terms.ttl).unwrap_or((timing.due, terms.delay));
+    let options = published.options;
+    let (end, span) = timing.expires.zip(options.ttl).unwrap_or((timing.due, options.delay));
     let ahead_ms = (header.time.0 + span.as_millis() as u64).saturating_sub(end.0);
     let is_log_ahead = ahead_ms > LOG_AHEAD_MS_MAX && ahead_ms <= skew_ms;
     let appended = header.time.0 - if is_log_ahead { ahead_ms } else { 0 };
     let after_append = |at: u64| Duration::from_millis(at.saturating_sub(appended));
     let ttl = timing.expires.map(|expires| after_append(expires.0));
     let stored = (envelope, after_append(timing.due.0), ttl, timing.priority);
-    let expected = (&published.draft.envelope, terms.delay, terms.ttl, terms.priority);
+    let expected = (&published.draft.envelope, options.delay, options.ttl, options.priority);
     if stored != expected {
         let original = &published.draft.envelope;
         let detail = format!(
             "{} was published with {}, {}, but {} is stored with {}, {}",
             original.id,
             describe_envelope(original),
-            describe_terms(terms.delay, terms.ttl, terms.priority),
+            describe_terms(options.delay, options.ttl, options.priority),
             envelope.id,
             describe_envelope(envelope),
             describe_terms(after_append(timing.due.0), ttl, timing.priority)
@@ -97,7 +97,7 @@ mod tests {
         draft.envelope.key = Some("k".to_owned());
         draft.envelope.content_type = Some("text/plain".to_owned());
         draft.envelope.headers.push(("kind".to_owned(), "b".to_owned()));
-        let terms = PublishOptions {
+        let options = PublishOptions {
             delay: Duration::from_millis(20),
             ttl: Some(Duration::from_millis(50)),
             priority: Priority::MAX,
@@ -107,7 +107,7 @@ mod tests {
             source: Source(1),
             topic: "t".parse().expect("the topic name is valid"),
             draft,
-            terms,
+            options,
         }
     }
 

@@ -25,11 +25,12 @@ pub(crate) fn check_order(
     asked: RequestWindow,
     findings: &Findings,
 ) {
-    let Some(terms) = history.published.get(&seen.id).map(|message| &message.attributes) else {
+    let Some(attributes) = history.published.get(&seen.id).map(|message| &message.attributes)
+    else {
         return;
     };
-    let Some(key) = terms.key.clone() else { return };
-    let plain = terms.delay_ms == 0 && terms.priority.is_none();
+    let Some(key) = attributes.key.clone() else { return };
+    let plain = attributes.delay_ms == 0 && attributes.priority.is_none();
     if !plain || seen.attempt != 1 || asked.starts != asked.starts_after {
         return;
     }
@@ -114,18 +115,22 @@ mod tests {
     use crate::history::{MessageAttributes, PublishedMessage};
     use sprawl_core::ids::Offset;
 
-    fn violations(terms: &MessageAttributes, deliveries: &[(u64, u64, u64)]) -> Vec<&'static str> {
+    fn violations(
+        attributes: &MessageAttributes,
+        deliveries: &[(u64, u64, u64)],
+    ) -> Vec<&'static str> {
         let alone = |&(offset, attempt, starts): &_| (offset, attempt, starts, false);
-        overlapping(terms, &deliveries.iter().map(alone).collect::<Vec<_>>())
+        overlapping(attributes, &deliveries.iter().map(alone).collect::<Vec<_>>())
     }
 
     fn overlapping(
-        terms: &MessageAttributes,
+        attributes: &MessageAttributes,
         deliveries: &[(u64, u64, u64, bool)],
     ) -> Vec<&'static str> {
         let mut history = History::default();
         history.subscribed.insert("s".to_owned(), SubscriptionRecord::default());
-        let message = PublishedMessage { attributes: terms.clone(), ..PublishedMessage::default() };
+        let message =
+            PublishedMessage { attributes: attributes.clone(), ..PublishedMessage::default() };
         history.published.insert("a".to_owned(), message);
         let findings = Findings::default();
         for &(offset, attempt, starts, overlapped) in deliveries {

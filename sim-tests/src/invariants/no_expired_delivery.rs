@@ -32,9 +32,8 @@ mod tests {
     use crate::history::{MessageAttributes, PublishedMessage};
 
     fn violations(ttl_ms: Option<u64>, known_ms: Option<u64>, from_ms: u64) -> Vec<&'static str> {
-        let terms = MessageAttributes { ttl_ms, ..MessageAttributes::default() };
-        let message =
-            PublishedMessage { known_ms, attributes: terms, ..PublishedMessage::default() };
+        let attributes = MessageAttributes { ttl_ms, ..MessageAttributes::default() };
+        let message = PublishedMessage { known_ms, attributes, ..PublishedMessage::default() };
         let mut history = History { tolerance_ms: 50, ..History::default() };
         history.published.insert("a".to_owned(), message);
         let findings = Findings::default();

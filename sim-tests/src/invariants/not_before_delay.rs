@@ -30,9 +30,9 @@ mod tests {
     use crate::history::{MessageAttributes, PublishedMessage};
 
     fn violations(delay_ms: u64, to_ms: u64) -> Vec<&'static str> {
-        let terms = MessageAttributes { delay_ms, ..MessageAttributes::default() };
+        let attributes = MessageAttributes { delay_ms, ..MessageAttributes::default() };
         let message =
-            PublishedMessage { sent_ms: 1_000, attributes: terms, ..PublishedMessage::default() };
+            PublishedMessage { sent_ms: 1_000, attributes, ..PublishedMessage::default() };
         let mut history = History { tolerance_ms: 50, ..History::default() };
         history.published.insert("a".to_owned(), message);
         let findings = Findings::default();

@@ -70,14 +70,11 @@ mod tests {
                 AttemptOutcome::DuplicateSequence { partition: 0, offset },
             ];
             let number = ProducerSequence { producer: "p".to_owned(), number };
-            let terms =
+            let attributes =
                 MessageAttributes { sequence: Some(number), ..MessageAttributes::default() };
             let tries = if id == "c" { Vec::new() } else { tries };
-            let message = PublishedMessage {
-                attempts: tries,
-                attributes: terms,
-                ..PublishedMessage::default()
-            };
+            let message =
+                PublishedMessage { attempts: tries, attributes, ..PublishedMessage::default() };
             history.published.insert(id.to_owned(), message);
         }
         let of = |offset| ObservedMessage {

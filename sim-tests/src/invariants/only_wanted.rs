@@ -36,15 +36,14 @@ mod tests {
             SubscriptionRecord { topics: vec![1], filter, ..SubscriptionRecord::default() };
         history.subscribed.insert("s".to_owned(), subscribed);
         let key = Some("k1".to_owned());
-        let terms = MessageAttributes {
+        let attributes = MessageAttributes {
             kind: kind.map(str::to_owned),
             key,
             ..MessageAttributes::default()
         };
-        history.published.insert(
-            "a".to_owned(),
-            PublishedMessage { attributes: terms, ..PublishedMessage::default() },
-        );
+        history
+            .published
+            .insert("a".to_owned(), PublishedMessage { attributes, ..PublishedMessage::default() });
         let findings = Findings::default();
         let seen = ObservedMessage { id: "a".to_owned(), topic, ..ObservedMessage::default() };
         check_wanted(&history, "s", &seen, &findings);

@@ -174,11 +174,11 @@ mod tests {
     fn history(ttl_ms: Option<u64>) -> History {
         let offset = Offset(5);
         let tries = vec![AttemptOutcome::Acknowledged { partition: 0, offset, duplicate: false }];
-        let terms = MessageAttributes { ttl_ms, ..MessageAttributes::default() };
+        let attributes = MessageAttributes { ttl_ms, ..MessageAttributes::default() };
         let message = PublishedMessage {
             sent_ms: 1_000,
             attempts: tries,
-            attributes: terms,
+            attributes,
             ..PublishedMessage::default()
         };
         let mut history = History { tolerance_ms: 50, ..History::default() };

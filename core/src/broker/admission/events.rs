@@ -67,7 +67,7 @@ impl LoadAnnouncer {
         let source = Source::NODE;
         let topic = TOPIC.parse().expect("the events topic has a valid name");
         let options = PublishOptions { ttl: Some(EVENT_TTL), ..PublishOptions::default() };
-        Some(PublishRequest { source, topic, draft, terms: options })
+        Some(PublishRequest { source, topic, draft, options })
     }
 
     /// The time at which a deferred event is due.

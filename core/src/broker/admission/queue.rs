@@ -87,7 +87,7 @@ impl QueuedMessages {
     fn priority(&self) -> Priority {
         match self {
             Self::Separate(messages) => {
-                let all = messages.iter().map(|(_, submission)| submission.terms.priority);
+                let all = messages.iter().map(|(_, submission)| submission.options.priority);
                 all.max().unwrap_or_default()
             }
             Self::Atomic(..) | Self::Produced(..) => Priority::NORMAL,
@@ -329,7 +329,7 @@ mod tests {
         let draft = Draft { envelope, payload };
         let options = PublishOptions { priority, ..PublishOptions::default() };
         let topic = "topic".parse().expect("a valid name");
-        let submission = PublishRequest { source: Source(from), topic, draft, terms: options };
+        let submission = PublishRequest { source: Source(from), topic, draft, options };
         let messages =
             QueuedMessages::Separate(vec![(ReplyTo::Client(RequestId(number)), submission)]);
         QueuedPublishes { partition: PartitionId(partition), messages }

@@ -64,7 +64,13 @@ pub enum Command {
     /// Compact the partition by key, if it does so without an object store.
     Compact(CompactCommand),
     /// Begin or end a transaction. Only the transaction coordinator sends this.
-    Marker(TransactionMarker),
+    Marker {
+        /// The marker.
+        marker: TransactionMarker,
+        /// The next partition of a commit in several (rule O15). Needs feature level 11.
+        #[serde(default, with = "crate::wire::tagged::only")]
+        peer: Option<PartitionId>,
+    },
     /// Copy messages from another cluster, or report the end of the log.
     Mirror(MirrorCommand),
     /// Archive the partition up to now.
@@ -75,8 +81,6 @@ pub enum Command {
     Load(Origin, LoadStep),
     /// Remember a handler's error for the dead letters that may follow.
     Failure(FailureReport),
-    /// Like `Marker`, for a commit in several partitions, of which it names the next (rule O15).
-    MarkerWithPeer(TransactionMarker, PartitionId),
 }
 
 /// The result of a successful [`Command`].
@@ -117,7 +121,7 @@ impl Command {
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Append(batch) => batch.bytes(),
-            Self::Compact(_) | Self::Marker(_) | Self::MarkerWithPeer(..) | Self::Backup(_) => 0,
+            Self::Compact(_) | Self::Marker { .. } | Self::Backup(_) => 0,
             Self::Cursor(command) => command.bytes(),
             Self::Range(command) => command.bytes(),
             Self::Mirror(command) => command.bytes(),
@@ -137,8 +141,7 @@ impl Command {
             }
             Self::Range(_)
             | Self::Compact(_)
-            | Self::Marker(_)
-            | Self::MarkerWithPeer(..)
+            | Self::Marker { .. }
             | Self::Mirror(_)
             | Self::Backup(_) => true,
             Self::Cut(_) | Self::Load(..) | Self::Failure(_) => true,
@@ -157,7 +160,7 @@ impl Command {
             CommandResponse::Task(_) => matches!(self, Self::Task(_)),
             CommandResponse::Compacting(_) => matches!(self, Self::Compact(_)),
             CommandResponse::Marked => {
-                matches!(self, Self::Marker(_) | Self::MarkerWithPeer(..) | Self::Failure(_))
+                matches!(self, Self::Marker { .. } | Self::Failure(_))
             }
             CommandResponse::Cursor(_) | CommandResponse::Offset(_) | CommandResponse::Acks(_) => {
                 matches!(self, Self::Cursor(_) | Self::Mirror(MirrorCommand::Cursor { .. }))
@@ -191,8 +194,8 @@ impl Versioned for Command {
             }
             Self::Range(RangeCommand::Follow(_)) => CHAINS_LEVEL,
             Self::Range(RangeCommand::ReadContents) => SAFE_DEFAULTS_LEVEL,
-            Self::Marker(_) => KAFKA_LEVEL,
-            Self::MarkerWithPeer(..) => SAFE_DEFAULTS_LEVEL,
+            Self::Marker { peer: Some(_), .. } => SAFE_DEFAULTS_LEVEL,
+            Self::Marker { .. } => KAFKA_LEVEL,
             Self::Failure(_) => QUEUES_LEVEL,
             Self::Mirror(MirrorCommand::Cursor { .. }) => MIRROR_CURSORS_LEVEL,
             Self::Cut(_) | Self::Load(..) => BACKUPS_LEVEL,

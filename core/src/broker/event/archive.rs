@@ -37,8 +37,13 @@ pub enum ArchiveWork {
         epoch: Epoch,
         /// The segments to compact.
         segments: Vec<Segment>,
+        /// The locations of the first segments, if a restore has inherited them. The others are the
+        /// partition's own.
+        sources: Vec<RemotePartition>,
+        /// The half-open ranges of aborted offsets.
+        aborted: Vec<(Offset, Offset)>,
         /// The rules for which messages to keep.
-        terms: CompactionOptions,
+        options: CompactionOptions,
         /// Approximate maximum bytes of entries per new segment.
         bytes_max: u64,
     },
@@ -93,34 +98,6 @@ pub enum ArchiveWork {
         bounds: Segment,
         /// The disk id and boot of each running node that has a replica.
         runs: Vec<(DiskId, Boot)>,
-    },
-    /// Like `Compact`, for segments that hold messages of aborted transactions.
-    CompactWithout {
-        /// The leader epoch.
-        epoch: Epoch,
-        /// The segments to compact.
-        segments: Vec<Segment>,
-        /// The rules for which messages to keep.
-        terms: CompactionOptions,
-        /// Approximate maximum bytes of entries per new segment.
-        bytes_max: u64,
-        /// The half-open ranges of aborted offsets.
-        aborted: Vec<(Offset, Offset)>,
-    },
-    /// Like `CompactWithout`, for segments that begin with those of a restore's source.
-    CompactRestored {
-        /// The leader epoch.
-        epoch: Epoch,
-        /// The segments to compact.
-        segments: Vec<Segment>,
-        /// The locations of the first segments. The others are the partition's own.
-        sources: Vec<RemotePartition>,
-        /// The rules for which messages to keep.
-        terms: CompactionOptions,
-        /// Approximate maximum bytes of entries per new segment.
-        bytes_max: u64,
-        /// The half-open ranges of aborted offsets.
-        aborted: Vec<(Offset, Offset)>,
     },
 }
 

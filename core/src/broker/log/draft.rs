@@ -64,7 +64,7 @@ pub struct PublishRequest {
     /// The message.
     pub draft: Draft,
     /// The publish options.
-    pub terms: PublishOptions,
+    pub options: PublishOptions,
 }
 
 /// A message's metadata: everything but its payload.

@@ -44,22 +44,12 @@ impl ArchiveWork {
     /// Whether this is a compaction by key that may take long, and much memory.
     #[must_use]
     pub fn is_large_compaction(&self) -> bool {
-        let Some((segments, terms)) = self.as_compaction() else { return false };
+        let Self::Compact { segments, options, .. } = self else { return false };
         let bytes: u64 = segments.iter().map(|segment| segment.log_bytes).sum();
         let messages: u64 = segments.iter().map(|segment| segment.messages).sum();
-        terms.by_key
+        options.by_key
             && (bytes > SMALL_TABLE_BYTES
                 || messages > Limit::LargeTableMessages.get(SMALL_TABLE_MESSAGES))
-    }
-
-    fn as_compaction(&self) -> Option<(&[Segment], &CompactionOptions)> {
-        let (Self::Compact { segments, terms, .. }
-        | Self::CompactWithout { segments, terms, .. }
-        | Self::CompactRestored { segments, terms, .. }) = self
-        else {
-            return None;
-        };
-        Some((segments.as_slice(), terms))
     }
 }
 
@@ -169,12 +159,12 @@ impl Partition {
         let segments = segments.or_else(|| archive.smallest_pair(below, options.segment_bytes))?;
         let includes_oldest = archive.begins_with(segments.first()?);
         let forgets = if includes_oldest { self.tombstone_cutoff(options, ctx) } else { None };
-        let terms = CompactionOptions { by_key, end: segments.last()?.end, now, forgets };
+        let rules = CompactionOptions { by_key, end: segments.last()?.end, now, forgets };
         // Do not produce more segments than the input has, even if they were written with a larger
         // segment size.
         let bytes: u64 = segments.iter().map(|one| one.log_bytes).sum();
         let bytes_max = options.segment_bytes.max(bytes / segments.len() as u64);
-        Some(self.archive_compaction(segments, terms, bytes_max))
+        Some(self.archive_compaction(segments, rules, bytes_max))
     }
 
     /// The horizon's cutoff, once readers have had the tombstone retention to see the tombstones
@@ -192,14 +182,14 @@ impl Partition {
 
     /// Whether this work is a compaction whose end becomes the tombstone horizon.
     pub(super) fn moves_horizon(&self, work: &ArchiveWork) -> bool {
-        let Some((segments, terms)) = work.as_compaction() else { return false };
+        let ArchiveWork::Compact { segments, options, .. } = work else { return false };
         let Some(last) = segments.last() else { return false };
         let state = &self.replica.state;
         // A horizon stays until its tombstones are removed. Otherwise that of a table that is
         // compacted often would never get old enough.
-        let may_move =
-            state.archive_horizon.is_none() || terms.forgets.is_some_and(|cutoff| cutoff < last.to);
-        terms.by_key && state.archive.begins_with(&segments[0]) && may_move
+        let may_move = state.archive_horizon.is_none()
+            || options.forgets.is_some_and(|cutoff| cutoff < last.to);
+        options.by_key && state.archive.begins_with(&segments[0]) && may_move
     }
 
     /// The longest wait for an upload, and for the eviction after it, under the topic's maximum
@@ -228,21 +218,15 @@ impl Partition {
     fn archive_compaction(
         &self,
         segments: Vec<Segment>,
-        terms: CompactionOptions,
+        options: CompactionOptions,
         bytes_max: u64,
     ) -> ArchiveWork {
         let epoch = self.replica.epoch();
         let first = segments.first().map(|first| first.start);
         let aborted = self.replica.state.transactions.aborted();
-        let aborted = aborted.overlapping(first.unwrap_or_default(), terms.end);
+        let aborted = aborted.overlapping(first.unwrap_or_default(), options.end);
         let archive = &self.replica.state.archive;
         let sources: Vec<_> = segments.iter().map_while(|one| archive.home(one)).collect();
-        if !sources.is_empty() {
-            ArchiveWork::CompactRestored { epoch, segments, sources, terms, bytes_max, aborted }
-        } else if aborted.is_empty() {
-            ArchiveWork::Compact { epoch, segments, terms, bytes_max }
-        } else {
-            ArchiveWork::CompactWithout { epoch, segments, terms, bytes_max, aborted }
-        }
+        ArchiveWork::Compact { epoch, segments, sources, aborted, options, bytes_max }
     }
 }

@@ -140,7 +140,7 @@ impl Partition {
         let origin = DeadLetterSource { partition: self.view.id, dead_letter };
         let options =
             PublishOptions { priority: header.timing.priority, ..PublishOptions::default() };
-        let request = PublishRequest { source, topic, draft, terms: options };
+        let request = PublishRequest { source, topic, draft, options };
         ctx.resources.dead_letters.push(origin, DeadLetterMessage { request, extended });
     }
 

@@ -165,7 +165,7 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) -> Result<(), Refused> {
         self.check_leading()?;
-        let PublishRequest { source, mut draft, terms: mut options, .. } = submission;
+        let PublishRequest { source, mut draft, mut options, .. } = submission;
 
         // If key ranges have moved, the key may belong elsewhere, or the original of a retry may be
         // in the partition that had the key before.

@@ -9,7 +9,7 @@ use crate::broker::delivery::DELIVERY_BYTES_MAX;
 use crate::broker::event::{RemoteRead, ShardEffect};
 use crate::broker::expansions::{KeptPacks, PageRequest};
 use crate::broker::log::{CacheRead, ExtendedMessage, Isolation, Record, Segment};
-use crate::broker::request::{FetchFrom, ReplyTo, Response};
+use crate::broker::request::{FetchFrom, FetchOptions, ReplyTo, Response};
 use crate::cluster::remote::RemotePartition;
 use crate::error::{ReadFailure, Refused};
 use crate::ids::{Offset, ReadId};
@@ -54,20 +54,15 @@ impl Partition {
         };
         let plain = |from| fetch(from, count_max, None);
         match from {
-            FetchFrom::Offset(from) => self.fetch_now(plain(from), ctx),
-            FetchFrom::Delayed(from) => self.fetch_delayed(plain(from), ctx),
-            FetchFrom::Packs(from) => {
-                self.fetch_now(Fetch { packs: KeptPacks::All, ..plain(from) }, ctx);
-            }
-            FetchFrom::Matching(from, filters) => {
-                self.fetch_now(Fetch { filters: Some(filters), ..plain(from) }, ctx);
-            }
-            FetchFrom::Ordered { offset, donors, keeps_packs, filters } => {
+            FetchFrom::Offset(from, options) => {
+                let FetchOptions { keeps_packs, filters, donors, includes_carried } = options;
                 let packs = if keeps_packs { KeptPacks::All } else { KeptPacks::None };
-                self.fetch_now(
-                    Fetch { packs, filters, donors: Some(donors), ..plain(offset) },
-                    ctx,
-                );
+                let fetch = Fetch { packs, filters, donors, ..plain(from) };
+                if includes_carried {
+                    self.fetch_delayed(fetch, ctx);
+                } else {
+                    self.fetch_now(fetch, ctx);
+                }
             }
             FetchFrom::Id(id) => match self.replica.state.dedup.find(id.hash()) {
                 Some(at) if at >= self.replica.state.start => {

@@ -65,6 +65,14 @@ pub enum Request {
         count_max: usize,
         /// Maximum time to wait for the first message.
         wait: Duration,
+        /// The token of the last message that a group member received from each partition, if it
+        /// pipelines its pulls. Where a token names the last message sent, the pull continues the
+        /// previous one, whose leases then do not hold back later messages of their keys. A stream
+        /// must name the token in every pull, because a redelivery may repeat a token.
+        received: Vec<AckToken>,
+        /// Set if the messages may wait in the consumer's buffer, so that the expiry of their
+        /// leases counts no attempt (rule S10).
+        prefetch: Option<PrefetchOptions>,
     },
     /// Ack, nack, extend or release delivered messages.
     Settle {
@@ -73,7 +81,7 @@ pub enum Request {
         /// The messages' ack tokens.
         tokens: Vec<AckToken>,
         /// The settlement to apply.
-        verdict: Settlement,
+        settlement: Settlement,
     },
     /// Wait until a subscription has messages in the partitions that this node leads. Only other
     /// nodes send this; clients pull.
@@ -82,57 +90,22 @@ pub enum Request {
         subscription: SubscriptionId,
         /// Maximum time to wait.
         lasts: Duration,
+        /// The time for which the sender's oldest pull has waited, which gives the request its
+        /// place among the waiting pulls (rule S12).
+        waited: Duration,
     },
     /// Return the shard's status and counters.
     Describe,
     /// Execute a command at the leader of one partition.
     Command(Box<PartitionCommand>),
-    /// A [`Pull`](Self::Pull) by a group member that pipelines its pulls. In each partition where
-    /// `received` names the last message sent, it continues the previous pull, whose leases then do
-    /// not hold back later messages of their keys. For a plain subscription it is an ordinary pull.
-    PullAfter {
-        /// The member.
-        subscription: SubscriptionId,
-        /// Maximum number of messages.
-        count_max: usize,
-        /// Maximum time to wait for the first message.
-        wait: Duration,
-        /// The token of the last message that the member received from each partition. A stream
-        /// must name it in every pull, because a redelivery may repeat a token.
-        received: Vec<AckToken>,
-    },
     /// A request to this node's replicas, which is not routed to their leaders.
     Local(Box<LocalRequest>),
-    /// A [`PullAfter`](Self::PullAfter) whose messages may wait in the consumer's buffer, so that
-    /// the expiry of their leases counts no attempt (rule S10). Below feature level 7 it is an
-    /// ordinary pull.
-    Prefetch {
-        /// The subscription or member.
-        subscription: SubscriptionId,
-        /// Maximum number of messages.
-        count_max: usize,
-        /// Maximum time to wait for the first message.
-        wait: Duration,
-        /// The token of the last message that a member received from each partition.
-        received: Vec<AckToken>,
-        /// The origin of the pull.
-        options: PrefetchOptions,
-    },
-    /// An [`Await`](Self::Await) that takes its place among the waiting pulls (rule S12).
-    AwaitTurn {
-        /// The subscription.
-        subscription: SubscriptionId,
-        /// Maximum time to wait.
-        lasts: Duration,
-        /// The time for which the sender's oldest pull has waited.
-        waited: Duration,
-    },
 }
 
 /// The random id of a client's stream, with which leaders label the leases of that stream.
 pub type StreamId = NonZeroU64;
 
-/// The options of a [`Request::Prefetch`].
+/// The options of a pull that prefetches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PrefetchOptions {
@@ -151,7 +124,13 @@ impl PrefetchOptions {
 }
 
 impl Request {
-    /// Builds a pull, which is a [`Self::PullAfter`] only if `received` is not empty.
+    /// Builds a pull that continues no earlier one, and does not prefetch.
+    #[must_use]
+    pub fn pull(subscription: SubscriptionId, count_max: usize, wait: Duration) -> Self {
+        Self::pull_after(subscription, count_max, wait, Vec::new())
+    }
+
+    /// Builds a pull that does not prefetch.
     #[must_use]
     pub fn pull_after(
         subscription: SubscriptionId,
@@ -159,11 +138,7 @@ impl Request {
         wait: Duration,
         received: Vec<AckToken>,
     ) -> Self {
-        if received.is_empty() {
-            Self::Pull { subscription, count_max, wait }
-        } else {
-            Self::PullAfter { subscription, count_max, wait, received }
-        }
+        Self::Pull { subscription, count_max, wait, received, prefetch: None }
     }
 }
 
@@ -171,31 +146,56 @@ impl Request {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum FetchFrom {
     /// This offset, or the first retained one if that is later.
-    Offset(Offset),
+    Offset(Offset, FetchOptions),
     /// The first message stored at or after this time.
     Time(WallTime),
     /// The message with this id, which must be in the dedup window.
     Id(MessageId),
-    /// Like `Offset`, but whole packs are returned as they are stored. Needs feature level 8.
-    Packs(Offset),
-    /// Like `Offset`, but only the messages that pass any of the filters are returned, even if they
-    /// have expired. A page may be empty although it has advanced. Needs feature level 9.
-    Matching(Offset, Arc<[Filter]>),
-    /// A read by offset that is refused if the partition has a barrier that the reader's view
-    /// cannot account for (rule V10). Needs feature level 9.
-    Ordered {
-        /// As for `Offset`.
-        offset: Offset,
-        /// The number of partitions in the reader's view; 0 if that shows no move in the topic.
-        donors: u32,
-        /// Whether to read as `Packs` does.
-        keeps_packs: bool,
-        /// The filters, to read as `Matching` does.
-        filters: Option<Arc<[Filter]>>,
-    },
-    /// Like `Offset`, but also returns the delayed messages that retention has carried out of the
-    /// log (rule T5). A page may be empty although it has advanced. Needs feature level 11.
-    Delayed(Offset),
+}
+
+/// The options of a fetch by offset.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct FetchOptions {
+    /// Whether whole packs are returned as they are stored.
+    pub keeps_packs: bool,
+    /// If set, only the messages that pass any of the filters are returned, even if they have
+    /// expired. A page may be empty although it has advanced.
+    pub filters: Option<Arc<[Filter]>>,
+    /// The number of partitions in the reader's view; 0 if that shows no move in the topic. If set,
+    /// the fetch is refused at a barrier that this view cannot account for (rule V10).
+    pub donors: Option<u32>,
+    /// Whether to also return the delayed messages that retention has carried out of the log (rule
+    /// T5). A page may be empty although it has advanced. Needs feature level 11.
+    pub includes_carried: bool,
+}
+
+impl FetchFrom {
+    /// Reads every message from an offset.
+    #[must_use]
+    pub fn offset(offset: Offset) -> Self {
+        Self::Offset(offset, FetchOptions::default())
+    }
+
+    /// Reads whole packs from an offset.
+    #[must_use]
+    pub fn packs(offset: Offset) -> Self {
+        Self::Offset(offset, FetchOptions { keeps_packs: true, ..FetchOptions::default() })
+    }
+
+    /// Reads the messages that pass any of the filters, from an offset.
+    #[must_use]
+    pub fn matching(offset: Offset, filters: Arc<[Filter]>) -> Self {
+        Self::Offset(offset, FetchOptions { filters: Some(filters), ..FetchOptions::default() })
+    }
+
+    /// The offset of a fetch without options, which is the only kind that a follower serves.
+    #[must_use]
+    pub fn plain_offset(&self) -> Option<Offset> {
+        match self {
+            Self::Offset(offset, options) if *options == FetchOptions::default() => Some(*offset),
+            Self::Offset(..) | Self::Time(_) | Self::Id(_) => None,
+        }
+    }
 }
 
 /// A consumer's decision about a delivered message.

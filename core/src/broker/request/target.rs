@@ -51,11 +51,7 @@ pub fn target(view: &View, request: &Request) -> Option<PartitionId> {
         Request::Fetch { topic, partition, .. } | Request::Trim { topic, partition, .. } => {
             view.partition_number(topic, *partition).map(|partition| partition.id)
         }
-        Request::Pull { subscription, .. }
-        | Request::PullAfter { subscription, .. }
-        | Request::Prefetch { subscription, .. }
-        | Request::Await { subscription, .. }
-        | Request::AwaitTurn { subscription, .. } => {
+        Request::Pull { subscription, .. } | Request::Await { subscription, .. } => {
             let subscription = view.subscriptions.get(&subscription.without_member())?;
             view.partitions_of(subscription).next().map(|partition| partition.id)
         }
@@ -150,7 +146,7 @@ mod tests {
             Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
         let draft = Draft { envelope, payload: Bytes::new() };
         let topic = topic.parse().expect("a valid name");
-        PublishRequest { source: Source(1), topic, draft, terms: PublishOptions::default() }
+        PublishRequest { source: Source(1), topic, draft, options: PublishOptions::default() }
     }
 
     #[test]

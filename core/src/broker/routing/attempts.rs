@@ -174,7 +174,7 @@ impl Forwarder {
         };
         let is_retry = forwarded.retry.attempts > 0;
         forwarded.retry.attempts += 1;
-        Some((PeerRequest { hops, lasts: timeout, believed: epochs, request }, is_retry))
+        Some((PeerRequest { hops, lasts: timeout, leader_epochs: epochs, request }, is_retry))
     }
 
     /// Updates the circuit breaker and the route cache from the result of a call. Returns `None` if
@@ -332,7 +332,7 @@ impl Forwarder {
 impl ForwardedRequest {
     /// Ends the request. A fetch has no effect, so its rejection holds after any earlier attempt.
     fn into_result(self, response: Response) -> ForwardResult {
-        let is_ack = matches!(&*self.request, Request::Settle { verdict: Settlement::Ack, .. });
+        let is_ack = matches!(&*self.request, Request::Settle { settlement: Settlement::Ack, .. });
         let is_read = matches!(&*self.request, Request::Fetch { .. });
         let is_in_doubt = self.retry.in_doubt && !is_read;
         let response = if is_in_doubt { after_unknown_attempt(response, is_ack) } else { response };
@@ -347,8 +347,8 @@ impl ForwardedRequest {
                 let items = positions.into_iter().zip(messages).collect();
                 DueRetry::BatchPart { batch, items, routed, retry }
             }
-            (ForwardPurpose::Tokens(id), Request::Settle { subscription, tokens, verdict }) => {
-                DueRetry::SettlePart { id, subscription, tokens, settlement: verdict, retry }
+            (ForwardPurpose::Tokens(id), Request::Settle { subscription, tokens, settlement }) => {
+                DueRetry::SettlePart { id, subscription, tokens, settlement, retry }
             }
             (purpose, request) => panic!(
                 "request {request:?} with purpose {purpose:?} is not a part of a batch or settle \

@@ -280,11 +280,8 @@ pub(super) fn bytes_of(request: &Request) -> (usize, usize) {
         Request::Fetch { .. }
         | Request::Trim { .. }
         | Request::Pull { .. }
-        | Request::PullAfter { .. }
-        | Request::Prefetch { .. }
         | Request::Settle { .. }
         | Request::Await { .. }
-        | Request::AwaitTurn { .. }
         | Request::Local(_)
         | Request::Describe => (0, 0),
     }
@@ -297,21 +294,18 @@ pub(super) fn is_idempotent(request: &Request) -> bool {
         | Request::PublishBatch(..)
         | Request::Fetch { .. }
         | Request::Settle {
-            verdict: Settlement::Ack | Settlement::Probe(_) | Settlement::Disconnect(_),
+            settlement: Settlement::Ack | Settlement::Probe(_) | Settlement::Disconnect(_),
             ..
         } => true,
         // A repeated purge of everything would also remove the messages published since.
         Request::Trim { below, .. } => below.0 < NUMBER_MAX,
         Request::Command(request) => request.command.is_idempotent(),
         Request::Settle {
-            verdict: Settlement::Nack { .. } | Settlement::Extend { .. } | Settlement::Release,
+            settlement: Settlement::Nack { .. } | Settlement::Extend { .. } | Settlement::Release,
             ..
         }
         | Request::Pull { .. }
-        | Request::PullAfter { .. }
-        | Request::Prefetch { .. }
         | Request::Await { .. }
-        | Request::AwaitTurn { .. }
         | Request::Local(_)
         | Request::Describe => false,
     }
@@ -324,13 +318,10 @@ pub(super) fn is_valid_response(request: &Request, response: &Response) -> bool 
         Response::Batch(_) => matches!(request, Request::PublishBatch(..)),
         Response::Fetched { .. } => matches!(request, Request::Fetch { .. }),
         Response::Trimmed { .. } => matches!(request, Request::Trim { .. }),
-        Response::Pulled(_) => matches!(
-            request,
-            Request::Pull { .. } | Request::PullAfter { .. } | Request::Prefetch { .. }
-        ),
+        Response::Pulled(_) => matches!(request, Request::Pull { .. }),
         Response::Settled { .. } => matches!(request, Request::Settle { .. }),
         Response::Available(_) => {
-            matches!(request, Request::Await { .. } | Request::AwaitTurn { .. })
+            matches!(request, Request::Await { .. })
         }
         Response::Command(response) => {
             matches!(request, Request::Command(request) if request.command.is_answered_by(response))

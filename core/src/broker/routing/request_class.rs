@@ -61,13 +61,11 @@ impl ClassCounts {
 pub(super) fn wait_of(request: &Request) -> Duration {
     match request {
         Request::Fetch { wait, .. } => *wait,
-        Request::Await { lasts, .. } | Request::AwaitTurn { lasts, .. } => *lasts,
+        Request::Await { lasts, .. } => *lasts,
         Request::Publish(_)
         | Request::PublishBatch(..)
         | Request::Trim { .. }
         | Request::Pull { .. }
-        | Request::PullAfter { .. }
-        | Request::Prefetch { .. }
         | Request::Settle { .. }
         | Request::Command(_)
         | Request::Local(_)
@@ -106,7 +104,7 @@ pub(crate) mod tests {
         let fetch = |wait| Request::Fetch {
             topic: topic.clone(),
             partition: 0,
-            from: FetchFrom::Offset(Offset(0)),
+            from: FetchFrom::offset(Offset(0)),
             count_max: 1,
             wait,
         };

@@ -35,11 +35,7 @@ impl Shard {
                 self.with_partition(id, ctx, |it, ctx| it.on_range_command(reply, command, ctx));
             }
 
-            Command::Marker(marker) => {
-                self.with_partition(id, ctx, |it, ctx| it.on_marker(reply, marker, None, ctx));
-            }
-            Command::MarkerWithPeer(marker, peer) => {
-                let peer = Some(peer);
+            Command::Marker { marker, peer } => {
                 self.with_partition(id, ctx, |it, ctx| it.on_marker(reply, marker, peer, ctx));
             }
             Command::Mirror(command) => {

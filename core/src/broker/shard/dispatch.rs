@@ -31,24 +31,14 @@ impl Shard {
             Request::Fetch { .. } | Request::Trim { .. } => {
                 self.serve_partition(reply, request, ctx);
             }
-            Request::Pull { subscription, count_max, wait } => {
-                self.serve_pull(reply, Poll::first(subscription, count_max), wait, ctx);
-            }
-            Request::PullAfter { subscription, count_max, wait, received } => {
-                let poll = Poll { subscription, count_max, received, prefetch: None };
+            Request::Pull { subscription, count_max, wait, received, prefetch } => {
+                let poll = Poll { subscription, count_max, received, prefetch };
                 self.serve_pull(reply, poll, wait, ctx);
             }
-            Request::Prefetch { subscription, count_max, wait, received, options } => {
-                let poll = Poll { subscription, count_max, received, prefetch: Some(options) };
-                self.serve_pull(reply, poll, wait, ctx);
+            Request::Settle { subscription, tokens, settlement } => {
+                self.settle(reply, &subscription, tokens, settlement, ctx);
             }
-            Request::Settle { subscription, tokens, verdict } => {
-                self.settle(reply, &subscription, tokens, verdict, ctx);
-            }
-            Request::Await { subscription, lasts } => {
-                self.serve_remote_watch(reply, subscription, lasts, Duration::ZERO, ctx);
-            }
-            Request::AwaitTurn { subscription, lasts, waited } => {
+            Request::Await { subscription, lasts, waited } => {
                 self.serve_remote_watch(reply, subscription, lasts, waited, ctx);
             }
             Request::Command(request) if self.view.level < request.command.level() => {
@@ -166,11 +156,8 @@ impl Shard {
             Request::Publish(_)
             | Request::PublishBatch(..)
             | Request::Pull { .. }
-            | Request::PullAfter { .. }
-            | Request::Prefetch { .. }
             | Request::Settle { .. }
             | Request::Await { .. }
-            | Request::AwaitTurn { .. }
             | Request::Command(_)
             | Request::Local(_)
             | Request::Describe => panic!("only fetch and trim requests name a partition"),
@@ -199,11 +186,8 @@ fn named_partition(request: Request) -> Option<(TopicName, u32)> {
         Request::Publish(_)
         | Request::PublishBatch(..)
         | Request::Pull { .. }
-        | Request::PullAfter { .. }
-        | Request::Prefetch { .. }
         | Request::Settle { .. }
         | Request::Await { .. }
-        | Request::AwaitTurn { .. }
         | Request::Local(_)
         | Request::Describe => None,
     }

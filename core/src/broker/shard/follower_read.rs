@@ -27,7 +27,7 @@ impl Shard {
         let request = Request::Fetch {
             topic: known.topic.clone(),
             partition: known.number,
-            from: FetchFrom::Offset(from),
+            from: FetchFrom::offset(from),
             count_max,
             wait,
         };
@@ -43,7 +43,8 @@ impl Shard {
         ctx: &mut InputContext<'_>,
     ) {
         if let Some(partition) = target(&self.view, &request)
-            && let Request::Fetch { from: FetchFrom::Offset(from), count_max, wait, .. } = request
+            && let Request::Fetch { ref from, count_max, wait, .. } = request
+            && let Some(from) = from.plain_offset()
         {
             let fetch = ReplicaFetch { partition, replica: self.node.0, from, count_max, wait };
             return self.fetch_from_replica(reply, fetch, ctx);

@@ -64,11 +64,8 @@ impl Shard {
             | Request::Trim { .. }
             | Request::Command(_)
             | Request::Pull { .. }
-            | Request::PullAfter { .. }
-            | Request::Prefetch { .. }
             | Request::Settle { .. }
             | Request::Await { .. }
-            | Request::AwaitTurn { .. }
             | Request::Local(_)
             | Request::Describe => ROUTE_WAIT,
         };

@@ -69,7 +69,7 @@ impl Shard {
         ctx: &mut InputContext<'_>,
     ) {
         self.resources.counters.asked += 1;
-        let is_for_replica = call.believed.is_empty();
+        let is_for_replica = call.leader_epochs.is_empty();
         let Some(request) = self.inbound_requests.accept(id, from, call, ctx.now.since_start)
         else {
             let error = Refused::Overloaded("16384 requests from other nodes are in progress");
@@ -78,22 +78,11 @@ impl Shard {
         };
         let reply = ReplyTo::Peer(id);
         match request {
-            Request::Pull { subscription, count_max, .. } => {
-                self.pull(reply, Poll::first(subscription, count_max), Duration::ZERO, ctx);
-            }
-            Request::PullAfter { subscription, count_max, received, .. } => {
-                let poll = Poll { subscription, count_max, received, prefetch: None };
+            Request::Pull { subscription, count_max, received, prefetch, .. } => {
+                let poll = Poll { subscription, count_max, received, prefetch };
                 self.pull(reply, poll, Duration::ZERO, ctx);
             }
-            Request::Prefetch { subscription, count_max, received, options, .. } => {
-                let poll = Poll { subscription, count_max, received, prefetch: Some(options) };
-                self.pull(reply, poll, Duration::ZERO, ctx);
-            }
-            Request::Await { subscription, lasts } => {
-                let lasts = lasts.min(INBOUND_WAIT_MAX);
-                self.serve_remote_watch(reply, subscription, lasts, Duration::ZERO, ctx);
-            }
-            Request::AwaitTurn { subscription, lasts, waited } => {
+            Request::Await { subscription, lasts, waited } => {
                 let lasts = lasts.min(INBOUND_WAIT_MAX);
                 self.serve_remote_watch(reply, subscription, lasts, waited, ctx);
             }
@@ -218,7 +207,7 @@ impl InboundRequests {
         call: PeerRequest,
         now: Time,
     ) -> Option<Request> {
-        let PeerRequest { hops, lasts: timeout, believed: epochs, request } = call;
+        let PeerRequest { hops, lasts: timeout, leader_epochs: epochs, request } = call;
         if !hops.hold() {
             self.miscounted_hops = Some(hops);
         }
@@ -278,7 +267,7 @@ mod tests {
                 let call = PeerRequest {
                     hops: Hops::NONE,
                     lasts: INBOUND_WAIT_MAX,
-                    believed: Vec::new(),
+                    leader_epochs: Vec::new(),
                     request: Arc::new(request.clone()),
                 };
                 inbound.accept(id, DiskId(1), call, Time(0)).map(|_| id)

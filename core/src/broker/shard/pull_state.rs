@@ -52,11 +52,7 @@ impl Poll {
     /// Builds the request that polls another shard or node.
     pub(super) fn into_request(self) -> Request {
         let Self { subscription, count_max, received, prefetch } = self;
-        let wait = Duration::ZERO;
-        match prefetch {
-            Some(options) => Request::Prefetch { subscription, count_max, wait, received, options },
-            None => Request::pull_after(subscription, count_max, wait, received),
-        }
+        Request::Pull { subscription, count_max, wait: Duration::ZERO, received, prefetch }
     }
 }
 

@@ -25,12 +25,12 @@ impl Shard {
     ) {
         let Some((since, _)) = self.pulls.oldest_idle_client(subscription) else { return };
         let lasts = REMOTE_WATCH_DURATION;
-        let request = if self.takes_turns(subscription) {
-            let waited = ctx.now.since_start.since(since);
-            Request::AwaitTurn { subscription: subscription.clone(), lasts, waited }
+        let waited = if self.takes_turns(subscription) {
+            ctx.now.since_start.since(since)
         } else {
-            Request::Await { subscription: subscription.clone(), lasts }
+            Duration::ZERO
         };
+        let request = Request::Await { subscription: subscription.clone(), lasts, waited };
         let allocate_id = || self.request_ids.allocate();
         if let Some(id) =
             self.forwarder.start_watch(subscription.clone(), node, request, allocate_id)
@@ -109,7 +109,8 @@ impl Shard {
     ) {
         // Like a poll, the call is not retried. No pull has this id, so its response is dropped.
         let purpose = ForwardPurpose::Pull(self.request_ids.allocate());
-        let request = Request::Await { subscription, lasts: Duration::ZERO };
+        let request =
+            Request::Await { subscription, lasts: Duration::ZERO, waited: Duration::ZERO };
         let target = ForwardTarget { disk: node, epochs: Vec::new() };
         let retry = RetryState::new(ctx.now.since_start + REMOTE_POLL_WAIT);
         self.start_forward(purpose, request, target, retry, ctx);

@@ -172,7 +172,7 @@ impl Shard {
         self.settle_requests.record_routed(id, &mut routed, had_unknown_attempt);
         let request = |tokens| {
             let subscription = subscription.clone();
-            Request::Settle { subscription, tokens, verdict: settlement }
+            Request::Settle { subscription, tokens, settlement }
         };
         let purpose = if had_unknown_attempt {
             SiblingPurpose::SettleRetry { request: id, is_ack }

@@ -99,16 +99,8 @@ impl Shard {
     /// Serves a request that a sibling forwarded. A pull polls only this shard.
     fn on_sibling_request(&mut self, reply: ReplyTo, request: Request, ctx: &mut InputContext<'_>) {
         match request {
-            Request::Pull { subscription, count_max, .. } => {
-                self.poll_local(reply, &Poll::first(subscription, count_max), ctx);
-            }
-            Request::PullAfter { subscription, count_max, received, .. } => {
-                let poll = Poll { subscription, count_max, received, prefetch: None };
-                self.poll_local(reply, &poll, ctx);
-            }
-            Request::Prefetch { subscription, count_max, received, options, .. } => {
-                let poll = Poll { subscription, count_max, received, prefetch: Some(options) };
-                self.poll_local(reply, &poll, ctx);
+            Request::Pull { subscription, count_max, received, prefetch, .. } => {
+                self.poll_local(reply, &Poll { subscription, count_max, received, prefetch }, ctx);
             }
             request @ (Request::Publish(_)
             | Request::PublishBatch(..)
@@ -117,7 +109,6 @@ impl Shard {
             | Request::Command(_)
             | Request::Settle { .. }
             | Request::Await { .. }
-            | Request::AwaitTurn { .. }
             | Request::Local(_)
             | Request::Describe) => self.serve(reply, request, ctx),
         }

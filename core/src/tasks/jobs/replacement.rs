@@ -292,7 +292,7 @@ impl Job {
         };
         ranges.retain(|(_, next, end)| next < end);
         let Some((partition, offset, _)) = ranges.last_mut() else { return Some(false) };
-        let from = FetchFrom::Offset(*offset);
+        let from = FetchFrom::offset(*offset);
         let wait = std::time::Duration::ZERO;
         let read = Request::Fetch {
             topic,

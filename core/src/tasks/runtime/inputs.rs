@@ -287,8 +287,8 @@ impl Inputs {
                 input.filtered_by = filters.map(|it| it.0);
                 input.is_refetching = false;
                 let from = match filters {
-                    Some((_, filters)) => FetchFrom::Matching(input.next, filters.clone()),
-                    None => FetchFrom::Offset(input.next),
+                    Some((_, filters)) => FetchFrom::matching(input.next, filters.clone()),
+                    None => FetchFrom::offset(input.next),
                 };
                 let from = KeyOrder::guard(view, &name.topic, from);
                 let count_max = Limit::TaskInputPage.get(input.share.messages(inputs));

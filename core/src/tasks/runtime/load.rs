@@ -72,7 +72,7 @@ impl Loader {
             let wait = if self.is_at_end { FOLLOWER_WAIT } else { Duration::ZERO };
             outgoing.push((
                 Purpose::Load,
-                self.log.fetch(FetchFrom::Offset(self.fold.end), count_max, wait),
+                self.log.fetch(FetchFrom::offset(self.fold.end), count_max, wait),
             ));
         }
     }

@@ -138,12 +138,8 @@ impl PendingMarker {
                     return None;
                 }
                 let topic = topic.clone();
-                let command = match self.peer {
-                    Some(peer) if view.level >= SAFE_DEFAULTS_LEVEL => {
-                        Command::MarkerWithPeer(self.marker, peer)
-                    }
-                    Some(_) | None => Command::Marker(self.marker),
-                };
+                let peer = self.peer.filter(|_| view.level >= SAFE_DEFAULTS_LEVEL);
+                let command = Command::Marker { marker: self.marker, peer };
                 let command = PartitionCommand { topic, partition: *number, command };
                 Some(Request::Command(Box::new(command)))
             }

@@ -16,7 +16,7 @@ use crate::tiering::advance;
 
 fn dead_letters(node: &mut Node) -> Vec<ExtendedMessage> {
     let topic = "_dead.orders".parse().expect("valid name");
-    let from = FetchFrom::Offset(Offset(0));
+    let from = FetchFrom::offset(Offset(0));
     let wait = Duration::ZERO;
     let id = node.request(Request::Fetch { topic, partition: 0, from, count_max: 9, wait });
     messages(node.responses.remove(&id))

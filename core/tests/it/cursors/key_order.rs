@@ -126,7 +126,8 @@ fn new_leader_accepts_a_nack_of_an_earlier_delivery() {
 fn nack_of_a_member_is_answered_after_its_commit() {
     let mut it = Fixture::group("a");
     let tokens = it.pull(A);
-    let id = it.node.request(Request::Settle { subscription: consumer(A), tokens, verdict: NACK });
+    let id =
+        it.node.request(Request::Settle { subscription: consumer(A), tokens, settlement: NACK });
     assert!(!it.node.responses.contains_key(&id));
     it.node.advance(3 * SECOND);
     assert!(matches!(it.node.responses[&id], Response::Unknown));
@@ -193,7 +194,7 @@ fn replay_keeps_the_order_of_messages_whose_priority_was_dropped() {
 fn second_pull_waits_for_the_read_of_the_first() {
     let mut it = Fixture::group_with("aab", DeliveryPatch::default(), 0);
     it.defer_reads();
-    let first = it.node.request(Request::pull_after(consumer(A), 1, SECOND, Vec::new()));
+    let first = it.node.request(Request::pull(consumer(A), 1, SECOND));
     let second = it.start_pull(A, SECOND);
     assert_eq!(it.node.deferred.len(), 1);
     it.node.perform_deferred();
@@ -225,7 +226,7 @@ fn delayed_message_nacked_just_after_a_failover_is_redelivered() {
     assert_eq!(it.pull(A), []);
     // The message becomes due while the nack is not committed yet.
     let nack =
-        it.node.request(Request::Settle { subscription: consumer(A), tokens, verdict: NACK });
+        it.node.request(Request::Settle { subscription: consumer(A), tokens, settlement: NACK });
     it.advance(SECOND);
     assert!(matches!(it.node.responses[&nack], Response::Settled { count: 1, .. }));
     it.advance(SECOND);

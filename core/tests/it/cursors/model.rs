@@ -24,7 +24,7 @@ enum Step {
     Settle {
         member: usize,
         count: usize,
-        verdict: Settlement,
+        settlement: Settlement,
     },
     /// A member forgets all that it has received.
     CrashMember(usize),
@@ -35,7 +35,7 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let verdict = prop_oneof![
+    let settlement = prop_oneof![
         8 => Just(ACK),
         1 => Just(NACK),
         1 => Just(nack_for(SECOND)),
@@ -48,8 +48,8 @@ fn step() -> impl Strategy<Value = Step> {
         16 => pull.prop_map(|(member, count_max, continues, is_lost)| {
             Step::Pull { member, count_max, continues, is_lost }
         }),
-        14 => (0..2usize, 1..4usize, verdict)
-            .prop_map(|(member, count, verdict)| Step::Settle { member, count, verdict }),
+        14 => (0..2usize, 1..4usize, settlement)
+            .prop_map(|(member, count, settlement)| Step::Settle { member, count, settlement }),
         1 => (0..2usize).prop_map(Step::CrashMember),
         2 => (0..2usize, handoff).prop_map(|(member, handoff)| Step::Assign(member, handoff)),
         1 => (0..8u64).prop_map(Step::Rewind),
@@ -144,14 +144,14 @@ impl Model {
         }
     }
 
-    fn settle(&mut self, member: usize, verdict: Settlement) {
+    fn settle(&mut self, member: usize, settlement: Settlement) {
         let Some(token) = self.members[member].unsettled.pop_front() else { return };
         let offset = token.offset.0;
-        if self.it.settle(MEMBERS[member], &[token], verdict) == 0 {
+        if self.it.settle(MEMBERS[member], &[token], settlement) == 0 {
             return;
         }
         assert_eq!((epoch(&token), member), self.latest, "a zombie settled {offset}");
-        if verdict != ACK {
+        if settlement != ACK {
             self.received.remove(&offset);
             self.processed.remove(&offset);
             return;
@@ -173,11 +173,11 @@ impl Model {
             Step::Pull { member, count_max, continues, is_lost } => {
                 self.pull(member, count_max, continues, is_lost);
             }
-            Step::Settle { member, count, verdict } => {
+            Step::Settle { member, count, settlement } => {
                 // A release returns messages that no consumer has seen, so it covers all of them.
                 let all = self.members[member].unsettled.len();
-                let count = if verdict == Settlement::Release { all } else { count };
-                (0..count).for_each(|_| self.settle(member, verdict));
+                let count = if settlement == Settlement::Release { all } else { count };
+                (0..count).for_each(|_| self.settle(member, settlement));
             }
             Step::CrashMember(member) => self.members[member] = Member::default(),
             Step::Assign(member, handoff) => {

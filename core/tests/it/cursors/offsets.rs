@@ -117,7 +117,7 @@ fn rewind_forgets_acks_attempts_and_tokens() {
     // The attempt is appended, but not committed before the rewind.
     let subscription = subscription();
     let tokens = vec![leased[2]];
-    it.node.request(Request::Settle { subscription, tokens, verdict: nack_for(60 * SECOND) });
+    it.node.request(Request::Settle { subscription, tokens, settlement: nack_for(60 * SECOND) });
     assert_eq!(it.run(commit(1)).lag, 3);
     for _ in 0..2 {
         assert_eq!(attempts(&it.pull(None)), [(1, 1), (2, 1), (3, 1)]);

@@ -11,8 +11,8 @@ fn only_the_owner_pulls_and_settles() {
     assert_eq!(it.pull(B), []);
     let leased = it.pull(A);
     assert_eq!(attempts(&leased), [(0, 1), (1, 1)]);
-    for verdict in [ACK, NACK, Settlement::Extend { by: None }, Settlement::Release] {
-        assert_eq!(it.settle(B, &leased, verdict), 0, "{verdict:?}");
+    for settlement in [ACK, NACK, Settlement::Extend { by: None }, Settlement::Release] {
+        assert_eq!(it.settle(B, &leased, settlement), 0, "{settlement:?}");
     }
     assert_eq!(it.settle(A, &leased, ACK), 2);
 }
@@ -20,8 +20,8 @@ fn only_the_owner_pulls_and_settles() {
 #[test]
 fn group_id_and_member_id_are_not_interchangeable() {
     let requests = |subscription: SubscriptionId| {
-        let pull = Request::pull_after(subscription.clone(), 1, Duration::ZERO, Vec::new());
-        [pull, Request::Settle { subscription, tokens: Vec::new(), verdict: ACK }]
+        let pull = Request::pull(subscription.clone(), 1, Duration::ZERO);
+        [pull, Request::Settle { subscription, tokens: Vec::new(), settlement: ACK }]
     };
     let mut group = Fixture::group("a");
     let mut plain = Fixture::plain("a", usize::MAX);

@@ -25,12 +25,12 @@ impl Fixture {
     fn prefetch(&mut self, member: Option<MemberId>) -> Vec<AckToken> {
         let subscription = consumer(member);
         let options = PrefetchOptions::of_stream(STREAM);
-        let id = self.node.request(Request::Prefetch {
+        let id = self.node.request(Request::Pull {
             subscription,
             count_max: 100,
             wait: Duration::ZERO,
             received: Vec::new(),
-            options,
+            prefetch: Some(options),
         });
         self.pulled(id)
     }
@@ -99,8 +99,8 @@ fn token_of_a_lapsed_lease_can_only_acknowledge() {
     let stale = it.prefetch(None);
     it.advance(ACK_WAIT + SECOND);
     assert_eq!(attempts(&it.prefetch(None)), [(0, 1)]);
-    for verdict in [NACK, REJECT, Settlement::Release, Settlement::Extend { by: None }] {
-        assert_eq!(it.settle(None, &stale, verdict), 0);
+    for settlement in [NACK, REJECT, Settlement::Release, Settlement::Extend { by: None }] {
+        assert_eq!(it.settle(None, &stale, settlement), 0);
     }
     assert_eq!(it.settle(None, &stale, ACK), 2);
     it.advance(ACK_WAIT + SECOND);

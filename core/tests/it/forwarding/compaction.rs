@@ -39,7 +39,7 @@ fn start_compaction(nodes: &mut BrokerCluster, via: DiskId) {
 
 fn offsets(nodes: &mut BrokerCluster, via: DiskId) -> Vec<u64> {
     let mut all = Vec::new();
-    let mut from = FetchFrom::Offset(Offset(0));
+    let mut from = FetchFrom::offset(Offset(0));
     loop {
         let fetch = Request::Fetch {
             topic: name(TOPIC),
@@ -56,7 +56,7 @@ fn offsets(nodes: &mut BrokerCluster, via: DiskId) -> Vec<u64> {
         if next >= end {
             return all;
         }
-        from = FetchFrom::Offset(*next);
+        from = FetchFrom::offset(*next);
     }
 }
 

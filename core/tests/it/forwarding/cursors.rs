@@ -73,10 +73,15 @@ fn pull(
 }
 
 /// Settles tokens of `A`, and returns the number that were accepted.
-fn settle(nodes: &mut BrokerCluster, disk: u128, tokens: &[AckToken], verdict: Settlement) -> u32 {
+fn settle(
+    nodes: &mut BrokerCluster,
+    disk: u128,
+    tokens: &[AckToken],
+    settlement: Settlement,
+) -> u32 {
     let subscription = subscription().member(A);
     let tokens = tokens.to_vec();
-    let id = nodes.send(disk, Request::Settle { subscription, tokens, verdict });
+    let id = nodes.send(disk, Request::Settle { subscription, tokens, settlement });
     match nodes.env.responses.remove(&id) {
         Some(Response::Settled { count, .. }) => count,
         other => panic!("expected a settle response, got {other:?}"),
@@ -96,8 +101,7 @@ fn member_pipelines_pulls_and_waits_through_another_node() {
     let second = pull(&mut nodes, (other, A), 1, &first);
     assert_eq!(offsets(&second), [1]);
     let subscription = subscription().member(B);
-    let waiting = nodes
-        .send(other, Request::Pull { subscription, count_max: 9, wait: Duration::from_secs(30) });
+    let waiting = nodes.send(other, Request::pull(subscription, 9, Duration::from_secs(30)));
     send(&mut nodes, other, assignment(2, B, Handoff::Drain));
     assert_eq!(settle(&mut nodes, other, &[first[0], second[0]], Settlement::Ack), 2);
     nodes.advance(MOMENT);
@@ -110,7 +114,8 @@ fn accepted_ack_is_not_reported_as_expired_by_its_retry() {
     let tokens = pull(&mut nodes, (other, A), 1, &[]);
     nodes.set_link(leader, Link::ResponseLost);
     let subscription = subscription().member(A);
-    let ack = nodes.send(other, Request::Settle { subscription, tokens, verdict: Settlement::Ack });
+    let ack =
+        nodes.send(other, Request::Settle { subscription, tokens, settlement: Settlement::Ack });
     nodes.set_link(leader, Link::Good);
     send(&mut nodes, leader, assignment(2, B, Handoff::Drain));
     nodes.advance(Duration::from_secs(9));

@@ -24,8 +24,8 @@ fn replicated() -> (BrokerCluster, u128) {
 /// Returns a fetch, a conditional publish and a purge, all at offset 5.
 fn beyond_the_end() -> [Request; 3] {
     let offset = Offset(5);
-    let from = FetchFrom::Offset(offset);
-    let terms = PublishOptions { expected: Some(offset), ..PublishOptions::default() };
+    let from = FetchFrom::offset(offset);
+    let options = PublishOptions { expected: Some(offset), ..PublishOptions::default() };
     [
         Request::Fetch {
             topic: name("t"),
@@ -34,7 +34,7 @@ fn beyond_the_end() -> [Request; 3] {
             count_max: 1,
             wait: Duration::from_secs(30),
         },
-        Request::Publish(PublishRequest { terms, ..message("t", "a") }),
+        Request::Publish(PublishRequest { options, ..message("t", "a") }),
         Request::Trim { topic: name("t"), partition: 0, below: offset },
     ]
 }

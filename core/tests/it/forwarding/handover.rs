@@ -57,7 +57,7 @@ pub(super) fn move_leader(nodes: &mut BrokerCluster, to: u128) {
 fn start_ack(nodes: &mut BrokerCluster, disk: u128, token: AckToken) -> RequestId {
     let subscription = subscription();
     let tokens = vec![token];
-    nodes.send(disk, Request::Settle { subscription, tokens, verdict: Settlement::Ack })
+    nodes.send(disk, Request::Settle { subscription, tokens, settlement: Settlement::Ack })
 }
 
 #[test]

@@ -125,7 +125,7 @@ fn new_leader_rejects_settlements_until_it_is_ready() {
     };
     nodes.commit(Change::Rule { rulings: vec![change] });
     let request =
-        Request::Settle { subscription: subscription(), tokens, verdict: Settlement::Ack };
+        Request::Settle { subscription: subscription(), tokens, settlement: Settlement::Ack };
     let here = nodes.send(next.0, request.clone());
     assert!(matches!(nodes.env.responses[&here], Response::Refused(Refused::NotReady)));
     let there = nodes.send(via.0, request);
@@ -171,7 +171,7 @@ fn ack_in_doubt_stays_unknown_if_a_sibling_shard_rejects_its_retry() {
     nodes.set_link(unreachable.0, Link::Down);
     nodes.set_link(old.0, Link::ResponseLost);
     let request =
-        Request::Settle { subscription: subscription(), tokens, verdict: Settlement::Ack };
+        Request::Settle { subscription: subscription(), tokens, settlement: Settlement::Ack };
     let ack = nodes.send(next.0, request);
     nodes.advance(Duration::from_secs(1));
 

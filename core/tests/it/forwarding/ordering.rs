@@ -186,17 +186,18 @@ fn forwarding_keeps_every_attribute() {
     nodes.commit(Change::CreateTopic { name: name("t"), config });
     let via = 3 - nodes.first_partition("t").leader.0;
     let priority = Priority::new(8).expect("valid priority");
-    let terms = PublishOptions { ttl: Some(10 * YEAR), delay: 2 * YEAR, priority, expected: None };
+    let options =
+        PublishOptions { ttl: Some(10 * YEAR), delay: 2 * YEAR, priority, expected: None };
     let items = [0, 1].map(|at| {
-        let mut item = PublishRequest { terms, ..numbered("t", at) };
+        let mut item = PublishRequest { options, ..numbered("t", at) };
         item.draft.envelope.content_type = Some("text/plain".to_owned());
         item.draft.envelope.headers.push(("Region".to_owned(), "eu".to_owned()));
         item
     });
-    let last = PublishRequest { terms, ..numbered("t", 2) };
+    let last = PublishRequest { options, ..numbered("t", 2) };
     nodes.send(via, Request::PublishBatch(items.to_vec(), Routed::default()));
     nodes.send(via, Request::Publish(last.clone()));
-    let from = FetchFrom::Offset(Offset(0));
+    let from = FetchFrom::offset(Offset(0));
     let id = nodes.send(
         via,
         Request::Fetch { topic: name("t"), partition: 0, from, count_max: 9, wait: Duration::ZERO },
@@ -209,7 +210,7 @@ fn forwarding_keeps_every_attribute() {
         let time = record.header().time.0;
         let timing = record.header().timing;
         let after = |at: WallTime| Duration::from_millis(at.0 - time);
-        assert_eq!((timing.expires.map(after), after(timing.due)), (terms.ttl, terms.delay));
+        assert_eq!((timing.expires.map(after), after(timing.due)), (options.ttl, options.delay));
         assert_eq!((timing.priority, record.body()), (priority, Ok(Body::Message(item.draft))));
     }
 }

@@ -14,12 +14,12 @@ fn prefetch(nodes: &mut BrokerCluster, disk: u128) -> Vec<AckToken> {
     let options = PrefetchOptions::of_stream(STREAM);
     let id = nodes.send(
         disk,
-        Request::Prefetch {
+        Request::Pull {
             subscription,
             count_max: 100,
             wait: Duration::ZERO,
             received: Vec::new(),
-            options,
+            prefetch: Some(options),
         },
     );
     pulled(nodes, id).into_iter().map(|one| one.token).collect()

@@ -336,7 +336,7 @@ fn barrier_holds_until_the_donor_is_acknowledged() {
 fn delayed_message_does_not_hold_a_barrier() {
     let mut nodes = cluster();
     let mut delayed = keyed("delayed", &key_in(3));
-    delayed.terms.delay = Duration::from_secs(3_600);
+    delayed.options.delay = Duration::from_secs(3_600);
     nodes.send(1, Request::Publish(delayed));
     publish(&mut nodes, "old", 3);
     resize(&mut nodes, SPLIT);
@@ -407,13 +407,11 @@ fn group_member_waits_for_the_member_that_owns_the_donor() {
     let received = [1, 0, 1].map(|at| {
         nodes.advance(A_WHILE);
         let member = subscription().member(members[at]);
-        let id = nodes.send(
-            1,
-            Request::Pull { subscription: member.clone(), count_max: 9, wait: Duration::ZERO },
-        );
+        let id = nodes.send(1, Request::pull(member.clone(), 9, Duration::ZERO));
         let messages = pulled(&mut nodes, id);
         let tokens = messages.iter().map(|one| one.token).collect();
-        nodes.send(1, Request::Settle { subscription: member, tokens, verdict: Settlement::Ack });
+        nodes
+            .send(1, Request::Settle { subscription: member, tokens, settlement: Settlement::Ack });
         messages.iter().map(|one| id_of(&one.record)).collect::<Vec<_>>()
     });
     assert_eq!(received, [vec![], vec!["old"], vec!["new"]]);

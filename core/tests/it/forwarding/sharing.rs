@@ -22,7 +22,7 @@ fn subscribed(topics: &[&str]) -> BrokerCluster {
 fn wait_at(nodes: &mut BrokerCluster, disk: u128) -> RequestId {
     nodes.advance(Duration::from_millis(1));
     let wait = Duration::from_secs(20);
-    nodes.send(disk, Request::Pull { subscription: subscription(), count_max: 1, wait })
+    nodes.send(disk, Request::pull(subscription(), 1, wait))
 }
 
 /// Starts a worker on each node of `homes`, and publishes `count` messages one at a time. Returns

@@ -24,14 +24,14 @@ fn token() -> AckToken {
 
 #[test]
 fn requests_have_their_bytes() {
-    let terms = PublishOptions {
+    let options = PublishOptions {
         ttl: Some(DURATION),
         delay: DURATION,
         priority: Priority::MAX,
         expected: Some(Offset(3)),
     };
     let message =
-        PublishRequest { source: Source(9), topic: name("t"), draft: draft(b"body"), terms };
+        PublishRequest { source: Source(9), topic: name("t"), draft: draft(b"body"), options };
     let fetch = |from| Request::Fetch {
         topic: name("t"),
         partition: 1,
@@ -40,32 +40,35 @@ fn requests_have_their_bytes() {
         wait: DURATION,
     };
     let settle =
-        |verdict| Request::Settle { subscription: name("s"), tokens: vec![token()], verdict };
+        |settlement| Request::Settle { subscription: name("s"), tokens: vec![token()], settlement };
     let mut forms = Encodings::default();
     for (label, request) in [
         ("publish", Request::Publish(message.clone())),
         ("batch", Request::PublishBatch(vec![message], Routed::default())),
-        ("fetch-offset", fetch(FetchFrom::Offset(Offset(3)))),
+        ("fetch-offset", fetch(FetchFrom::offset(Offset(3)))),
         ("fetch-time", fetch(FetchFrom::Time(WallTime(4)))),
         ("fetch-id", fetch(FetchFrom::Id(name("id")))),
         ("trim", Request::Trim { topic: name("t"), partition: 1, below: Offset(5) }),
-        ("pull", Request::Pull { subscription: name("s"), count_max: 6, wait: Duration::ZERO }),
+        ("pull", Request::pull(name("s"), 6, Duration::ZERO)),
         ("ack", settle(Settlement::Ack)),
         ("nack", settle(Settlement::Nack { delay: Some(DURATION), dead_letter: true })),
         ("extend", settle(Settlement::Extend { by: Some(DURATION) })),
         ("release", settle(Settlement::Release)),
-        ("await", Request::Await { subscription: name("s"), lasts: DURATION }),
+        (
+            "await",
+            Request::Await { subscription: name("s"), lasts: DURATION, waited: Duration::ZERO },
+        ),
         (
             "await-turn",
-            Request::AwaitTurn { subscription: name("s"), lasts: DURATION, waited: DURATION },
+            Request::Await { subscription: name("s"), lasts: DURATION, waited: DURATION },
         ),
     ] {
-        let believed = vec![(PartitionId(1), Epoch(2))];
+        let leader_epochs = vec![(PartitionId(1), Epoch(2))];
         let request = Arc::new(request);
         let bytes = wire::encode_request(&PeerRequest {
             hops: Hops::NONE,
             lasts: DURATION,
-            believed,
+            leader_epochs,
             request,
         });
         forms.add(label, &bytes);

@@ -198,25 +198,17 @@ impl Disk {
                 let segment = self.put((cluster, partition), epoch, (first, below), bytes_max);
                 Ok(ArchiveDone::Put(Box::new(segment)))
             }
-            ArchiveWork::Compact { segments, .. }
-            | ArchiveWork::CompactWithout { segments, .. }
-                if !segments
-                    .iter()
-                    .all(|one| self.objects.contains_key(&one.name(cluster, partition))) =>
+            ArchiveWork::Compact { segments, sources, .. }
+                if sources.is_empty()
+                    && !segments
+                        .iter()
+                        .all(|one| self.objects.contains_key(&one.name(cluster, partition))) =>
             {
                 self.failed_compactions += 1;
                 Err("there is no such object".to_owned())
             }
-            ArchiveWork::Compact { epoch, segments, terms, .. } => {
-                let rules = Compaction::new(terms);
-                Ok(self.compact((cluster, partition), (epoch, number), &segments, &[], rules))
-            }
-            ArchiveWork::CompactWithout { epoch, segments, terms, aborted, .. } => {
-                let rules = Compaction::new(terms).without(&aborted);
-                Ok(self.compact((cluster, partition), (epoch, number), &segments, &[], rules))
-            }
-            ArchiveWork::CompactRestored { epoch, segments, sources, terms, aborted, .. } => {
-                let rules = Compaction::new(terms).without(&aborted);
+            ArchiveWork::Compact { epoch, segments, sources, options, aborted, .. } => {
+                let rules = Compaction::new(options).without(&aborted);
                 Ok(self.compact((cluster, partition), (epoch, number), &segments, &sources, rules))
             }
             ArchiveWork::Sweep { epoch, named } => {

@@ -308,8 +308,7 @@ fn draining() -> (Fixture, Request) {
     let subscription = fixture.group.member(MemberId(1));
     let mut tokens = Vec::new();
     while tokens.len() < 10 {
-        let pull =
-            Request::Pull { subscription: subscription.clone(), count_max: 10, wait: SECOND };
+        let pull = Request::pull(subscription.clone(), 10, SECOND);
         match fixture.cluster.request(1, pull) {
             Response::Pulled(page) if !page.is_empty() => {
                 tokens.extend(page.iter().map(|one| one.token))
@@ -321,7 +320,7 @@ fn draining() -> (Fixture, Request) {
     fixture.cluster.advance(SECOND * 2);
     assert!(fixture.describe().is_rebalancing);
     assert!(fixture.take_assignments().iter().all(|(_, handoff)| *handoff == Handoff::Drain));
-    (fixture, Request::Settle { subscription, tokens, verdict: Settlement::Ack })
+    (fixture, Request::Settle { subscription, tokens, settlement: Settlement::Ack })
 }
 
 #[test]

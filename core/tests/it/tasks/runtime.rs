@@ -271,7 +271,7 @@ fn load_is_repeated_if_the_checksum_differs() {
     cluster.env.tasks.hold_if = is_load;
     cluster.fail_over(LOG, 0);
     cluster.release(is_load);
-    let from = FetchFrom::Offset(Offset(0));
+    let from = FetchFrom::offset(Offset(0));
     let held = &cluster.env.tasks.held[..];
     assert!(matches!(held, [(.., Request::Fetch { from: at, .. })] if *at == from));
     cluster.request(1, append(None));

@@ -80,7 +80,7 @@ impl Fixture {
     fn take_markers(&mut self) -> Vec<(u32, MarkerKind, u16, u64)> {
         let markers =
             self.cluster.env.tasks.commands.drain(..).filter_map(|(partition, command)| {
-                let (Command::Marker(marker) | Command::MarkerWithPeer(marker, _)) = command else {
+                let Command::Marker { marker, .. } = command else {
                     return None;
                 };
                 Some((partition, marker.kind, marker.producer.epoch, marker.number))
@@ -95,7 +95,7 @@ fn producer(epoch: u16) -> KafkaProducer {
 
 fn is_marker(request: &Request) -> bool {
     let Request::Command(request) = request else { return false };
-    matches!(request.command, Command::Marker(_) | Command::MarkerWithPeer(..))
+    matches!(request.command, Command::Marker { .. })
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn commit_names_the_next_partition_if_there_are_several() {
     let ids = [0, 1].map(|number| fixture.cluster.partition("t", number).id);
     let mut peers = Vec::new();
     for (partition, command) in fixture.cluster.env.tasks.commands.drain(..) {
-        if let Command::MarkerWithPeer(marker, peer) = command {
+        if let Command::Marker { marker, peer: Some(peer) } = command {
             peers.push((partition, marker.number, peer));
         }
     }

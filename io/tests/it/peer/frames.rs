@@ -33,11 +33,11 @@ fn frame() -> impl Strategy<Value = Frame> {
 
 fn encode(frames: &[Frame]) -> Vec<u8> {
     let mut bytes = BytesMut::new();
-    let mut packer = FrameCompressor::default();
+    let mut compressor = FrameCompressor::default();
     for frame in frames {
-        let packed = packer.pack(frame);
-        frame.put_header(packed.as_ref(), &mut bytes);
-        bytes.extend_from_slice(packed.as_ref().unwrap_or(&frame.body));
+        let compressed = compressor.compress(frame);
+        frame.put_header(compressed.as_ref(), &mut bytes);
+        bytes.extend_from_slice(compressed.as_ref().unwrap_or(&frame.body));
     }
     bytes.to_vec()
 }

@@ -294,7 +294,7 @@ impl Connectors {
         wait: Duration,
     ) -> Result<Page, ServiceError> {
         let topic = topic.clone();
-        let mut from = FetchFrom::Offset(from);
+        let mut from = FetchFrom::offset(from);
         // The page of a wait is read again for its batch.
         if wait.is_zero() {
             from = KeyOrder::guard(&self.service.view(), &topic, from);

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use sprawl_core::broker::request::{FetchFrom, Request};
+use sprawl_core::broker::request::{FetchFrom, FetchOptions, Request};
 use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::tasks::connectors::DelayedLoss;
 use sprawl_server_service::{MESSAGES_MAX, Page, ServiceError, response};
@@ -83,7 +83,8 @@ impl Connectors {
         let wait = Duration::ZERO;
         let mut log_start = range.start;
         loop {
-            let from = FetchFrom::Delayed(range.start);
+            let options = FetchOptions { includes_carried: true, ..FetchOptions::default() };
+            let from = FetchFrom::Offset(range.start, options);
             let request = Request::Fetch { topic: topic.clone(), partition, from, count_max, wait };
             let page = response::fetched(self.service.request(request, wait).await)?;
             // A trim during the read may have carried messages that the page then lacks.

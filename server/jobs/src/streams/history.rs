@@ -227,7 +227,7 @@ impl Jobs {
         let fetch = || {
             let topic = topic.clone();
             let partition = *partition;
-            let from = FetchFrom::Offset(*next);
+            let from = FetchFrom::offset(*next);
             let from = KeyOrder::guard(&self.service.view(), &topic, from);
             let partition_id = Some(id.0);
             self.service.fetch(
@@ -272,7 +272,7 @@ impl Jobs {
     ) -> Result<PartitionCursor, ServiceError> {
         let read = || async move {
             let topic = topic.clone();
-            let from = FetchFrom::Offset(Offset(NUMBER_MAX));
+            let from = FetchFrom::offset(Offset(NUMBER_MAX));
             let wait = Duration::ZERO;
             let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
             response::fetched(self.service.request(request, wait).await)

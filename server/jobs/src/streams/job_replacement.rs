@@ -192,7 +192,7 @@ impl Jobs {
             let read = || async move {
                 let topic = cursor.topic.clone();
                 let partition = cursor.partition;
-                let from = FetchFrom::Offset(next);
+                let from = FetchFrom::offset(next);
                 let wait = Duration::ZERO;
                 let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
                 response::fetched(self.service.request(request, wait).await)

@@ -140,9 +140,9 @@ impl Kafka {
         &self,
         subscription: SubscriptionId,
         tokens: Vec<AckToken>,
-        verdict: Settlement,
+        settlement: Settlement,
     ) {
-        let request = Request::Settle { subscription, tokens, verdict };
+        let request = Request::Settle { subscription, tokens, settlement };
         self.service.request(request, Duration::ZERO).await;
     }
 

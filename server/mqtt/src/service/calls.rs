@@ -146,7 +146,7 @@ impl Mqtt {
         from: Offset,
         count_max: usize,
     ) -> Result<Page, ServiceError> {
-        self.fetch(topic, partition, FetchFrom::Offset(from), count_max, Duration::ZERO).await
+        self.fetch(topic, partition, FetchFrom::offset(from), count_max, Duration::ZERO).await
     }
 
     pub(super) async fn fetch(

@@ -142,7 +142,7 @@ impl Mqtt {
                 source: Source::NODE,
                 topic,
                 draft: draft.clone(),
-                terms: PublishOptions::default(),
+                options: PublishOptions::default(),
             };
             response::published(
                 self.service.request(Request::Publish(request), Duration::ZERO).await,

@@ -81,9 +81,9 @@ impl Mqtt {
             let may_filter = !std::mem::take(&mut is_refetching) && self.has_large_tables();
             let (from, version) = match &self.state.hub.lock().interest {
                 it if may_filter => {
-                    (FetchFrom::Matching(next.offset, it.filters().clone()), Some(it.version()))
+                    (FetchFrom::matching(next.offset, it.filters().clone()), Some(it.version()))
                 }
-                _ => (FetchFrom::Offset(next.offset), None),
+                _ => (FetchFrom::offset(next.offset), None),
             };
             let from = KeyOrder::guard(&self.service.view(), &next.topic, from);
             match self.fetch(&next.topic, next.number, from, MESSAGES_MAX, wait).await {

@@ -112,7 +112,7 @@ impl Service {
         let request = FetchRequest {
             topic: audit_topic(),
             partition: 0,
-            from: FetchFrom::Offset(Offset(offset)),
+            from: FetchFrom::offset(Offset(offset)),
             partition_id: None,
             count_max,
             wait: Duration::ZERO,

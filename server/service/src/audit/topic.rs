@@ -36,7 +36,7 @@ fn message(service: &Service, payload: Bytes) -> PublishRequest {
         source: Source::NODE,
         topic: audit_topic(),
         draft,
-        terms: PublishOptions::default(),
+        options: PublishOptions::default(),
     }
 }
 

@@ -134,7 +134,7 @@ async fn publish(service: &Service, payload: Bytes) -> bool {
             source: Source::NODE,
             topic: topic_name(),
             draft: Draft { envelope, payload: payload.clone() },
-            terms: PublishOptions { ttl: Some(EVENT_TTL), ..PublishOptions::default() },
+            options: PublishOptions { ttl: Some(EVENT_TTL), ..PublishOptions::default() },
         });
         if response::published(service.request(request, Duration::ZERO).await).is_ok() {
             return true;

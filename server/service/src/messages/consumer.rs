@@ -123,17 +123,12 @@ impl Service {
         let count_max = self.pull_allowance(caller, subscription, count_max)?;
         // During shutdown, do not wait for messages that might be leased but never delivered.
         let wait = if self.0.shutdown.is_cancelled() { Duration::ZERO } else { wait };
-        let id = subscription.clone();
-        let request = if prefetch {
-            Request::Prefetch {
-                subscription: id,
-                count_max,
-                wait,
-                received: Vec::new(),
-                options: PrefetchOptions::default(),
-            }
-        } else {
-            Request::Pull { subscription: id, count_max, wait }
+        let request = Request::Pull {
+            subscription: subscription.clone(),
+            count_max,
+            wait,
+            received: Vec::new(),
+            prefetch: prefetch.then(PrefetchOptions::default),
         };
         let messages = tokio::select! {
             biased;

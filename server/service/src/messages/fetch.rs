@@ -87,7 +87,7 @@ impl Service {
                 return None;
             }
             let view = self.view();
-            let FetchFrom::Offset(from) = from.clone() else { return None };
+            let from = from.plain_offset()?;
             let of = view.partition_number(&topic, partition)?;
             let replica = follower_in_zone(&view, of, zone, self.identity().disk)?;
             Some(ReplicaFetch { partition: of.id, replica, from, count_max, wait })
@@ -229,7 +229,7 @@ fn check_position(
              topic was created again; read from offset {start} with the new partition_id"
         )));
     }
-    if let FetchFrom::Offset(offset) | FetchFrom::Ordered { offset, .. } = from
+    if let FetchFrom::Offset(offset, _) = from
         && page.next < *offset
     {
         return Err(ServiceError::Conflict(format!(

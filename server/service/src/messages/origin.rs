@@ -59,7 +59,7 @@ impl RecencySearch {
         let mut ends = BTreeMap::new();
         for number in 0..service.partition_count(topic) {
             let end =
-                peek(service, topic, number, FetchFrom::Offset(Offset(NUMBER_MAX))).await?.end;
+                peek(service, topic, number, FetchFrom::offset(Offset(NUMBER_MAX))).await?.end;
             order.on_fetched(&service.view(), topic, number, end);
             ends.insert(number, end);
         }
@@ -93,7 +93,7 @@ impl RecencySearch {
         let unread = self.unread.iter_mut().find(|(_, (next, end))| is_open && next < end);
         let Some((&partition, (next, end))) = unread else { return Ok(None) };
         let topic = self.topic.clone();
-        let from = FetchFrom::Offset(*next);
+        let from = FetchFrom::offset(*next);
         let wait = COMMIT_WAIT;
         let request = Request::Fetch { topic, partition, from, count_max: MESSAGES_MAX, wait };
         let mut page = response::fetched(service.read_from_leader(request, wait).await)?;
@@ -173,7 +173,7 @@ impl RecencySearch {
         let topic = &self.topic;
         let Some(origin) = redriven_from(message, topic) else { return Ok(recency) };
         let (number, offset) = self.copies.get(&origin).copied().unwrap_or(origin);
-        let page = peek(service, topic, number, FetchFrom::Offset(offset)).await?;
+        let page = peek(service, topic, number, FetchFrom::offset(offset)).await?;
         let record = page.records.first().filter(|record| record.header().offset == offset);
         let stored = record.map(Record::message).transpose()?.flatten();
         // The offset may belong to another message if the topic was created again.
@@ -201,7 +201,7 @@ async fn settled_offsets(
     if view.routing(topic) != Routing::Modulo || !view.has_added_partitions(topic) {
         return Ok(offsets);
     }
-    let oldest = peek(service, topic, last, FetchFrom::Offset(Offset(0))).await?;
+    let oldest = peek(service, topic, last, FetchFrom::offset(Offset(0))).await?;
     let grown =
         oldest.records.first().map_or(service.cluster_time(), |record| record.header().time);
     for number in 0..=last {

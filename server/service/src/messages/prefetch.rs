@@ -172,7 +172,13 @@ impl Prefetcher {
                 sleep(RAMP_PAUSE).await;
             }
             let options = PrefetchOptions::of_stream(stream);
-            Ok(Some(Request::Prefetch { subscription, count_max, wait, received, options }))
+            Ok(Some(Request::Pull {
+                subscription,
+                count_max,
+                wait,
+                received,
+                prefetch: Some(options),
+            }))
         }
     }
 
@@ -252,11 +258,12 @@ async fn await_idle(
     deadline: Option<Instant>,
 ) -> Result<bool, ServiceError> {
     let mut interval = PROBE_INTERVAL_MIN;
-    let verdict = Settlement::Probe(stream);
+    let settlement = Settlement::Probe(stream);
     while !tokens.is_empty() {
         sleep(interval).await;
         interval = (2 * interval).min(PROBE_INTERVAL_MAX);
-        let probe = Request::Settle { subscription: id.clone(), tokens: tokens.clone(), verdict };
+        let probe =
+            Request::Settle { subscription: id.clone(), tokens: tokens.clone(), settlement };
         let (_, mut idle) = response::settled(service.request(probe, Duration::ZERO).await)?;
         idle.sort_unstable();
         tokens.retain(|token| idle.binary_search(token).is_err());
@@ -274,15 +281,16 @@ async fn end_leases(
     mut queue: mpsc::UnboundedReceiver<Leftover>,
 ) {
     while let Some(leftover) = queue.recv().await {
-        let (tokens, verdict) = match leftover {
-            Leftover::Tokens(tokens, verdict) => (tokens, verdict),
+        let (tokens, settlement) = match leftover {
+            Leftover::Tokens(tokens, settlement) => (tokens, settlement),
             Leftover::Pull(pull) => {
                 let unread = pull.now_or_never().and_then(Result::ok).unwrap_or_default();
                 (unread.iter().map(|one| one.token).collect(), Settlement::Release)
             }
         };
         if !tokens.is_empty() {
-            let request = Request::Settle { subscription: subscription.clone(), tokens, verdict };
+            let request =
+                Request::Settle { subscription: subscription.clone(), tokens, settlement };
             service.request(request, Duration::ZERO).await;
         }
     }

@@ -147,7 +147,7 @@ impl Service {
             Some(expiry) if self.view().level >= LARGE_TABLES_LEVEL => Some(expiry),
             Some(_) | None => None,
         };
-        let terms = PublishOptions {
+        let options = PublishOptions {
             ttl: message.ttl.into_iter().chain(expiry).min(),
             delay: message.delay,
             priority: message.priority.map_or(Ok(Priority::NORMAL), parse_priority)?,
@@ -158,14 +158,14 @@ impl Service {
         let source = self.publish_source(caller, &topic);
         self.authorize(caller, Need::Publish(&topic))?;
 
-        if terms.ttl.is_some_and(|ttl| ttl.as_millis() == 0) {
+        if options.ttl.is_some_and(|ttl| ttl.as_millis() == 0) {
             let reason = "must be at least 1 ms; omit it to use the topic's ttl";
             return Err(ServiceError::invalid("ttl", reason));
         }
         check_envelope(&envelope)?;
         let draft = Draft { envelope, payload: message.payload };
         self.check_retained(caller, &topic, &draft)?;
-        let request = PublishRequest { source, topic, draft, terms };
+        let request = PublishRequest { source, topic, draft, options };
         Ok(PreparedMessage { request, verdict: None })
     }
 

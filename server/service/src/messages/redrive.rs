@@ -184,7 +184,7 @@ impl Service {
         let PageStart { topic, partition, from } = start;
         let count_max = if max == 0 { 1 } else { REDRIVE_MAX };
         let wait = Duration::ZERO;
-        let at = FetchFrom::Offset(from);
+        let at = FetchFrom::offset(from);
         let request = Request::Fetch { topic: topic.clone(), partition, from: at, count_max, wait };
         let partition_id = || self.view().partition_number(topic, partition).map(|one| one.id);
         // Marks are forgotten after a trim, so they must be read before the page.
@@ -526,7 +526,7 @@ impl Service {
             let value = number.to_string();
             let result = match original.clone() {
                 RepublishRequest::Published(mut request) => {
-                    request.terms.expected = searched;
+                    request.options.expected = searched;
                     request.draft.envelope.headers.push((name, value));
                     self.republish(vec![request], &mut 0).await
                 }
@@ -711,14 +711,14 @@ fn restore_original(
         return Ok(RepublishRequest::Appended(origin, number, batch));
     };
     let ttl = header(&message, ORIGIN_TTL).and_then(|ttl| duration::parse(ttl).ok());
-    let terms = PublishOptions {
+    let options = PublishOptions {
         ttl: ttl.filter(|ttl| ttl.as_millis() > 0),
         priority: record.header().timing.priority,
         ..PublishOptions::default()
     };
     restore_headers(&mut envelope.headers, from);
     let draft = Draft { envelope: Envelope { id, sequence: None, ..envelope }, payload };
-    Ok(RepublishRequest::Published(PublishRequest { source, topic: origin, draft, terms }))
+    Ok(RepublishRequest::Published(PublishRequest { source, topic: origin, draft, options }))
 }
 
 /// Derives an id from a dead letter's position, so that a retried redrive is deduplicated.
@@ -772,7 +772,7 @@ mod tests {
             panic!("expected a publish");
         };
         let ttl = Some(Duration::from_secs(90));
-        assert_eq!(back.terms, PublishOptions { ttl, priority, ..PublishOptions::default() });
+        assert_eq!(back.options, PublishOptions { ttl, priority, ..PublishOptions::default() });
         let headers = pairs(&[("Region", "eu"), ("Sprawl-Redriven-Sequence", "7")]);
         let id = back.draft.envelope.id.clone();
         assert_eq!(back.draft.envelope, Envelope { id, headers, ..envelope });

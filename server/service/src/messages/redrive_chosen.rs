@@ -72,7 +72,7 @@ impl Service {
         total.remaining = 0;
         for number in 0..self.partition_count(topic) {
             let marks = Marks::of(&self.view(), topic, number);
-            let page = peek(self, topic, number, FetchFrom::Offset(Offset(0))).await?;
+            let page = peek(self, topic, number, FetchFrom::offset(Offset(0))).await?;
             total.remaining += marks.remaining(page.start, page.end);
         }
         self.hide_origins(caller, topic, &mut total);
@@ -89,10 +89,10 @@ impl Service {
         to: Recipients,
     ) -> Result<ChosenLetters, ServiceError> {
         let marks = Marks::of(&self.view(), topic, partition);
-        let log = peek(self, topic, partition, FetchFrom::Offset(Offset(0))).await?;
+        let log = peek(self, topic, partition, FetchFrom::offset(Offset(0))).await?;
         let mut offsets = BTreeSet::new();
         for &offset in wanted.range(..log.end) {
-            let page = peek(self, topic, partition, FetchFrom::Offset(offset)).await?;
+            let page = peek(self, topic, partition, FetchFrom::offset(offset)).await?;
             if page
                 .records
                 .first()

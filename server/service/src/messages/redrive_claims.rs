@@ -142,7 +142,7 @@ impl<'a> ClaimDriver<'a> {
         // Marks are forgotten after a trim, so they must be read before the start of the log.
         let marks = Marks::of(&self.service.view(), self.topic, self.partition);
         let log =
-            peek(self.service, self.topic, self.partition, FetchFrom::Offset(Offset(0))).await?;
+            peek(self.service, self.topic, self.partition, FetchFrom::offset(Offset(0))).await?;
         for PlannedCopy { letter, .. } in copies {
             if letter.header().offset < log.start || marks.covers(letter) {
                 self.gone.insert(letter.header().offset);

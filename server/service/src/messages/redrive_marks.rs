@@ -83,12 +83,8 @@ impl Service {
                 break;
             }
             match &mut from {
-                FetchFrom::Offset(offset)
-                | FetchFrom::Packs(offset)
-                | FetchFrom::Delayed(offset)
-                | FetchFrom::Matching(offset, _)
-                | FetchFrom::Ordered { offset, .. } => *offset = page.next,
-                FetchFrom::Time(_) => from = FetchFrom::Offset(page.next),
+                FetchFrom::Offset(offset, _) => *offset = page.next,
+                FetchFrom::Time(_) => from = FetchFrom::offset(page.next),
                 FetchFrom::Id(_) => break,
             }
             let request = Request::Fetch {

@@ -70,7 +70,7 @@ impl CopySearch<'_> {
         let request = Request::Fetch {
             topic: self.topic.clone(),
             partition: self.partition,
-            from: FetchFrom::Matching(from, vec![Filter::default()].into()),
+            from: FetchFrom::matching(from, vec![Filter::default()].into()),
             count_max,
             wait: Duration::ZERO,
         };

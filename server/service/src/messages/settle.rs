@@ -118,11 +118,8 @@ impl Service {
         if let Some(error) = error {
             self.report_failure(subscription, &own, &error).await;
         }
-        let request = Request::Settle {
-            subscription: subscription.clone(),
-            tokens: own.clone(),
-            verdict: settlement,
-        };
+        let request =
+            Request::Settle { subscription: subscription.clone(), tokens: own.clone(), settlement };
         let (accepted, rejected) = response::settled(self.request(request, Duration::ZERO).await)?;
         // A partition cannot tell an unknown subscription from one without leases.
         if accepted == 0 && !self.view().subscriptions.contains_key(&subscription.without_member())
@@ -172,7 +169,7 @@ impl Service {
         let subscription = subscription.clone();
         self.0
             .node
-            .request(Request::Settle { subscription, tokens, verdict: Settlement::Release })
+            .request(Request::Settle { subscription, tokens, settlement: Settlement::Release })
             .await;
     }
 

@@ -268,7 +268,7 @@ impl Service {
         let request = Request::Fetch {
             topic: topic.clone(),
             partition,
-            from: FetchFrom::Offset(offset),
+            from: FetchFrom::offset(offset),
             count_max: MESSAGES_MAX,
             wait: READ_WAIT,
         };

@@ -86,7 +86,7 @@ impl Service {
         topic: &TopicName,
         number: u32,
     ) -> Result<LogPosition, ServiceError> {
-        let page = peek(self, topic, number, FetchFrom::Offset(Offset(NUMBER_MAX))).await;
+        let page = peek(self, topic, number, FetchFrom::offset(Offset(NUMBER_MAX))).await;
         let page = page.map_err(|error| {
             ServiceError::Unavailable(format!("cannot read the end of {topic}/{number}: {error}"))
         })?;

@@ -289,7 +289,7 @@ fn cluster_options(
         zone: config.zone.clone(),
         gossips_by_zone: true,
         capacity: config.capacity,
-        packs: config.compresses,
+        compresses: config.compresses,
         key: cluster_key(config)?,
         ..Cluster::alone(address, SocketAddr::new(reached_at, http.port()))
     })

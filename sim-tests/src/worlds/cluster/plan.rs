@@ -135,7 +135,7 @@ pub(crate) struct ClusterPlan {
     pub(crate) alone: u64,
     /// Whether nodes compress peer traffic.
     #[serde(default)]
-    pub(crate) packs: bool,
+    pub(crate) compresses: bool,
     /// The clients that create, change and delete things, and that stall or give up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) lifecycle: Option<LifecyclePlan>,
@@ -273,7 +273,7 @@ impl ClusterPlan {
             age_ms: if age.percent(AGES_PERCENT) { AGE_MS } else { 0 },
             early: work.pick(&[0, 1, 3, 6]),
             alone: work.pick(&[0, 0, 1, 3]),
-            packs: work.percent(12),
+            compresses: work.percent(12),
             lifecycle: None,
             limits: SmallLimits::default(),
             subscribers: subscribers::sample(

@@ -15,7 +15,7 @@ impl Versioned for PeerRequest {
             RequestHead::AwaitTurn { .. } => AGEING_LEVEL,
             RequestHead::Prefetch(..)
             | RequestHead::Settle {
-                verdict: WireSettlement::Probe(_) | WireSettlement::Disconnect(_),
+                settlement: WireSettlement::Probe(_) | WireSettlement::Disconnect(_),
                 ..
             } => OWNERS_LEVEL,
             RequestHead::Fetch { from: WireFetchFrom::Delayed(_), .. } => SAFE_DEFAULTS_LEVEL,

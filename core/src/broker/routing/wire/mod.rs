@@ -23,7 +23,8 @@ use crate::broker::log::{
     Draft, Envelope, PublishOptions, PublishRequest, RECORD_BYTES_MAX, Record,
 };
 use crate::broker::request::{
-    AckToken, Delivered, FetchFrom, PrefetchOptions, Request, Response, Settlement, StreamId,
+    AckToken, Delivered, FetchFrom, FetchOptions, PrefetchOptions, Request, Response, Settlement,
+    StreamId,
 };
 use crate::broker::rpc::{Hops, PeerRequest, PeerResponse, RouteHint};
 use crate::cluster::dht::Route;
@@ -59,7 +60,7 @@ struct RequestFrame {
     left: u8,
     taken: u8,
     lasts: Duration,
-    believed: Vec<(PartitionId, Epoch)>,
+    leader_epochs: Vec<(PartitionId, Epoch)>,
     request: RequestHead,
 }
 
@@ -70,7 +71,7 @@ enum RequestHead {
     Fetch { topic: TopicName, partition: u32, from: WireFetchFrom, count_max: u32, wait: Duration },
     Trim { topic: TopicName, partition: u32, below: Offset },
     Pull { subscription: SubscriptionId, count_max: u32 },
-    Settle { subscription: SubscriptionId, tokens: Vec<WireToken>, verdict: WireSettlement },
+    Settle { subscription: SubscriptionId, tokens: Vec<WireToken>, settlement: WireSettlement },
     Await { subscription: SubscriptionId, lasts: Duration },
     Command(Box<PartitionCommand>),
     PullAfter { subscription: SubscriptionId, count_max: u32, received: Vec<WireToken> },
@@ -105,29 +106,36 @@ enum WireFetchFrom {
 
 impl WireFetchFrom {
     fn of(from: &FetchFrom) -> Self {
-        match from {
-            FetchFrom::Offset(offset) => Self::Offset(*offset),
-            FetchFrom::Packs(offset) => Self::Packs(*offset),
-            FetchFrom::Matching(offset, all) => Self::Matching(*offset, all.to_vec()),
-            FetchFrom::Time(at) => Self::Time(*at),
-            FetchFrom::Delayed(offset) => Self::Delayed(*offset),
-            FetchFrom::Id(id) => Self::Id(id.clone()),
-            FetchFrom::Ordered { offset, donors, keeps_packs, filters } => {
-                Self::Ordered(*offset, *donors, *keeps_packs, filters.as_deref().map(Vec::from))
-            }
+        let (offset, options) = match from {
+            FetchFrom::Offset(offset, options) => (*offset, options),
+            FetchFrom::Time(at) => return Self::Time(*at),
+            FetchFrom::Id(id) => return Self::Id(id.clone()),
+        };
+        let filters = options.filters.as_deref().map(Vec::from);
+        match (options.donors, filters) {
+            _ if options.includes_carried => Self::Delayed(offset),
+            (Some(donors), filters) => Self::Ordered(offset, donors, options.keeps_packs, filters),
+            (None, Some(filters)) => Self::Matching(offset, filters),
+            (None, None) if options.keeps_packs => Self::Packs(offset),
+            (None, None) => Self::Offset(offset),
         }
     }
 
     fn decode(self) -> FetchFrom {
+        let plain = FetchOptions::default();
         match self {
-            Self::Offset(offset) => FetchFrom::Offset(offset),
-            Self::Packs(offset) => FetchFrom::Packs(offset),
-            Self::Matching(offset, all) => FetchFrom::Matching(offset, all.into()),
+            Self::Offset(offset) => FetchFrom::offset(offset),
+            Self::Packs(offset) => FetchFrom::packs(offset),
+            Self::Matching(offset, all) => FetchFrom::matching(offset, all.into()),
             Self::Time(at) => FetchFrom::Time(at),
-            Self::Delayed(offset) => FetchFrom::Delayed(offset),
+            Self::Delayed(offset) => {
+                FetchFrom::Offset(offset, FetchOptions { includes_carried: true, ..plain })
+            }
             Self::Id(id) => FetchFrom::Id(id),
             Self::Ordered(offset, donors, keeps_packs, filters) => {
-                FetchFrom::Ordered { offset, donors, keeps_packs, filters: filters.map(Into::into) }
+                let donors = Some(donors);
+                let filters = filters.map(Into::into);
+                FetchFrom::Offset(offset, FetchOptions { keeps_packs, filters, donors, ..plain })
             }
         }
     }
@@ -237,7 +245,7 @@ pub fn encode_request(peer_request: &PeerRequest) -> Bytes {
 
 /// Splits a request into its frame and the payloads that follow it.
 fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
-    let PeerRequest { hops, lasts, believed, request } = peer_request;
+    let PeerRequest { hops, lasts, leader_epochs, request } = peer_request;
     let mut rest = Vec::new();
     let request = match &**request {
         Request::Publish(submission) => RequestHead::Publish(split_message(submission, &mut rest)),
@@ -260,24 +268,18 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
         Request::Trim { topic, partition, below } => {
             RequestHead::Trim { topic: topic.clone(), partition: *partition, below: *below }
         }
-        Request::Pull { subscription, count_max, wait: _ } => RequestHead::Pull {
-            subscription: subscription.clone(),
-            count_max: saturating_u32(*count_max),
-        },
-        Request::PullAfter { subscription, count_max, received, wait: _ } => {
+        Request::Pull { subscription, count_max, received, prefetch, wait: _ } => {
             let subscription = subscription.clone();
             let count_max = saturating_u32(*count_max);
-            let received = received.iter().map(WireToken::of).collect();
-            RequestHead::PullAfter { subscription, count_max, received }
+            let received: Vec<_> = received.iter().map(WireToken::of).collect();
+            match *prefetch {
+                Some(options) => RequestHead::Prefetch(subscription, count_max, received, options),
+                None if received.is_empty() => RequestHead::Pull { subscription, count_max },
+                None => RequestHead::PullAfter { subscription, count_max, received },
+            }
         }
-        Request::Prefetch { subscription, count_max, received, options, wait: _ } => {
-            let subscription = subscription.clone();
-            let count_max = saturating_u32(*count_max);
-            let received = received.iter().map(WireToken::of).collect();
-            RequestHead::Prefetch(subscription, count_max, received, *options)
-        }
-        Request::Settle { subscription, tokens, verdict } => {
-            let verdict = match *verdict {
+        Request::Settle { subscription, tokens, settlement } => {
+            let settlement = match *settlement {
                 Settlement::Ack => WireSettlement::Ack,
                 Settlement::Nack { delay, dead_letter } => {
                     WireSettlement::Nack { delay, dead_letter }
@@ -288,12 +290,12 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
                 Settlement::Disconnect(stream) => WireSettlement::Disconnect(stream),
             };
             let tokens = tokens.iter().map(WireToken::of).collect();
-            RequestHead::Settle { subscription: subscription.clone(), tokens, verdict }
+            RequestHead::Settle { subscription: subscription.clone(), tokens, settlement }
         }
-        Request::Await { subscription, lasts } => {
+        Request::Await { subscription, lasts, waited: Duration::ZERO } => {
             RequestHead::Await { subscription: subscription.clone(), lasts: *lasts }
         }
-        Request::AwaitTurn { subscription, lasts, waited } => {
+        Request::Await { subscription, lasts, waited } => {
             let subscription = subscription.clone();
             RequestHead::AwaitTurn { subscription, lasts: *lasts, waited: *waited }
         }
@@ -303,8 +305,8 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
     let left = hops.left;
     let taken = hops.taken;
     let lasts = *lasts;
-    let believed = believed.clone();
-    (RequestFrame { left, taken, lasts, believed, request }, rest)
+    let leader_epochs = leader_epochs.clone();
+    (RequestFrame { left, taken, lasts, leader_epochs, request }, rest)
 }
 
 /// Decodes a request from another node. Never panics, whatever the input.
@@ -313,7 +315,8 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
 ///
 /// [`BadFrame`] if the bytes are not a valid request.
 pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
-    let (RequestFrame { left, taken, lasts, believed, request }, mut rest) = decode_frame(bytes)?;
+    let (RequestFrame { left, taken, lasts, leader_epochs, request }, mut rest) =
+        decode_frame(bytes)?;
     let request = match request {
         RequestHead::Publish(message) => Request::Publish(message.decode(&mut rest)?),
         RequestHead::Batch(messages) if messages.len() > BATCH_ITEMS_MAX => {
@@ -335,29 +338,30 @@ pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
         }
         RequestHead::Trim { topic, partition, below } => Request::Trim { topic, partition, below },
         RequestHead::Pull { subscription, count_max } => {
-            Request::Pull { subscription, count_max: count_max as usize, wait: Duration::ZERO }
+            Request::pull(subscription, count_max as usize, Duration::ZERO)
         }
         RequestHead::PullAfter { subscription, count_max, received } => {
             let received = received.into_iter().map(WireToken::decode).collect();
-            Request::PullAfter {
+            Request::Pull {
                 subscription,
                 count_max: count_max as usize,
                 wait: Duration::ZERO,
                 received,
+                prefetch: None,
             }
         }
         RequestHead::Prefetch(subscription, count_max, received, options) => {
             let received = received.into_iter().map(WireToken::decode).collect();
-            Request::Prefetch {
+            Request::Pull {
                 subscription,
                 count_max: count_max as usize,
                 wait: Duration::ZERO,
                 received,
-                options,
+                prefetch: Some(options),
             }
         }
-        RequestHead::Settle { subscription, tokens, verdict } => {
-            let verdict = match verdict {
+        RequestHead::Settle { subscription, tokens, settlement } => {
+            let settlement = match settlement {
                 WireSettlement::Ack => Settlement::Ack,
                 WireSettlement::Nack { delay, dead_letter } => {
                     Settlement::Nack { delay: check_settle_duration(delay)?, dead_letter }
@@ -370,19 +374,19 @@ pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
                 WireSettlement::Disconnect(stream) => Settlement::Disconnect(stream),
             };
             let tokens = tokens.into_iter().map(WireToken::decode).collect();
-            Request::Settle { subscription, tokens, verdict }
+            Request::Settle { subscription, tokens, settlement }
         }
         RequestHead::Command(command) => Request::Command(command),
         RequestHead::Await { subscription, lasts } => {
-            Request::Await { subscription, lasts: cap_wait(lasts) }
+            Request::Await { subscription, lasts: cap_wait(lasts), waited: Duration::ZERO }
         }
         RequestHead::AwaitTurn { subscription, lasts, waited } => {
-            Request::AwaitTurn { subscription, lasts: cap_wait(lasts), waited }
+            Request::Await { subscription, lasts: cap_wait(lasts), waited }
         }
     };
     let hops = Hops { left, taken };
     let request = Arc::new(request);
-    Ok(PeerRequest { hops, lasts: cap_wait(lasts), believed, request })
+    Ok(PeerRequest { hops, lasts: cap_wait(lasts), leader_epochs, request })
 }
 
 fn cap_wait(duration: Duration) -> Duration {
@@ -401,8 +405,8 @@ fn saturating_u32(count: usize) -> u32 {
 }
 
 fn split_message<'a>(submission: &'a PublishRequest, rest: &mut Vec<&'a Bytes>) -> WireMessage {
-    let PublishRequest { source, topic, draft: Draft { envelope, payload }, terms } = submission;
-    let PublishOptions { ttl, delay, priority, expected } = *terms;
+    let PublishRequest { source, topic, draft: Draft { envelope, payload }, options } = submission;
+    let PublishOptions { ttl, delay, priority, expected } = *options;
     let ttl = if is_planted("forward-drops-ttl") { None } else { ttl };
     let delay = if is_planted("forward-drops-delay") { Duration::ZERO } else { delay };
     let priority = if is_planted("forward-drops-priority") { Priority::NORMAL } else { priority };
@@ -433,7 +437,7 @@ impl WireMessage {
             source,
             topic,
             draft,
-            terms: PublishOptions { ttl, delay, priority, expected },
+            options: PublishOptions { ttl, delay, priority, expected },
         })
     }
 }

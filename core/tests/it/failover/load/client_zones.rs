@@ -93,7 +93,7 @@ fn shards_estimate_the_bytes_of_publishes_and_pulls() {
         source: Source(1),
         topic: topic(),
         draft: Draft { payload: vec![0_u8; 100_000].into(), ..draft(&number.to_string()) },
-        terms: PublishOptions::default(),
+        options: PublishOptions::default(),
     };
     node.request(Request::PublishBatch((0..5).map(message).collect(), Routed::default()));
     node.sync();

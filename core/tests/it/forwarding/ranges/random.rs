@@ -171,7 +171,7 @@ impl World {
         }
         let tokens = messages.iter().map(|one| one.token).collect();
         let subscription = subscription();
-        self.nodes.send(1, Request::Settle { subscription, tokens, verdict: Settlement::Ack });
+        self.nodes.send(1, Request::Settle { subscription, tokens, settlement: Settlement::Ack });
     }
 
     /// Ends all faults, and consumes everything.

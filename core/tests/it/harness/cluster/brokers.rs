@@ -87,7 +87,7 @@ pub(crate) fn message(topic: &str, id: &str) -> PublishRequest {
         source,
         topic: name(topic),
         draft: draft(id),
-        terms: PublishOptions::default(),
+        options: PublishOptions::default(),
     }
 }
 
@@ -413,7 +413,7 @@ impl BrokerCluster {
 
     /// Fetches a topic's message ids through a node.
     pub(crate) fn read(&mut self, disk: u128, topic: &str) -> Vec<String> {
-        let from = FetchFrom::Offset(Offset(0));
+        let from = FetchFrom::offset(Offset(0));
         let topic = name(topic);
         let id = self.send(
             disk,

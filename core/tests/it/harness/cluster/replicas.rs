@@ -535,9 +535,9 @@ impl ReplicaCluster {
             let envelope =
                 Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
             let draft = Draft { envelope, payload: Bytes::from_static(b"payload") };
-            let terms = PublishOptions::default();
+            let options = PublishOptions::default();
             let mut buffer = BytesMut::new();
-            let record = ctx.replica.append_message(draft, hash, &terms, None, time, &mut buffer);
+            let record = ctx.replica.append_message(draft, hash, &options, None, time, &mut buffer);
             index = Some(record.header().index);
             replication.appended(vec![record], ctx);
         });

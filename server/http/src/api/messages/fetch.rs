@@ -112,7 +112,7 @@ pub(crate) async fn fetch(
                 |error: InvalidTime| Problem::new(Kind::Malformed, format!("at: {error}"));
             FetchFrom::Time(moment.map_err(malformed)?)
         }
-        (None, offset) => FetchFrom::Offset(offset.unwrap_or(Offset(0))),
+        (None, offset) => FetchFrom::offset(offset.unwrap_or(Offset(0))),
         (Some(_), Some(_)) => {
             let detail = "at and offset cannot be used together";
             return Err(Problem::new(Kind::Impossible, detail));

@@ -136,7 +136,7 @@ impl Search {
         let request = FetchRequest {
             topic: self.topic.clone(),
             partition: self.partition,
-            from: FetchFrom::Offset(from),
+            from: FetchFrom::offset(from),
             partition_id,
             count_max: MESSAGES_MAX,
             wait: Duration::ZERO,

@@ -101,7 +101,7 @@ impl Kafka {
             Ok(Request::Command(Box::new(PartitionCommand {
                 topic: topic.clone(),
                 partition: number,
-                command: Command::Marker(marker),
+                command: Command::Marker { marker, peer: None },
             })))
         };
         let result =

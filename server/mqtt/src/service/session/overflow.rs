@@ -246,8 +246,8 @@ async fn read(
             return Ok(Answer::Deleted(from.partition));
         }
         let start = match context.mqtt.has_large_tables() {
-            true => FetchFrom::Matching(from.offset, filters.clone()),
-            false => FetchFrom::Offset(from.offset),
+            true => FetchFrom::matching(from.offset, filters.clone()),
+            false => FetchFrom::offset(from.offset),
         };
         let page =
             context.mqtt.fetch(&from.topic, from.number, start, count_max, Duration::ZERO).await?;

@@ -141,7 +141,7 @@ impl Publisher {
             source: Source(STREAM),
             topic: self.topic.clone(),
             draft,
-            terms: PublishOptions::default(),
+            options: PublishOptions::default(),
         })
     }
 }

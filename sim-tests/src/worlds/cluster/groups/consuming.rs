@@ -232,7 +232,7 @@ impl Puller {
     async fn settle(
         &mut self,
         tokens: &[AckToken],
-        verdict: Settlement,
+        settlement: Settlement,
     ) -> Option<(Vec<AckToken>, Exchange)> {
         if tokens.is_empty() {
             return None;
@@ -241,9 +241,10 @@ impl Puller {
             let mut history = self.client.shared.checks.lock();
             history.fences.entry(self.consumer.name).or_default().on_release(member);
         }
-        let request = Request::Settle { subscription: self.id(), tokens: tokens.to_vec(), verdict };
+        let request =
+            Request::Settle { subscription: self.id(), tokens: tokens.to_vec(), settlement };
         let (response, exchange) = self.client.request(request).await;
-        self.client.log(&format!("{} {verdict:?} {tokens:?}: {response:?}", self.id()));
+        self.client.log(&format!("{} {settlement:?} {tokens:?}: {response:?}", self.id()));
         let Response::Settled { expired, .. } = response else { return None };
         Some((expired, exchange))
     }

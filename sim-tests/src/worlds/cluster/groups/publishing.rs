@@ -19,8 +19,8 @@ const REPEATED_PERCENT: u64 = 30;
 
 /// Builds a publish without options.
 pub(crate) fn publish_request(source: u64, topic: &str, draft: Draft) -> PublishRequest {
-    let terms = PublishOptions::default();
-    PublishRequest { source: Source(source), topic: name(topic), draft, terms }
+    let options = PublishOptions::default();
+    PublishRequest { source: Source(source), topic: name(topic), draft, options }
 }
 
 /// Builds a message whose payload is its id.

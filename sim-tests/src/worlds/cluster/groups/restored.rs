@@ -124,12 +124,12 @@ async fn consume(node: &NodeHandle, partition: &Partition) {
             return;
         }
         tokio::time::sleep(BACKOFF).await;
-        let pull =
-            Request::Pull { subscription: subscription.clone(), count_max: PAGE, wait: BACKOFF };
+        let pull = Request::pull(subscription.clone(), PAGE, BACKOFF);
         if let Response::Pulled(batch) = node.request(pull).await {
             let subscription = subscription.clone();
             let tokens = batch.iter().map(|one| one.token).collect();
-            node.request(Request::Settle { subscription, tokens, verdict: Settlement::Ack }).await;
+            node.request(Request::Settle { subscription, tokens, settlement: Settlement::Ack })
+                .await;
         }
     }
 }

@@ -64,7 +64,7 @@ impl Client {
     /// transaction has begun.
     pub(super) async fn send_late_marker(&mut self, to: TopicPartition, producer: KafkaProducer) {
         let marker = TransactionMarker { producer, number: 1, kind: MarkerKind::Abort };
-        self.send_command(to, Command::Marker(marker)).await;
+        self.send_command(to, Command::Marker { marker, peer: None }).await;
         self.shared.count("late markers", 1);
     }
 

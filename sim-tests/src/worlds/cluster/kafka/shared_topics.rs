@@ -142,7 +142,7 @@ impl Client {
 
     async fn pull(&mut self, id: &SubscriptionId) -> Option<()> {
         let node = self.pick_node()?;
-        let pull = node.request(Request::pull_after(id.clone(), 500, PULL_WAIT, Vec::new()));
+        let pull = node.request(Request::pull(id.clone(), 500, PULL_WAIT));
         let Response::Pulled(batch) = timeout(RESPONSE_TIMEOUT, pull).await.ok()? else {
             return None;
         };
@@ -157,7 +157,7 @@ impl Client {
         let tokens: Vec<_> = batch.iter().map(|one| one.token).collect();
         if !tokens.is_empty() && !self.breaks_connection() {
             let ack =
-                Request::Settle { subscription: id.clone(), tokens, verdict: Settlement::Ack };
+                Request::Settle { subscription: id.clone(), tokens, settlement: Settlement::Ack };
             timeout(RESPONSE_TIMEOUT, node.request(ack)).await.ok();
         }
         Some(())

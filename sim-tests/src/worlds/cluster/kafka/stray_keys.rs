@@ -181,7 +181,7 @@ impl Client {
     /// could arrive after the key's next value.
     async fn check_delivered_tombstones(&mut self) -> Option<()> {
         let node = self.pick_node()?;
-        let pull = Request::pull_after(subscription(), 100, Duration::ZERO, Vec::new());
+        let pull = Request::pull(subscription(), 100, Duration::ZERO);
         let response = timeout(RESPONSE_TIMEOUT, node.request(pull)).await.ok()?;
         let Response::Pulled(batch) = response else { return None };
         for delivered in &batch {
@@ -195,8 +195,8 @@ impl Client {
         }
         let tokens: Vec<_> = batch.iter().map(|one| one.token).collect();
         if !tokens.is_empty() {
-            let verdict = Settlement::Ack;
-            let ack = Request::Settle { subscription: subscription(), tokens, verdict };
+            let settlement = Settlement::Ack;
+            let ack = Request::Settle { subscription: subscription(), tokens, settlement };
             timeout(RESPONSE_TIMEOUT, node.request(ack)).await.ok();
         }
         Some(())

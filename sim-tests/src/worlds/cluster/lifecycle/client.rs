@@ -179,12 +179,12 @@ impl Client {
         &mut self,
         subscription: &SubscriptionId,
         token: AckToken,
-        verdict: Settlement,
+        settlement: Settlement,
     ) -> Option<bool> {
         let subscription = subscription.clone();
         let tokens = vec![token];
-        let response = self.request(Request::Settle { subscription, tokens, verdict }).await;
-        self.log(&format!("{verdict:?} of {token:?}: {response:?}"));
+        let response = self.request(Request::Settle { subscription, tokens, settlement }).await;
+        self.log(&format!("{settlement:?} of {token:?}: {response:?}"));
         let Response::Settled { expired, .. } = response else { return None };
         Some(expired.is_empty())
     }
@@ -192,7 +192,7 @@ impl Client {
 
 /// Builds an ordinary pull.
 pub(super) fn pull_request(subscription: &SubscriptionId, count_max: usize) -> Request {
-    Request::Pull { subscription: subscription.clone(), count_max, wait: PULL_WAIT }
+    Request::pull(subscription.clone(), count_max, PULL_WAIT)
 }
 
 /// The times between which a node has started a timer for a request.

@@ -66,12 +66,12 @@ impl Client {
         loop {
             let request = match stream {
                 None => pull_request(&self.subscription(), 1),
-                Some(stream) => Request::Prefetch {
+                Some(stream) => Request::Pull {
                     subscription: self.subscription(),
                     count_max: 1,
                     wait: PULL_WAIT,
                     received: Vec::new(),
-                    options: PrefetchOptions::of_stream(stream),
+                    prefetch: Some(PrefetchOptions::of_stream(stream)),
                 },
             };
             let sent = elapsed();
@@ -111,7 +111,7 @@ impl Client {
             }
         }
         self.pause(ack_wait.as_millis() as u64 / 4).await;
-        let (verdict, left, event) = match (self.rng.range(0, 4), stream) {
+        let (settlement, left, event) = match (self.rng.range(0, 4), stream) {
             (0, _) => return self.shared.count("leases expired"),
             (1, _) => (Settlement::Extend { by: None }, ack_wait, "leases extended"),
             (2, _) => (Settlement::Extend { by: Some(longer) }, longer, "leases extended"),
@@ -124,12 +124,12 @@ impl Client {
             (_, None) => return self.shared.count("leases expired"),
         };
         let sent = elapsed();
-        let is_accepted = self.settle(&subscription, lease.token, verdict).await;
+        let is_accepted = self.settle(&subscription, lease.token, settlement).await;
         if is_accepted == Some(false) && self.is_calm && self.is_held(lease) {
             let detail = format!(
                 "the lease of {} still runs, but this settlement was refused as expired: {}",
                 wording::delivery(lease.token),
-                wording::in_words(&verdict)
+                wording::in_words(&settlement)
             );
             self.violated("LeaseKeepsTime", &detail);
         }
@@ -181,17 +181,17 @@ impl Client {
     /// The first holder returns, and must not be able to change its rival's lease.
     async fn return_as_zombie(&mut self, lease: &Lease, rival: AckToken) {
         let reject = Settlement::Nack { delay: None, dead_letter: true };
-        let verdict = self.rng.pick(&[Settlement::Extend { by: None }, reject]);
+        let settlement = self.rng.pick(&[Settlement::Extend { by: None }, reject]);
         // A message that was given back comes again with the same token.
         if rival.attempt_number() > lease.token.attempt_number()
-            && self.settle(&self.subscription(), lease.token, verdict).await == Some(true)
+            && self.settle(&self.subscription(), lease.token, settlement).await == Some(true)
             && self.kept_leader(&lease.leaders, rival.partition)
         {
             let detail = format!(
                 "a settlement of {} was accepted after {}: {}",
                 wording::delivery(lease.token),
                 wording::delivery(rival),
-                wording::in_words(&verdict)
+                wording::in_words(&settlement)
             );
             self.violated("StaleAckIsRefused", &detail);
         }

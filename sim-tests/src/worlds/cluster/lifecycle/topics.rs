@@ -134,7 +134,7 @@ impl Client {
     /// Reads an acknowledged message back, and checks that no earlier topic's message is served.
     pub(super) async fn read(&mut self, topic: &Topic, message: &Message) -> Option<Record> {
         loop {
-            let from = FetchFrom::Offset(message.offset);
+            let from = FetchFrom::offset(message.offset);
             let response = self.fetch(topic, message.partition, from).await;
             if let Response::Fetched { records, start, .. } = &response
                 && (!records.is_empty() || *start > message.offset)
@@ -259,7 +259,7 @@ impl Client {
                 self.wait_for("a purge", &trimmed).await;
                 continue;
             }
-            let response = self.fetch(topic, partition, FetchFrom::Offset(Offset(0))).await;
+            let response = self.fetch(topic, partition, FetchFrom::offset(Offset(0))).await;
             if let Response::Fetched { of, start, .. } = response
                 && self.kept_leader(&leaders, of)
                 && start < below

@@ -68,7 +68,7 @@ async fn fetch_beyond_end(entry: &NodeHandle, partition: &Partition) -> Response
     let request = Request::Fetch {
         topic: partition.topic.clone(),
         partition: partition.number,
-        from: FetchFrom::Offset(Offset(u32::MAX.into())),
+        from: FetchFrom::offset(Offset(u32::MAX.into())),
         count_max: 1,
         wait: Duration::ZERO,
     };

@@ -174,8 +174,7 @@ impl Probe {
             if !due.is_empty() {
                 skipped.extend(self.publish(&due, &format!("-{pulls}")).await?);
             }
-            let pull =
-                Request::Pull { subscription: id.clone(), count_max: PULL_COUNT, wait: PULL_WAIT };
+            let pull = Request::pull(id.clone(), PULL_COUNT, PULL_WAIT);
             let Some(Response::Pulled(batch)) = self.request(pull).await else { continue };
             // Where retention keeps only the newest message, other clients may displace each of the
             // probe's. The subscription starts with the probe, so theirs show progress too.
@@ -207,7 +206,7 @@ impl Probe {
             let subscription = id.clone();
             let tokens = batch.iter().map(|one| one.token).collect();
             let response = self
-                .request(Request::Settle { subscription, tokens, verdict: Settlement::Ack })
+                .request(Request::Settle { subscription, tokens, settlement: Settlement::Ack })
                 .await;
             if matches!(response, Some(Response::Settled { .. })) {
                 return Ok(());

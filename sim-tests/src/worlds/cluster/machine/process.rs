@@ -69,7 +69,7 @@ impl Machine {
             seeds,
             zone: format!("z{}", self.number % self.plan.zones.max(1) as usize),
             snapshot_entries: self.plan.snapshot_entries,
-            packs: self.plan.packs,
+            compresses: self.plan.compresses,
             level: if self.is_old() { old_level } else { FEATURE_LEVEL },
             ..alone
         };

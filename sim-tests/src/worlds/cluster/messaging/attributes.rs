@@ -60,20 +60,15 @@ impl MessageHistory {
     }
 
     /// Records a message's attributes before its first attempt.
-    pub(super) fn register(&self, id: &str, topic: &TopicName, terms: MessageAttributes) {
-        if terms.ttl_ms.is_some_and(|ttl_ms| ttl_ms < LONG_TTL_MS) {
+    pub(super) fn register(&self, id: &str, topic: &TopicName, attributes: MessageAttributes) {
+        if attributes.ttl_ms.is_some_and(|ttl_ms| ttl_ms < LONG_TTL_MS) {
             self.lock().expiring.insert(id.to_owned(), topic.clone());
         }
         let topic = topic_number(topic);
         let payload = id.into();
         let sent_ms = now_ms();
-        let message = PublishedMessage {
-            topic,
-            payload,
-            attributes: terms,
-            sent_ms,
-            ..PublishedMessage::default()
-        };
+        let message =
+            PublishedMessage { topic, payload, attributes, sent_ms, ..PublishedMessage::default() };
         self.history().published.insert(id.to_owned(), message);
     }
 
@@ -148,23 +143,26 @@ pub(crate) fn build_request(
     source: Source,
     id: &str,
     topic: &TopicName,
-    terms: &MessageAttributes,
+    attributes: &MessageAttributes,
 ) -> PublishRequest {
-    let kind = terms.kind.clone().map(|kind| (KIND_HEADER.to_owned(), kind));
-    let poison = terms.poison.then(|| ("poison".to_owned(), "yes".to_owned()));
+    let kind = attributes.kind.clone().map(|kind| (KIND_HEADER.to_owned(), kind));
+    let poison = attributes.poison.then(|| ("poison".to_owned(), "yes".to_owned()));
     let envelope = Envelope {
         id: id.parse().expect("the message id is valid"),
-        key: terms.key.clone(),
+        key: attributes.key.clone(),
         sequence: None,
         content_type: kind.is_some().then(|| "text/plain".to_owned()),
         headers: kind.into_iter().chain(poison).collect(),
     };
-    let terms = log::PublishOptions {
-        ttl: terms.ttl_ms.map(Duration::from_millis),
-        delay: Duration::from_millis(terms.delay_ms),
-        priority: terms.priority.and_then(|number| Priority::new(number as u8)).unwrap_or_default(),
+    let options = log::PublishOptions {
+        ttl: attributes.ttl_ms.map(Duration::from_millis),
+        delay: Duration::from_millis(attributes.delay_ms),
+        priority: attributes
+            .priority
+            .and_then(|number| Priority::new(number as u8))
+            .unwrap_or_default(),
         expected: None,
     };
     let payload = Bytes::copy_from_slice(id.as_bytes());
-    PublishRequest { source, topic: topic.clone(), draft: Draft { envelope, payload }, terms }
+    PublishRequest { source, topic: topic.clone(), draft: Draft { envelope, payload }, options }
 }

@@ -116,13 +116,13 @@ impl MessageHistory {
         check_wanted(&history, name, &seen, &self.findings);
         check_order(&mut history, name, &seen, asked, &self.findings);
         let subscribed = &history.subscribed[name];
-        let Some(terms) = history.published.get(&seen.id).map(|one| &one.attributes) else {
+        let Some(attributes) = history.published.get(&seen.id).map(|one| &one.attributes) else {
             return;
         };
-        let last = terms.key.clone().map(|key| (seen.topic, seen.partition, key));
+        let last = attributes.key.clone().map(|key| (seen.topic, seen.partition, key));
         let last = last.and_then(|key| subscribed.newest.get(&key));
         let counts = [
-            (DELAYED, terms.delay_ms > 0),
+            (DELAYED, attributes.delay_ms > 0),
             (FILTERED, subscribed.filter.is_some()),
             (ORDERED, seen.attempt == 1 && last == Some(&(seen.offset, asked.starts))),
         ];

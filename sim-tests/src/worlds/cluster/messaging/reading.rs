@@ -190,7 +190,7 @@ pub(crate) fn fetch(
     Request::Fetch {
         topic: topic.clone(),
         partition,
-        from: FetchFrom::Offset(from),
+        from: FetchFrom::offset(from),
         count_max,
         wait,
     }

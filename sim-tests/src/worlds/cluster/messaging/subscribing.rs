@@ -378,15 +378,15 @@ impl SubscriberClient {
         let asked_ms = self.shared.now_ms();
         let pull = self.shared.messages.begin_pull(now_ms() < self.overlaps_until_ms);
         let request = if self.plan.prefetches {
-            Request::Prefetch {
+            Request::Pull {
                 subscription,
                 count_max,
                 wait,
                 received: Vec::new(),
-                options: PrefetchOptions::default(),
+                prefetch: Some(PrefetchOptions::default()),
             }
         } else {
-            Request::Pull { subscription, count_max, wait }
+            Request::pull(subscription, count_max, wait)
         };
         let (response, leaders) = self.request_of_leaders(request).await;
         // An abandoned pull releases its messages if its client has timed out, or if it fails to
@@ -481,8 +481,7 @@ impl SubscriberClient {
         }
         let subscription = self.id.clone();
         let settlement = Settlement::Nack { delay, dead_letter };
-        let response =
-            self.request(Request::Settle { subscription, tokens, verdict: settlement }).await;
+        let response = self.request(Request::Settle { subscription, tokens, settlement }).await;
         if let Some(Response::Settled { count, .. }) = response {
             self.shared.lock().counts.nacked += u64::from(count);
         }
@@ -495,7 +494,7 @@ impl SubscriberClient {
         let tokens = batch.iter().map(|one| one.token).collect();
         let subscription = self.id.clone();
         let settlement = Settlement::Ack;
-        let request = Request::Settle { subscription, tokens, verdict: settlement };
+        let request = Request::Settle { subscription, tokens, settlement };
         let (response, leaders) = self.request_of_leaders(request).await;
         let now_ms = self.shared.now_ms();
         let is_unclear = matches!(response, None | Some(Response::Unknown));

@@ -108,11 +108,7 @@ impl Client {
             return;
         }
         for _ in 0..PULLS {
-            let pull = Request::Pull {
-                subscription: consumer_id(),
-                count_max: PAGE_MESSAGES_MAX,
-                wait: PULL_WAIT,
-            };
+            let pull = Request::pull(consumer_id(), PAGE_MESSAGES_MAX, PULL_WAIT);
             let Some(Response::Pulled(batch)) = self.request(Side::Target, pull).await else {
                 continue;
             };

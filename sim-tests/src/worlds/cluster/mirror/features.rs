@@ -124,7 +124,8 @@ impl Client {
     /// Sends a marker to the source. Returns whether it is committed.
     async fn mark(&mut self, producer: KafkaProducer, kind: MarkerKind) -> bool {
         let marker = TransactionMarker { producer, number: 1, kind };
-        let response = self.command(Side::Source, PARTITION, Command::Marker(marker)).await;
+        let response =
+            self.command(Side::Source, PARTITION, Command::Marker { marker, peer: None }).await;
         self.log(&format!("{marker:?}: {response:?}"));
         matches!(response, Some(Response::Command(reply)) if *reply == CommandResponse::Marked)
     }

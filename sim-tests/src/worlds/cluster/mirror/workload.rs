@@ -91,7 +91,7 @@ impl Client {
         let delay_ms = if has_delay { self.rng.log_range(DELAY_MS.0, DELAY_MS.1) } else { 0 };
         // The broker refuses a message that would expire before it is due.
         let ttl_ms = has_ttl.then(|| delay_ms + self.rng.log_range(TTL_MS.0, TTL_MS.1));
-        let terms = PublishOptions {
+        let options = PublishOptions {
             ttl: ttl_ms.map(Duration::from_millis),
             delay: Duration::from_millis(delay_ms),
             priority: Priority::new(self.rng.range(0, 2) as u8).unwrap_or_default(),
@@ -100,7 +100,7 @@ impl Client {
         let draft = self.draft(side, key, fate);
         let source = Source(self.number);
         let messages = vec![draft.clone().into()];
-        let request = PublishRequest { source, topic: topic_name(topic), draft, terms };
+        let request = PublishRequest { source, topic: topic_name(topic), draft, options };
         (messages, self.request(side, Request::Publish(request)).await)
     }
 

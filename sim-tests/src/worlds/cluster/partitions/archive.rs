@@ -107,11 +107,10 @@ impl ArchiveModel {
                 self.put(partition, &segment, records);
                 Ok(ArchiveDone::Put(Box::new(segment)))
             }
-            ArchiveWork::Compact { epoch, segments, terms, .. } if terms.by_key => {
-                self.compact(partition, epoch, number, &segments, Compaction::new(terms))
-            }
-            ArchiveWork::CompactWithout { epoch, segments, terms, aborted, .. } => {
-                let rules = Compaction::new(terms).without(&aborted);
+            ArchiveWork::Compact { epoch, segments, options, aborted, .. }
+                if options.by_key || !aborted.is_empty() =>
+            {
+                let rules = Compaction::new(options).without(&aborted);
                 self.compact(partition, epoch, number, &segments, rules)
             }
             ArchiveWork::Compact { epoch, segments, .. } => {
@@ -153,8 +152,7 @@ impl ArchiveModel {
             ArchiveWork::Keep { .. } => Ok(ArchiveDone::Done),
             ArchiveWork::Restore { .. }
             | ArchiveWork::Copy { .. }
-            | ArchiveWork::PutSurvivors { .. }
-            | ArchiveWork::CompactRestored { .. } => {
+            | ArchiveWork::PutSurvivors { .. } => {
                 panic!("no client of this world causes the operation {work:?}")
             }
         }

@@ -236,11 +236,15 @@ impl World {
             }
             Operation::Pull => {
                 let count_max = if self.is_healed { LARGE_PAGE } else { SMALL_PAGE };
-                Request::Pull { subscription: subscription(), count_max, wait }
+                Request::pull(subscription(), count_max, wait)
             }
             Operation::Acknowledge(receipts) => {
                 let tokens = receipts.iter().map(|receipt| receipt.token).collect();
-                Request::Settle { subscription: subscription(), tokens, verdict: Settlement::Ack }
+                Request::Settle {
+                    subscription: subscription(),
+                    tokens,
+                    settlement: Settlement::Ack,
+                }
             }
         }
     }

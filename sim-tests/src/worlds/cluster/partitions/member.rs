@@ -89,7 +89,7 @@ impl World {
         }
         let subscription = group().member(MEMBER);
         let tokens = deliveries.iter().map(|delivery| delivery.token).collect();
-        let request = Request::Settle { subscription, tokens, verdict: Settlement::Ack };
+        let request = Request::Settle { subscription, tokens, settlement: Settlement::Ack };
         self.send_request(Operation::Member(Box::new(request)));
     }
 }

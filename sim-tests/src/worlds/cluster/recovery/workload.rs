@@ -135,7 +135,10 @@ impl Workload {
         sleep(Duration::from_millis(self.rng.log_range(10, 300))).await;
         self.batches += 1;
         let producer = KafkaProducer { id: self.batches, epoch: 0 };
-        let marker = |kind| Command::Marker(TransactionMarker { producer, number: 1, kind });
+        let marker = |kind| Command::Marker {
+            marker: TransactionMarker { producer, number: 1, kind },
+            peer: None,
+        };
         let is_transactional = transaction != Transaction::None;
         if is_transactional {
             cluster.command(marker(MarkerKind::Begin)).await?;
@@ -207,7 +210,7 @@ impl Workload {
         while !missing.is_empty() {
             sleep(BACKOFF).await;
             let wait = Duration::from_secs(1);
-            let pull = Request::Pull { subscription: subscription(), count_max: PAGE, wait };
+            let pull = Request::pull(subscription(), PAGE, wait);
             let Response::Pulled(batch) = node.request(pull).await else { continue };
             let mut tokens = Vec::new();
             for delivered in batch {
@@ -223,8 +226,8 @@ impl Workload {
                 tokens.push(delivered.token);
             }
             if !tokens.is_empty() {
-                let verdict = Settlement::Ack;
-                let settle = Request::Settle { subscription: subscription(), tokens, verdict };
+                let settlement = Settlement::Ack;
+                let settle = Request::Settle { subscription: subscription(), tokens, settlement };
                 node.request(settle).await;
             }
         }

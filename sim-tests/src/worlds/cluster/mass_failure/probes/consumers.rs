@@ -127,7 +127,7 @@ impl Consumer {
         if let Some(heartbeat) = &self.heartbeat {
             call_coordinator(&mut self.probe, heartbeat).await;
         }
-        let pull = Request::pull_after(self.id.clone(), PULL_MESSAGES, PULL_WAIT, Vec::new());
+        let pull = Request::pull(self.id.clone(), PULL_MESSAGES, PULL_WAIT);
         let Some(Response::Pulled(batch)) = self.probe.attempt(pull).await else { return };
         if batch.is_empty() {
             return;
@@ -144,7 +144,7 @@ impl Consumer {
         }
         // An acknowledgement for a lost partition must not hold up the pulls of the others.
         let subscription = self.id.clone();
-        self.probe.send(Request::Settle { subscription, tokens, verdict: Settlement::Ack });
+        self.probe.send(Request::Settle { subscription, tokens, settlement: Settlement::Ack });
     }
 }
 

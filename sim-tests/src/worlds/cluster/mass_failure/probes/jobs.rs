@@ -106,7 +106,7 @@ fn publish(topic: &TopicName, probe: u32, event: u64) -> Request {
         source: Source(FIRST_SOURCE + u64::from(probe)),
         topic: topic.clone(),
         draft: Draft { envelope, payload: json!({"kind": "click"}).to_string().into() },
-        terms: PublishOptions::default(),
+        options: PublishOptions::default(),
     })
 }
 

@@ -255,7 +255,8 @@ impl AgeingWorld {
 
     /// Acts as the coordinator, whose timeout would end a transaction within the round.
     fn send_marker(&mut self, producer: KafkaProducer, kind: MarkerKind) -> Option<()> {
-        let command = Command::Marker(TransactionMarker { producer, number: 1, kind });
+        let command =
+            Command::Marker { marker: TransactionMarker { producer, number: 1, kind }, peer: None };
         let command = PartitionCommand { topic: name(ACCOUNTS), partition: 0, command };
         self.request(Request::Command(Box::new(command))).map(drop)
     }

@@ -219,7 +219,7 @@ impl AgeingWorld {
             source: Source(1),
             topic: name(topic),
             draft: Draft { envelope, payload: Bytes::from_static(payload) },
-            terms: options,
+            options,
         };
         self.send_message(&name(topic), Request::Publish(request))
     }
@@ -250,13 +250,13 @@ impl AgeingWorld {
 
     /// Returns the offsets that one pull has delivered.
     pub(super) fn pull_and_acknowledge(&mut self, id: &str, wait: Duration) -> Option<Vec<Offset>> {
-        let pull = Request::Pull { subscription: name(id), count_max: PAGE_MESSAGES, wait };
+        let pull = Request::pull(name(id), PAGE_MESSAGES, wait);
         let response = self.request(pull)?;
         let Response::Pulled(all) = &response else { return self.unexpected(response) };
         if !all.is_empty() {
             let tokens = all.iter().map(|one| one.token).collect();
-            let verdict = Settlement::Ack;
-            self.request(Request::Settle { subscription: name(id), tokens, verdict })?;
+            let settlement = Settlement::Ack;
+            self.request(Request::Settle { subscription: name(id), tokens, settlement })?;
         }
         Some(all.iter().map(|one| one.record.header().offset).collect())
     }

@@ -235,8 +235,7 @@ impl Recorder {
                 TaskEffect::Request { id, request } => {
                     self.markers.extend(marker_in(request));
                     if let Request::Command(sent) = request
-                        && let Command::Marker(marker) | Command::MarkerWithPeer(marker, _) =
-                            &sent.command
+                        && let Command::Marker { marker, .. } = &sent.command
                     {
                         let key = (host.trace.machine, *id);
                         self.open_markers.insert(key, (sent.partition, *marker));
@@ -290,7 +289,7 @@ fn is_offset_write(request: &Request) -> bool {
 
 fn marker_in(request: &Request) -> Option<TransactionMarker> {
     let Request::Command(request) = request else { return None };
-    if let Command::Marker(marker) | Command::MarkerWithPeer(marker, _) = &request.command {
+    if let Command::Marker { marker, .. } = &request.command {
         return Some(*marker);
     }
     let Command::Task(call) = &request.command else { return None };

@@ -63,7 +63,7 @@ pub(super) async fn end_of(cluster: &Cluster, topic: &TopicName, partition: u32)
     let end =
         |response| if let Response::Fetched { end, .. } = response { Some(end) } else { None };
     // A fetch beyond the end needs proof of leadership, so its answer is not stale.
-    let from = FetchFrom::Offset(Offset(i64::MAX as u64));
+    let from = FetchFrom::offset(Offset(i64::MAX as u64));
     let fetch = Request::Fetch {
         topic: topic.clone(),
         partition,
@@ -80,7 +80,7 @@ pub(super) async fn read(cluster: &Cluster, name: &str, partition: u32) -> Vec<E
     let mut messages = Vec::new();
     let mut offset = Offset(0);
     while offset < end {
-        let from = FetchFrom::Offset(offset);
+        let from = FetchFrom::offset(offset);
         let fetch =
             Request::Fetch { topic: topic(name), partition, from, count_max: 1_000, wait: BACKOFF };
         let page = |response| {

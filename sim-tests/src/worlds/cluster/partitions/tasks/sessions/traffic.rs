@@ -129,7 +129,7 @@ impl Run {
                 source: Source(number as u64),
                 topic: entry.topic.clone(),
                 draft: entry.message.to_draft(format!("mqtt-{number}").parse().expect("an id")),
-                terms: PublishOptions { delay: entry.delay, ..PublishOptions::default() },
+                options: PublishOptions { delay: entry.delay, ..PublishOptions::default() },
             })
         };
         while !matches!(self.cluster.request(request.clone()).await, Response::Published { .. }) {
@@ -147,7 +147,7 @@ impl Run {
             let request = Request::Fetch {
                 topic: from.topic.clone(),
                 partition: from.number,
-                from: FetchFrom::Matching(from.offset, everything.clone()),
+                from: FetchFrom::matching(from.offset, everything.clone()),
                 count_max: FETCH_MESSAGES,
                 wait: FETCH_WAIT,
             };

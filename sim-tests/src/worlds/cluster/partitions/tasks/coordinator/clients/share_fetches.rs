@@ -215,12 +215,12 @@ impl ShareGroup<'_> {
         }
     }
 
-    async fn settle(&self, records: &[Delivered], verdict: Settlement) {
+    async fn settle(&self, records: &[Delivered], settlement: Settlement) {
         if records.is_empty() {
             return;
         }
         let tokens = records.iter().map(|one| one.token).collect();
-        let request = Request::Settle { subscription: subscription(), tokens, verdict };
+        let request = Request::Settle { subscription: subscription(), tokens, settlement };
         self.context.cluster.log(|| format!("share group: {request:?}"));
         self.context.cluster.request(request).await;
     }
