@@ -181,7 +181,7 @@ mod tests {
     fn view() -> View {
         let mut view = crate::cluster::metadata::single_node_view();
         let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
-        let change = Change::CreateTopic { name: name("t"), config };
+        let change = Change::create_topic(name("t"), config);
         view.apply(ChangeIndex(view.version.0 + 5), &change);
         view
     }

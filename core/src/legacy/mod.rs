@@ -1,3 +1,4 @@
 //! The layouts of older releases, and their conversion to the current types.
 
+mod change;
 mod plan;

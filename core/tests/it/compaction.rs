@@ -351,7 +351,7 @@ fn retention_applies_to_survivors_by_their_own_size_and_age() {
 fn internal_topic_is_compacted_locally_despite_an_object_store() {
     let mut node = start().crash_with(tiering::options());
     let name: TopicName = "_sys.table".parse().expect("a valid name");
-    let create = Change::CreateTopic { name: name.clone(), config: TopicConfig::default() };
+    let create = Change::create_topic(name.clone(), TopicConfig::default());
     node.unsynced.push_back(Unsynced::Change(create));
     node.sync();
     let write = |node: &mut Node, values: &[(&str, Option<usize>)], seconds| {

@@ -45,7 +45,7 @@ fn first_leaders_of_new_partitions_are_even() {
     for number in 0..30 {
         let name = format!("t{number}").parse().expect("valid name");
         let config = TopicConfig { partitions: 1 + number % 4, ..TopicConfig::default() };
-        view.apply(view.version.next(), &Change::CreateTopic { name, config });
+        view.apply(view.version.next(), &Change::create_topic(name, config));
         let led = |disk| view.partitions.values().filter(|one| one.leader == DiskId(disk)).count();
         let mut counts = [1, 2, 3].map(led);
         counts.sort_unstable();
@@ -163,11 +163,13 @@ fn pending_proposals_are_resent_to_new_controller_immediately() {
     cluster.advance_millis(150);
     let changes = || cluster.log[lost..].iter().map(|(_, change)| change);
     let adjusted = changes().find_map(|change| match change {
-        Change::Adjust { adjustments, .. } => Some(adjustments.as_slice()),
+        Change::ChangeIsr { changes, .. } => Some(changes.as_slice()),
         _ => None,
     });
     assert_eq!(adjusted, Some(&[adjustment][..]));
-    assert!(changes().any(|change| matches!(change, Change::CreateTopicWithSettings { .. })));
+    assert!(changes().any(
+        |change| matches!(change, Change::CreateTopic { settings, .. } if !settings.is_empty())
+    ));
 }
 
 #[test]
@@ -340,7 +342,7 @@ fn node_with_sole_replica_is_replaced_only_after_data_is_given_up() {
     let mut cluster = ControlCluster::formed(3, 11, 0);
     for name in ["a", "b", "c"] {
         let config = TopicConfig { replication: 1, ..TopicConfig::default() };
-        cluster.append(Change::CreateTopic { name: name.parse().expect("valid name"), config });
+        cluster.append(Change::create_topic(name.parse().expect("valid name"), config));
     }
     cluster.advance_millis(1_000);
     let disk = DiskId(3);
@@ -368,7 +370,7 @@ fn node_with_sole_replica_is_replaced_only_after_data_is_given_up() {
 fn member_cannot_take_name_of_node_that_is_still_needed() {
     let mut cluster = ControlCluster::formed(7, 11, 0);
     let config = TopicConfig { replication: 2, partitions: 7, ..TopicConfig::default() };
-    cluster.append(Change::CreateTopic { name: "a".parse().expect("valid name"), config });
+    cluster.append(Change::create_topic("a".parse().expect("valid name"), config));
     cluster.advance_millis(1_000);
     let view = cluster.newest_view();
     let mut pairs = view.partitions.values().map(|one| one.replicas.clone());
@@ -388,7 +390,7 @@ fn member_cannot_take_name_of_node_that_is_still_needed() {
 fn immediate_decommission_waits_for_unresponsive_isr_peer() {
     let mut cluster = ControlCluster::formed(7, 11, 0);
     let config = TopicConfig { replication: 2, partitions: 14, ..TopicConfig::default() };
-    cluster.append(Change::CreateTopic { name: "a".parse().expect("valid name"), config });
+    cluster.append(Change::create_topic("a".parse().expect("valid name"), config));
     cluster.advance_millis(1_000);
     let view = cluster.newest_view();
     let disk = cluster
@@ -440,7 +442,7 @@ fn decommissioned_node_gives_up_its_vote_first() {
 fn node_of_another_cluster_is_rejected() {
     let mut cluster = ControlCluster::formed(2, 13, 0);
     let mut foreign = View::default();
-    foreign.apply(ChangeIndex(1), &Change::Found { cluster: ClusterId(8) });
+    foreign.apply(ChangeIndex(1), &Change::Bootstrap { cluster: ClusterId(8) });
     let origin = cluster.now_on(0);
     let info = registration(DiskId(5), Boot(3));
     let bootstrap = None;
@@ -467,7 +469,7 @@ fn node_ahead_of_recovered_cluster_halts() {
     let info = registration(DiskId(5), Boot(3));
     let bootstrap = None;
     let mut view = View::default();
-    view.apply(ChangeIndex(1), &Change::Found { cluster: ClusterId(7) });
+    view.apply(ChangeIndex(1), &Change::Bootstrap { cluster: ClusterId(7) });
     let earlier = Registration { boot: Boot(2), ..info.clone() };
     view.apply(ChangeIndex(99), &Change::Register(earlier));
     let origin = cluster.now_on(0);

@@ -58,11 +58,11 @@ impl Harness {
             queries,
             committed,
         };
-        harness.commit(&Change::Found { cluster: ClusterId(7) });
+        harness.commit(&Change::Bootstrap { cluster: ClusterId(7) });
         (1..).zip(zones).for_each(|(disk, zone)| harness.register_in(DiskId(disk), 1, zone));
         harness.commit(&Change::Raise { level: REPLICATION_LEVEL });
         let config = TopicConfig { partitions, ..TopicConfig::default() };
-        harness.commit(&Change::CreateTopic { name: "t".parse().expect("valid name"), config });
+        harness.commit(&Change::create_topic("t".parse().expect("valid name"), config));
         harness.tick(Duration::ZERO);
         assert_eq!(
             (harness.queries.len(), harness.committed.len()),
@@ -143,7 +143,7 @@ fn large_failover_waits_for_nodes_that_have_many_log_ends_to_report() {
     for number in 0..16 {
         let name = format!("large-{number}").parse().expect("valid name");
         let config = TopicConfig { partitions: 200, ..TopicConfig::default() };
-        harness.commit(&Change::CreateTopic { name, config });
+        harness.commit(&Change::create_topic(name, config));
     }
     harness.set_all_log_ends();
     harness.latency = Duration::from_millis(150);
@@ -202,7 +202,7 @@ fn failure_during_a_query_round_is_handled_in_the_next() {
     harness.latency = LOG_ENDS_WAIT / 2;
     for disk in [1, 2] {
         let nodes = vec![(DiskId(disk), Boot(1))];
-        harness.commit(&Change::Fail { nodes, at: WallTime(1), rulings: vec![] });
+        harness.commit(&Change::Fail { nodes, at: WallTime(1), changes: vec![] });
         harness.tick(Duration::ZERO);
     }
     for _ in 0..8 {
@@ -234,7 +234,7 @@ fn replica_behind_commit_is_queried_again_before_being_marked_lost() {
         );
         harness.tick(Duration::ZERO);
         let partition = harness.partition();
-        let state = partition.member(third).map(|member| member.standing);
+        let state = partition.member(third).map(|member| member.state);
         if catches_up {
             assert_eq!((partition.led_by(), state), (Some(third), Some(IsrState::Whole)));
         } else {
@@ -289,9 +289,9 @@ fn replica_on_long_failed_node_is_replaced_and_then_dropped() {
     let Partition { epoch, version, .. } = harness.partition();
     let boot = Boot(1);
     let state = IsrState::Whole;
-    let added = vec![IsrAddition { disk: fourth, boot, standing: state }];
+    let added = vec![IsrAddition { disk: fourth, boot, state }];
     let adjustment = IsrChange { partition: PARTITION, epoch, version, added, removed: vec![] };
-    harness.commit(&Change::Adjust { by: (leader, boot), adjustments: vec![adjustment] });
+    harness.commit(&Change::ChangeIsr { by: (leader, boot), changes: vec![adjustment] });
     (0..3).for_each(|_| harness.tick(Duration::from_secs(1)));
     assert_eq!(harness.partition().replicas, [leader, second, fourth]);
 }
@@ -343,7 +343,7 @@ fn no_unclean_election_without_an_intact_isr_log() {
     // The replica reports that it is beyond repair.
     harness.failover.damaged(PARTITION, leader);
     (0..9).for_each(|_| harness.tick(Duration::from_secs(1)));
-    let state = harness.partition().member(leader).map(|member| member.standing);
+    let state = harness.partition().member(leader).map(|member| member.state);
     assert_eq!(state, Some(IsrState::Lost), "the last candidate is marked lost");
 }
 
@@ -370,7 +370,7 @@ fn election_on_trust_waits_for_damaged_replicas_to_repair_each_other() {
     (0..9).for_each(|_| harness.tick(Duration::from_secs(1)));
     assert_eq!(harness.partition().led_by(), Some(second));
     for damaged in [first, third] {
-        let state = harness.partition().member(damaged).map(|member| member.standing);
+        let state = harness.partition().member(damaged).map(|member| member.state);
         assert_eq!(state, Some(IsrState::Lost), "the new leader may rebuild {damaged}");
     }
 }
@@ -429,10 +429,7 @@ fn leader_blocked_by_slow_member_is_replaced_at_a_limited_rate() {
 fn queries_and_changes_are_batched_across_partitions() {
     let mut harness = Harness::new(3, 1_024);
     let second_topic = TopicConfig { partitions: 1_024, ..TopicConfig::default() };
-    harness.commit(&Change::CreateTopic {
-        name: "u".parse().expect("valid name"),
-        config: second_topic,
-    });
+    harness.commit(&Change::create_topic("u".parse().expect("valid name"), second_topic));
     (1..=3).for_each(|disk| harness.set_log_end(DiskId(disk), 1, 5, 5));
     let led = harness.view.partitions.values().filter(|one| one.leader == DiskId(1)).count();
     harness.fail(&[DiskId(1)]);
@@ -459,7 +456,7 @@ fn topic_created_while_a_node_is_down_continues_on_live_nodes() {
     (0..3).for_each(|_| harness.tick(Duration::from_millis(10)));
     assert!(!harness.view.is_up(DiskId(3)));
     let name = "later".parse().expect("valid name");
-    harness.commit(&Change::CreateTopic { name, config: TopicConfig::default() });
+    harness.commit(&Change::create_topic(name, TopicConfig::default()));
     let later = |harness: &Harness| {
         let later = harness.view.partitions.values().next_back().expect("topic exists");
         (later.members().collect::<Vec<_>>(), later.frozen)
@@ -484,10 +481,10 @@ fn existing_topics_are_replicated_once_feature_level_allows() {
         queries: vec![],
         committed,
     };
-    harness.commit(&Change::Found { cluster: ClusterId(7) });
+    harness.commit(&Change::Bootstrap { cluster: ClusterId(7) });
     (1..=3).for_each(|disk| harness.register(DiskId(disk), 1));
     let name = "t".parse().expect("valid name");
-    harness.commit(&Change::CreateTopic { name, config: TopicConfig::default() });
+    harness.commit(&Change::create_topic(name, TopicConfig::default()));
     (0..5).for_each(|_| harness.tick(Duration::from_secs(1)));
     assert_eq!((harness.partition().replicas.len(), harness.committed.len()), (1, 0));
     harness.commit(&Change::Raise { level: REPLICATION_LEVEL });

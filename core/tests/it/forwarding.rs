@@ -51,8 +51,10 @@ fn subscribe(nodes: &mut BrokerCluster, topics: &[&str]) {
         id,
         topics,
         from: StartFrom::Earliest,
-        delivery,
+        delivery: Box::new(delivery),
         at: WallTime(1),
+        group: None,
+        creatable: None,
     });
 }
 
@@ -441,8 +443,10 @@ fn waiting_pull_includes_a_newly_created_topic() {
         id,
         topics,
         from: StartFrom::Earliest,
-        delivery: Delivery::default(),
+        delivery: Box::default(),
         at: WallTime(1),
+        group: None,
+        creatable: None,
     });
     let id = pull(&mut nodes, 1, Duration::from_secs(20));
     nodes.advance(Duration::from_millis(100));
@@ -555,14 +559,14 @@ fn frozen_partition_rejects_new_messages_and_confirms_duplicates() {
             dropped,
         }
     };
-    nodes.commit(Change::Rule {
-        rulings: vec![PartitionChange { placed: vec![DiskId(2)], ..no_op(1) }],
+    nodes.commit(Change::ChangePartitions {
+        changes: vec![PartitionChange { placed: vec![DiskId(2)], ..no_op(1) }],
     });
-    let added = vec![IsrAddition { disk: DiskId(2), boot: Boot(1), standing: IsrState::Whole }];
+    let added = vec![IsrAddition { disk: DiskId(2), boot: Boot(1), state: IsrState::Whole }];
     let adjustment = IsrChange { partition, epoch, version: 2, added, removed: vec![] };
-    nodes.commit(Change::Adjust { by, adjustments: vec![adjustment] });
+    nodes.commit(Change::ChangeIsr { by, changes: vec![adjustment] });
     let failed = vec![(DiskId(2), Boot(1))];
-    nodes.commit(Change::Fail { nodes: failed.clone(), at: WallTime(9), rulings: vec![no_op(3)] });
+    nodes.commit(Change::Fail { nodes: failed.clone(), at: WallTime(9), changes: vec![no_op(3)] });
     for via in [1, 3] {
         let refused = nodes.publish(via, "t1", "new");
         assert!(matches!(nodes.env.responses[&refused], Response::Refused(Refused::Frozen)));

@@ -69,23 +69,23 @@ impl Encodings {
         self.change("register", Change::Register(info.clone()));
         self.change("replace", Change::Replace { disk: DiskId(2), boot, by: info });
         self.change("retire", Change::Retire { disk, boot });
-        self.change("decommission", Change::Decommission { disk, how: Leaving::Empty });
-        self.change("decommission-at-once", Change::Decommission { disk, how: Leaving::AtOnce });
-        self.change("give-up", Change::Decommission { disk, how: Leaving::GivenUp });
+        self.change("decommission", Change::Decommission { disk, mode: Leaving::Empty });
+        self.change("decommission-at-once", Change::Decommission { disk, mode: Leaving::AtOnce });
+        self.change("give-up", Change::Decommission { disk, mode: Leaving::GivenUp });
         let nodes = vec![(disk, boot), (DiskId(2), Boot(1))];
-        let rulings = vec![partition_change()];
-        let fail = Change::Fail { nodes: nodes.clone(), at: WallTime(9), rulings: rulings.clone() };
+        let changes = vec![partition_change()];
+        let fail = Change::Fail { nodes: nodes.clone(), at: WallTime(9), changes: changes.clone() };
         self.change("fail", fail);
-        self.change("rule", Change::Rule { rulings });
+        self.change("rule", Change::ChangePartitions { changes });
         let added = [IsrState::Whole, IsrState::Tail, IsrState::Lost];
-        let added = added.map(|standing| IsrAddition { disk, boot, standing }).to_vec();
+        let added = added.map(|state| IsrAddition { disk, boot, state }).to_vec();
         let partition = PartitionId(300);
         let epoch = Epoch(4);
         let version = 5;
         let removed = vec![DiskId(9)];
-        let adjustments = vec![IsrChange { partition, epoch, version, added, removed }];
-        self.change("adjust", Change::Adjust { by: (disk, boot), adjustments });
-        self.change("fill", Change::Fill { nodes: nodes.clone(), is_full: true });
+        let changes = vec![IsrChange { partition, epoch, version, added, removed }];
+        self.change("adjust", Change::ChangeIsr { by: (disk, boot), changes });
+        self.change("fill", Change::SetDiskFull { nodes: nodes.clone(), is_full: true });
         self.change("revive", Change::Revive { nodes });
         self.change("raise", Change::Raise { level: 2 });
     }
@@ -141,10 +141,10 @@ fn name<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
 #[test]
 fn each_change_has_its_bytes() {
     let mut forms = Encodings::default();
-    forms.change("found", Change::Found { cluster: ClusterId(7) });
+    forms.change("found", Change::Bootstrap { cluster: ClusterId(7) });
     forms.nodes();
     let config = TopicConfig::default();
-    forms.change("create-topic", Change::CreateTopic { name: name("t"), config });
+    forms.change("create-topic", Change::create_topic(name("t"), config));
     let home = RemotePartition { cluster: ClusterId(7), partition: PartitionId(300) };
     let origins = vec![Some(Origin { home, epoch: Epoch(4), index: EntryIndex(301) }), None];
     let config = TopicConfig { pinned: Some(Tier::Disk), ..TopicConfig::default() };
@@ -157,7 +157,7 @@ fn each_change_has_its_bytes() {
     let named = name("t");
     let topic =
         RestoredTopic { name: named, config, origins, beyond: PartitionId(301), subscribers };
-    forms.change("restore-topic", Change::RestoreTopic { topic, at });
+    forms.change("restore-topic", Change::RestoreTopic { topic, at, settings: Vec::new() });
     for (golden, from) in [
         ("subscribe-latest", StartFrom::Latest),
         ("subscribe-earliest", StartFrom::Earliest),
@@ -175,7 +175,18 @@ fn each_change_has_its_bytes() {
         };
         let backoff = vec![Duration::from_millis(30_250)];
         let delivery = Delivery { filter, backoff, ..recorded_delivery() };
-        forms.change(golden, Change::Subscribe { id, topics, from, delivery, at: WallTime(9) });
+        forms.change(
+            golden,
+            Change::Subscribe {
+                id,
+                topics,
+                from,
+                delivery: Box::new(delivery),
+                at: WallTime(9),
+                group: None,
+                creatable: None,
+            },
+        );
     }
     let patch = ConfigPatch {
         durability: Some(Durability::Replicated),
@@ -188,23 +199,23 @@ fn each_change_has_its_bytes() {
     let asked = Some((DiskId(1), Boot(2), RequestId(6)));
     forms.change(
         "delete-topic",
-        Change::DeleteTopic { name: name("t"), first: PartitionId(3), asked },
+        Change::DeleteTopic { name: name("t"), first: PartitionId(3), requester: asked },
     );
     let unused_since = Some(WallTime(5));
     let id = name("s");
     forms.change(
         "unsubscribe",
-        Change::Unsubscribe { id, created: ChangeIndex(4), unused_since, asked: None },
+        Change::Unsubscribe { id, created: ChangeIndex(4), unused_since, requester: None },
     );
     let subscriptions = vec![name("s")];
-    forms.change("used", Change::Used { subscriptions, at: WallTime(5) });
-    forms.change("succeed", Change::Succeed { lost: vec![DiskId(2)] });
+    forms.change("used", Change::RecordUse { subscriptions, at: WallTime(5) });
+    forms.change("succeed", Change::ForceRecovery { lost: vec![DiskId(2)] });
     let home = RemotePartition { cluster: ClusterId(1), partition: PartitionId(2) };
     let origin = Origin { home, epoch: Epoch(3), index: EntryIndex(4) };
     let partitions = vec![(PartitionId(2), Some(origin)), (PartitionId(3), None)];
-    forms.change("regain", Change::Regain { topic: name("t"), partitions });
+    forms.change("regain", Change::ReplaceLostPartitions { topic: name("t"), partitions });
     let store = StoreMark { disk: DiskId(300), boot: Boot(2), version: ChangeIndex(3) };
-    forms.change("archive", Change::Archive { store, instead_of: None });
+    forms.change("archive", Change::SetObjectStore { store, instead_of: None });
     insta::assert_snapshot!(forms.0);
 }
 
@@ -220,7 +231,7 @@ fn setting_changes() -> [Change; 2] {
         update(SettingScope::Subscription(name("s")), None),
     ];
     let config = TopicConfig::default();
-    [Change::CreateTopicWithSettings { name: name("u"), config, settings }, Change::Set { updates }]
+    [Change::CreateTopic { name: name("u"), config, settings }, Change::Set { updates }]
 }
 
 #[test]
@@ -237,15 +248,17 @@ fn settings_and_snapshots_have_their_bytes() {
     let topics = vec![name("t")];
     let at = WallTime(9);
     let base = snapshot_after(&[
-        Change::Found { cluster: ClusterId(7) },
+        Change::Bootstrap { cluster: ClusterId(7) },
         Change::Register(Registration { level: 3, ..registration() }),
         Change::Raise { level: 2 },
         Change::Subscribe {
             id,
             topics,
             from: StartFrom::Earliest,
-            delivery: recorded_delivery(),
+            delivery: Box::new(recorded_delivery()),
             at,
+            group: None,
+            creatable: None,
         },
     ]);
     forms.add("snapshot-level-2", &base);

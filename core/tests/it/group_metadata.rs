@@ -206,8 +206,7 @@ fn restored_group_stays_a_group_and_gets_a_coordinator() {
         subscribers: vec![RestoredSubscription { id, topics, from, delivery: Delivery::default() }],
     };
     let mut view = upgraded().view;
-    let change =
-        Change::RestoreTopicWithSettings { topic, settings: settings.collect(), at: WallTime(1) };
+    let change = Change::RestoreTopic { topic, settings: settings.collect(), at: WallTime(1) };
     view.apply(view.version.next(), &change);
     assert_eq!((view.check(), view.group(&subscription())), (Ok(()), Some(labelled("x"))));
     assert!(view.topics.contains_key(&groups_topic()));

@@ -122,8 +122,8 @@ pub(crate) fn registration(disk: DiskId, boot: Boot) -> Registration {
 /// Returns the changes that retire a node and give up the data that only it holds.
 pub(crate) fn force_retire(view: &View, disk: DiskId) -> [Change; 3] {
     let boot = view.nodes[&disk].boot;
-    let down = Change::Fail { nodes: vec![(disk, boot)], at: WallTime(1), rulings: Vec::new() };
-    let leaves = Change::Decommission { disk, how: Leaving::GivenUp };
+    let down = Change::Fail { nodes: vec![(disk, boot)], at: WallTime(1), changes: Vec::new() };
+    let leaves = Change::Decommission { disk, mode: Leaving::GivenUp };
     [down, leaves, Change::Retire { disk, boot }]
 }
 

@@ -29,7 +29,7 @@ fn config() -> Config {
 /// Creates a cluster of nodes 1 to `count`. Change indexes have gaps, as in a Raft log.
 fn cluster(count: u128) -> View {
     let mut view = View::default();
-    apply(&mut view, Change::Found { cluster: ClusterId(7) });
+    apply(&mut view, Change::Bootstrap { cluster: ClusterId(7) });
     for disk in 1..=count {
         apply(&mut view, Change::Register(registration(DiskId(disk), Boot(1))));
     }
@@ -44,7 +44,7 @@ fn apply(view: &mut View, change: Change) {
 
 fn create(view: &mut View, topic: &str, partitions: u32) {
     let config = TopicConfig { partitions, ..TopicConfig::default() };
-    apply(view, Change::CreateTopic { name: topic.parse().expect("valid name"), config });
+    apply(view, Change::create_topic(topic.parse().expect("valid name"), config));
 }
 
 #[test]
@@ -69,8 +69,10 @@ fn stale_deletion_does_not_remove_recreated_topic_or_subscription() {
             id,
             topics,
             from: StartFrom::Latest,
-            delivery: Delivery::default(),
+            delivery: Box::default(),
             at: WallTime(1),
+            group: None,
+            creatable: None,
         }
     };
     apply(&mut view, subscribe());
@@ -90,7 +92,7 @@ fn unsafe_recovery_skips_epochs_and_ids_that_lost_nodes_may_have_used() {
     create(&mut view, "t", 2);
     let last = view.last_partition();
     let before = view.partitions.clone();
-    apply(&mut view, Change::Succeed { lost: vec![DiskId(3)] });
+    apply(&mut view, Change::ForceRecovery { lost: vec![DiskId(3)] });
     assert!(view.retired.contains_key(&DiskId(3)), "retired regardless of its replicas");
     for (id, partition) in &view.partitions {
         // Partitions led by the lost node advance one epoch past the start of the new epoch range.
@@ -110,7 +112,7 @@ fn only_lost_partitions_are_recreated_from_the_archive() {
     let mut view = cluster(3);
     let config = TopicConfig { partitions: 2, replication: 1, ..TopicConfig::default() };
     let topic: TopicName = "t".parse().expect("valid name");
-    apply(&mut view, Change::CreateTopic { name: topic.clone(), config });
+    apply(&mut view, Change::create_topic(topic.clone(), config));
     let both: Vec<PartitionId> = view.partitions.keys().copied().collect();
     let lost = view.partitions[&both[0]].leader;
     assert_ne!(lost, view.partitions[&both[1]].leader);
@@ -118,12 +120,12 @@ fn only_lost_partitions_are_recreated_from_the_archive() {
     let origin = Origin { home, epoch: Epoch(9), index: EntryIndex(5) };
     let regain = || {
         let partitions = both.iter().map(|id| (*id, Some(origin))).collect();
-        Change::Regain { topic: topic.clone(), partitions }
+        Change::ReplaceLostPartitions { topic: topic.clone(), partitions }
     };
     apply(&mut view, regain());
     assert!(view.partitions.keys().copied().eq(both.iter().copied()), "no partition is lost");
     let mut backfilling = Partition::clone(&view.partitions[&both[1]]);
-    backfilling.in_sync[0].standing = IsrState::Tail;
+    backfilling.in_sync[0].state = IsrState::Tail;
     assert!(view.is_lost(&backfilling), "the only replica is incomplete");
     backfilling.replicas.push(lost);
     assert!(!view.is_lost(&backfilling), "another replica exists");
@@ -182,7 +184,7 @@ fn failure_applies_to_one_boot_and_a_restart_clears_it() {
     let mut view = cluster(3);
     let at = WallTime(5);
     let nodes = vec![(DiskId(1), Boot(1)), (DiskId(2), Boot(2)), (DiskId(9), Boot(1))];
-    apply(&mut view, Change::Fail { nodes, at, rulings: vec![] });
+    apply(&mut view, Change::Fail { nodes, at, changes: vec![] });
     let down = |view: &View| -> Vec<DiskId> {
         let down = view.nodes.iter().filter(|(_, node)| node.down.is_some());
         down.map(|(disk, _)| *disk).collect()
@@ -214,7 +216,7 @@ fn restart_bumps_leader_epochs_without_moving_leaders() {
 #[test]
 fn last_remaining_node_cannot_be_decommissioned() {
     let mut view = cluster(2);
-    let leave = |disk| Change::Decommission { disk: DiskId(disk), how: Leaving::Empty };
+    let leave = |disk| Change::Decommission { disk: DiskId(disk), mode: Leaving::Empty };
     apply(&mut view, leave(1));
     apply(&mut view, leave(2));
     let leaving: Vec<bool> = view.nodes.values().map(|node| node.leaving.is_some()).collect();
@@ -262,35 +264,35 @@ fn change() -> impl Strategy<Value = Change> {
             Change::Register(info)
         }),
         1 => run().prop_map(|(disk, boot)| Change::Retire { disk, boot }),
-        1 => (disk(), how).prop_map(|(disk, how)| Change::Decommission { disk, how }),
+        1 => (disk(), how).prop_map(|(disk, how)| Change::Decommission { disk, mode: how }),
         1 => prop::collection::vec(run(), 0..4)
-            .prop_map(|nodes| Change::Fail { nodes, at: WallTime(1), rulings: vec![] }),
+            .prop_map(|nodes| Change::Fail { nodes, at: WallTime(1), changes: vec![] }),
         1 => prop::collection::vec(run(), 0..4).prop_map(|nodes| Change::Revive { nodes }),
         1 => (prop::collection::vec(run(), 0..4), any::<bool>())
-            .prop_map(|(nodes, is_full)| Change::Fill { nodes, is_full }),
+            .prop_map(|(nodes, is_full)| Change::SetDiskFull { nodes, is_full }),
         1 => (0_u32..4).prop_map(|level| Change::Raise { level }),
         2 => (topic(), 1_u32..9).prop_map(|(name, partitions)| {
             let config = TopicConfig { partitions, ..TopicConfig::default() };
-            Change::CreateTopic { name, config }
+            Change::create_topic(name, config)
         }),
         1 => topic().prop_map(|name| {
-            Change::DeleteTopic { name, first: PartitionId(0), asked: None }
+            Change::DeleteTopic { name, first: PartitionId(0), requester: None }
         }),
         1 => (subscription(), patterns).prop_map(|(id, topics)| {
             let from = StartFrom::Latest;
             let at = WallTime(1);
-            Change::Subscribe { id, topics, from, delivery: Delivery::default(), at }
+            Change::Subscribe { id, topics, from, delivery: Box::default(), at, group: None, creatable: None }
         }),
         1 => subscription().prop_map(|id| {
             let created = ChangeIndex(0);
-            Change::Unsubscribe { id, created, unused_since: None, asked: None }
+            Change::Unsubscribe { id, created, unused_since: None, requester: None }
         }),
-        1 => prop::collection::vec(disk(), 0..2).prop_map(|lost| Change::Succeed { lost }),
+        1 => prop::collection::vec(disk(), 0..2).prop_map(|lost| Change::ForceRecovery { lost }),
         1 => (topic(), 1_u64..9).prop_map(|(topic, first)| {
             let home = RemotePartition { cluster: ClusterId(1), partition: PartitionId(first) };
             let origin = Origin { home, epoch: Epoch(1 << 30), index: EntryIndex(5) };
             let partitions = [(PartitionId(first), Some(origin)), (PartitionId(first + 1), None)];
-            Change::Regain { topic, partitions: partitions.to_vec() }
+            Change::ReplaceLostPartitions { topic, partitions: partitions.to_vec() }
         }),
     ]
 }
@@ -304,8 +306,8 @@ proptest! {
         let mut other = View::default();
         let mut watch = PlacementChecker::default();
         let mut fingerprint = Fingerprint::default();
-        apply(&mut view, Change::Found { cluster: ClusterId(1) });
-        other.apply(view.version, &Change::Found { cluster: ClusterId(1) });
+        apply(&mut view, Change::Bootstrap { cluster: ClusterId(1) });
+        other.apply(view.version, &Change::Bootstrap { cluster: ClusterId(1) });
         for change in changes {
             let before = view.clone();
             // About half of the deletions target the current object. The rest are stale.

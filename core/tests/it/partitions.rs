@@ -32,11 +32,11 @@ fn register(view: &mut View, disk: u128, boot: u64) {
 /// Creates a cluster of nodes 1 to `nodes` with replication enabled and a one-partition topic.
 fn cluster(nodes: u128, replication: u32) -> View {
     let mut view = View::default();
-    apply(&mut view, Change::Found { cluster: ClusterId(7) });
+    apply(&mut view, Change::Bootstrap { cluster: ClusterId(7) });
     (1..=nodes).for_each(|disk| register(&mut view, disk, 1));
     apply(&mut view, Change::Raise { level: 2 });
     let config = TopicConfig { replication, ..TopicConfig::default() };
-    apply(&mut view, Change::CreateTopic { name: "t".parse().expect("valid name"), config });
+    apply(&mut view, Change::create_topic("t".parse().expect("valid name"), config));
     view
 }
 
@@ -64,19 +64,19 @@ fn empty_change(view: &View) -> PartitionChange {
     }
 }
 
-fn fail(view: &mut View, nodes: &[DiskId], rulings: Vec<PartitionChange>) {
+fn fail(view: &mut View, nodes: &[DiskId], changes: Vec<PartitionChange>) {
     let nodes = nodes.iter().map(|disk| (*disk, view.nodes[disk].boot)).collect();
-    apply(view, Change::Fail { nodes, at: WallTime(5), rulings });
+    apply(view, Change::Fail { nodes, at: WallTime(5), changes });
 }
 
 fn change_isr(view: &mut View, added: &[(DiskId, u64, IsrState)], removed: &[DiskId]) {
     let Partition { id, epoch, version, leader, .. } = partition_in(view);
-    let addition = |&(disk, boot, standing)| IsrAddition { disk, boot: Boot(boot), standing };
+    let addition = |&(disk, boot, state)| IsrAddition { disk, boot: Boot(boot), state };
     let added = added.iter().map(addition).collect();
     let removed = removed.to_vec();
-    let adjustments = vec![IsrChange { partition: id, epoch, version, added, removed }];
+    let changes = vec![IsrChange { partition: id, epoch, version, added, removed }];
     let by = (leader, view.nodes[&leader].boot);
-    apply(view, Change::Adjust { by, adjustments });
+    apply(view, Change::ChangeIsr { by, changes });
 }
 
 #[test]
@@ -96,10 +96,10 @@ fn topic_created_with_too_few_live_nodes_keeps_min_isr_and_is_frozen() {
     fail(&mut view, &[DiskId(2), DiskId(3)], Vec::new());
     apply(
         &mut view,
-        Change::CreateTopic {
-            name: "later".parse().expect("valid name"),
-            config: TopicConfig { replication: 3, ..TopicConfig::default() },
-        },
+        Change::create_topic(
+            "later".parse().expect("valid name"),
+            TopicConfig { replication: 3, ..TopicConfig::default() },
+        ),
     );
     let later = view.partitions.values().next_back().expect("topic exists");
     assert_eq!(later.leader, DiskId(1), "the live node leads");
@@ -109,10 +109,10 @@ fn topic_created_with_too_few_live_nodes_keeps_min_isr_and_is_frozen() {
 #[test]
 fn partitions_have_one_replica_below_the_replication_feature_level() {
     let mut view = View::default();
-    apply(&mut view, Change::Found { cluster: ClusterId(7) });
+    apply(&mut view, Change::Bootstrap { cluster: ClusterId(7) });
     (1..=3).for_each(|disk| register(&mut view, disk, 1));
     let name = "t".parse().expect("valid name");
-    apply(&mut view, Change::CreateTopic { name, config: TopicConfig::default() });
+    apply(&mut view, Change::create_topic(name, TopicConfig::default()));
     assert_eq!((partition_in(&view).replicas.len(), partition_in(&view).min_in_sync), (1, 1));
     apply(&mut view, Change::Raise { level: 2 });
     assert_eq!(partition_in(&view).min_in_sync, 1, "the minimum ISR is 1 for a single replica");
@@ -126,16 +126,16 @@ fn stale_partition_changes_are_ignored() {
     change_isr(&mut view, &[], &[second]);
     let before = partition_in(&view);
     assert_eq!((before.in_sync.len(), before.version), (2, 2));
-    apply(&mut view, Change::Rule { rulings: vec![stale] });
+    apply(&mut view, Change::ChangePartitions { changes: vec![stale] });
     assert_eq!(partition_in(&view), before);
     // A change from an earlier leader epoch is ignored, even with the current version.
     let version = before.version;
-    let added = vec![IsrAddition { disk: second, boot: Boot(1), standing: IsrState::Whole }];
+    let added = vec![IsrAddition { disk: second, boot: Boot(1), state: IsrState::Whole }];
     let old = IsrChange { partition: PARTITION, epoch: Epoch(0), version, added, removed: vec![] };
-    apply(&mut view, Change::Adjust { by: (leader, Boot(1)), adjustments: vec![old.clone()] });
+    apply(&mut view, Change::ChangeIsr { by: (leader, Boot(1)), changes: vec![old.clone()] });
     let foreign = IsrChange { epoch: before.epoch, ..old };
     for by in [(second, Boot(1)), (leader, Boot(2))] {
-        apply(&mut view, Change::Adjust { by, adjustments: vec![foreign.clone()] });
+        apply(&mut view, Change::ChangeIsr { by, changes: vec![foreign.clone()] });
     }
     assert_eq!(partition_in(&view), before, "only the leader's registered boot may change the ISR");
 }
@@ -154,10 +154,7 @@ fn isr_addition_needs_registered_boot_and_rejection_bumps_version() {
     change_isr(&mut view, &[], &[third]);
     assert_eq!(isr(&view).len(), 2, "the ISR does not shrink below its minimum of 2");
     change_isr(&mut view, &[(second, 2, IsrState::Tail)], &[third]);
-    assert_eq!(
-        partition_in(&view).member(second).map(|member| member.standing),
-        Some(IsrState::Tail)
-    );
+    assert_eq!(partition_in(&view).member(second).map(|member| member.state), Some(IsrState::Tail));
     change_isr(&mut view, &[(second, 2, IsrState::Whole)], &[]);
     change_isr(&mut view, &[(second, 2, IsrState::Tail)], &[]);
     assert_eq!(
@@ -173,8 +170,8 @@ fn failure_shrinks_isr_and_elects_leader_in_one_change() {
     let [first, second, third] = isr(&view)[..] else { panic!("expected 3 ISR members") };
     let leader = Some(second);
     let removed = vec![first];
-    let rulings = vec![PartitionChange { leader, removed, ..empty_change(&view) }];
-    fail(&mut view, &[first], rulings);
+    let changes = vec![PartitionChange { leader, removed, ..empty_change(&view) }];
+    fail(&mut view, &[first], changes);
     let partition = partition_in(&view);
     assert_eq!((partition.led_by(), partition.epoch), (Some(second), Epoch(2)));
     assert_eq!((isr(&view), partition.frozen), (vec![second, third], false));
@@ -208,8 +205,8 @@ fn frozen_partition_replaces_failed_member_in_one_change() {
     let [leader, second, third] = isr(&view)[..] else { panic!("expected 3 ISR members") };
     let fourth = *view.nodes.keys().find(|disk| !isr(&view).contains(disk)).expect("four nodes");
     change_isr(&mut view, &[], &[third]);
-    let rulings = vec![PartitionChange { placed: vec![fourth], ..empty_change(&view) }];
-    fail(&mut view, &[second], rulings);
+    let changes = vec![PartitionChange { placed: vec![fourth], ..empty_change(&view) }];
+    fail(&mut view, &[second], changes);
     assert!(partition_in(&view).frozen && view.partitions_held(fourth) == 1);
     change_isr(&mut view, &[(fourth, 1, IsrState::Tail)], &[second]);
     assert_eq!(isr(&view), [leader, fourth]);
@@ -224,12 +221,12 @@ fn frozen_partition_replaces_failed_member_in_one_change() {
     let mut filled = view.clone();
     let wrong = PartitionChange { filled: vec![leader], ..electing.clone() };
     let right = PartitionChange { filled: vec![fourth], ..electing };
-    apply(&mut filled, Change::Rule { rulings: vec![wrong] });
+    apply(&mut filled, Change::ChangePartitions { changes: vec![wrong] });
     assert_eq!(partition_in(&filled), before);
-    apply(&mut filled, Change::Rule { rulings: vec![right] });
+    apply(&mut filled, Change::ChangePartitions { changes: vec![right] });
     assert_eq!(partition_in(&filled).led_by(), Some(fourth));
-    let rulings = vec![PartitionChange { dropped: vec![second], ..empty_change(&view) }];
-    apply(&mut view, Change::Rule { rulings });
+    let changes = vec![PartitionChange { dropped: vec![second], ..empty_change(&view) }];
+    apply(&mut view, Change::ChangePartitions { changes });
     assert!(partition_in(&view).frozen && !partition_in(&view).replicas.contains(&second));
 }
 
@@ -238,21 +235,21 @@ fn lost_member_stays_in_isr_at_minimum_size() {
     let mut view = cluster(3, 3);
     let [first, second, third] = isr(&view)[..] else { panic!("expected 3 ISR members") };
     change_isr(&mut view, &[], &[third]);
-    let rulings =
+    let changes =
         vec![PartitionChange { lost: vec![first], leader: Some(second), ..empty_change(&view) }];
-    apply(&mut view, Change::Rule { rulings });
+    apply(&mut view, Change::ChangePartitions { changes });
     let partition = partition_in(&view);
     assert_eq!(partition.member(first).map(|member| member.is_electable()), Some(false));
     assert_eq!((partition.frozen, partition.led_by()), (true, Some(second)));
     // The leader epoch ends even if there is no successor.
-    let rulings = vec![PartitionChange { lost: vec![second], ..empty_change(&view) }];
-    apply(&mut view, Change::Rule { rulings });
+    let changes = vec![PartitionChange { lost: vec![second], ..empty_change(&view) }];
+    apply(&mut view, Change::ChangePartitions { changes });
     assert_eq!((partition_in(&view).led_by(), partition_in(&view).epoch), (None, Epoch(3)));
     let by = (second, Boot(1));
     let epoch = partition_in(&view).epoch;
     let version = partition_in(&view).version;
     let no_op = IsrChange { partition: PARTITION, epoch, version, added: vec![], removed: vec![] };
-    apply(&mut view, Change::Adjust { by, adjustments: vec![no_op] });
+    apply(&mut view, Change::ChangeIsr { by, changes: vec![no_op] });
     assert_eq!(partition_in(&view).version, version, "the partition has no leader");
 }
 
@@ -263,8 +260,8 @@ fn min_isr_follows_joins_and_decommissions_but_not_failures() {
     register(&mut view, 3, 1);
     assert_eq!(partition_in(&view).min_in_sync, 2, "the ISR already has two members");
     let [first, second] = isr(&view)[..] else { panic!("expected 2 ISR members") };
-    let rulings = vec![empty_change(&view)];
-    fail(&mut view, &[first, second, DiskId(3)], rulings);
+    let changes = vec![empty_change(&view)];
+    fail(&mut view, &[first, second, DiskId(3)], changes);
     assert_eq!((partition_in(&view).min_in_sync, partition_in(&view).frozen), (2, true));
     force_retire(&view, DiskId(3)).into_iter().for_each(|change| apply(&mut view, change));
     assert_eq!(partition_in(&view).min_in_sync, 1);
@@ -273,9 +270,9 @@ fn min_isr_follows_joins_and_decommissions_but_not_failures() {
     let left = partition_in(&view);
     assert_eq!((left.led_by(), left.in_sync.len(), left.epoch), (None, 2, Epoch(2)));
     register(&mut view, second.0, 2);
-    let rulings =
+    let changes =
         vec![PartitionChange { leader: Some(second), removed: vec![first], ..empty_change(&view) }];
-    apply(&mut view, Change::Rule { rulings });
+    apply(&mut view, Change::ChangePartitions { changes });
     assert_eq!((partition_in(&view).led_by(), isr(&view)), (Some(second), vec![second]));
 }
 
@@ -284,8 +281,8 @@ fn node_with_last_replica_is_not_retired_unless_data_is_given_up() {
     let mut view = cluster(3, 2);
     let [first, second] = isr(&view)[..] else { panic!("expected 2 ISR members") };
     // The retirement was proposed while the ISR had two members.
-    let rulings = vec![PartitionChange { removed: vec![second], ..empty_change(&view) }];
-    apply(&mut view, Change::Rule { rulings });
+    let changes = vec![PartitionChange { removed: vec![second], ..empty_change(&view) }];
+    apply(&mut view, Change::ChangePartitions { changes });
     let retire = |disk| Change::Retire { disk, boot: Boot(1) };
     let name = view.nodes[&first].name.clone();
     let by = Registration { level: REPLICATION_LEVEL, name, ..registration(DiskId(9), Boot(1)) };
@@ -296,7 +293,7 @@ fn node_with_last_replica_is_not_retired_unless_data_is_given_up() {
     };
     refused(&mut view);
     // Giving up does not apply to a node that is running or has come back.
-    let decommission = Change::Decommission { disk: first, how: Leaving::GivenUp };
+    let decommission = Change::Decommission { disk: first, mode: Leaving::GivenUp };
     apply(&mut view, decommission.clone());
     refused(&mut view);
     let mut dead = view.clone();
@@ -322,8 +319,8 @@ fn node_with_last_replica_is_not_retired_unless_data_is_given_up() {
 fn replacing_a_disk_keeps_min_isr() {
     let mut view = cluster(3, 3);
     let [first, second, third] = isr(&view)[..] else { panic!("expected 3 ISR members") };
-    let rulings = vec![PartitionChange { removed: vec![third], ..empty_change(&view) }];
-    apply(&mut view, Change::Rule { rulings });
+    let changes = vec![PartitionChange { removed: vec![third], ..empty_change(&view) }];
+    apply(&mut view, Change::ChangePartitions { changes });
     assert_eq!((partition_in(&view).min_in_sync, isr(&view)), (2, vec![first, second]));
     let name = view.nodes[&second].name.clone();
     let by = Registration { level: REPLICATION_LEVEL, name, ..registration(DiskId(9), Boot(1)) };
@@ -337,15 +334,15 @@ fn replacing_a_disk_keeps_min_isr() {
     assert!(view.retired.contains_key(&second) && view.nodes.contains_key(&DiskId(9)));
     // One of two ISR members is lost. The other is below the minimum ISR, so the partition freezes.
     let left = partition_in(&view);
-    let standing = left.member(second).map(|member| member.standing);
-    assert_eq!((left.min_in_sync, left.frozen, standing), (2, true, Some(IsrState::Lost)));
+    let state = left.member(second).map(|member| member.state);
+    assert_eq!((left.min_in_sync, left.frozen, state), (2, true, Some(IsrState::Lost)));
 }
 
 #[test]
 fn replacing_a_decommissioning_disk_is_one_partition_change() {
     let mut view = cluster(3, 3);
     let disk = isr(&view)[1];
-    apply(&mut view, Change::Decommission { disk, how: Leaving::AtOnce });
+    apply(&mut view, Change::Decommission { disk, mode: Leaving::AtOnce });
     let before = partition_in(&view);
     let name = view.nodes[&disk].name.clone();
     let by = Registration { level: REPLICATION_LEVEL, name, ..registration(DiskId(9), Boot(1)) };
@@ -369,16 +366,16 @@ fn change() -> impl Strategy<Value = Change> {
     let disk = || (1_u128..6).prop_map(DiskId);
     let disks = move || prop::collection::vec(disk(), 0..3);
     let run = move || (disk(), (1_u64..4).prop_map(Boot));
-    let standing = prop::sample::select(vec![
+    let state = prop::sample::select(vec![
         IsrState::Whole,
         IsrState::Tail,
         IsrState::Lost,
         IsrState::Unsure,
     ]);
     let addition =
-        (run(), standing).prop_map(|((disk, boot), standing)| IsrAddition { disk, boot, standing });
-    let ruling = (prop::option::of(disk()), disks(), disks(), disks(), disks(), disks());
-    let rulings = ruling.prop_map(|(leader, filled, removed, lost, placed, dropped)| {
+        (run(), state).prop_map(|((disk, boot), state)| IsrAddition { disk, boot, state });
+    let update = (prop::option::of(disk()), disks(), disks(), disks(), disks(), disks());
+    let changes = update.prop_map(|(leader, filled, removed, lost, placed, dropped)| {
         let partition = PARTITION;
         let epoch = Epoch(0);
         let version = 0;
@@ -395,7 +392,7 @@ fn change() -> impl Strategy<Value = Change> {
         }]
     });
     let adjustment = (prop::collection::vec(addition, 0..3), disks());
-    let adjustments = adjustment.prop_map(|(added, removed)| {
+    let changes = adjustment.prop_map(|(added, removed)| {
         let partition = PARTITION;
         let epoch = Epoch(0);
         let version = 0;
@@ -407,18 +404,18 @@ fn change() -> impl Strategy<Value = Change> {
             Change::Register(Registration { level: 2, ..registration(disk, boot) })
         }),
         1 => run().prop_map(|(disk, boot)| Change::Retire { disk, boot }),
-        1 => run().prop_map(|(disk, _)| Change::Decommission { disk, how: Leaving::GivenUp }),
+        1 => run().prop_map(|(disk, _)| Change::Decommission { disk, mode: Leaving::GivenUp }),
         1 => (run(), run()).prop_map(|((disk, boot), (by, next))| {
             // A new disk registers under the name of an existing node.
             let name = registration(disk, boot).name;
             Change::Replace { disk, boot, by: Registration { name, ..registration(by, next) } }
         }),
-        2 => (boots(), rulings.clone())
-            .prop_map(|(nodes, rulings)| Change::Fail { nodes, at: WallTime(1), rulings }),
+        2 => (boots(), changes.clone())
+            .prop_map(|(nodes, changes)| Change::Fail { nodes, at: WallTime(1), changes }),
         1 => boots().prop_map(|nodes| Change::Revive { nodes }),
-        3 => rulings.prop_map(|rulings| Change::Rule { rulings }),
-        4 => adjustments.prop_map(|adjustments| {
-            Change::Adjust { by: (DiskId(0), Boot(0)), adjustments }
+        3 => changes.prop_map(|changes| Change::ChangePartitions { changes }),
+        4 => changes.prop_map(|changes| {
+            Change::ChangeIsr { by: (DiskId(0), Boot(0)), changes }
         }),
     ]
 }
@@ -427,12 +424,12 @@ fn change() -> impl Strategy<Value = Change> {
 fn make_current(view: &View, change: &mut Change) {
     let Partition { epoch, version, leader, .. } = partition_in(view);
     match change {
-        Change::Fail { rulings, .. } | Change::Rule { rulings } => {
-            rulings.iter_mut().for_each(|one| (one.epoch, one.version) = (epoch, version));
+        Change::Fail { changes, .. } | Change::ChangePartitions { changes } => {
+            changes.iter_mut().for_each(|one| (one.epoch, one.version) = (epoch, version));
         }
-        Change::Adjust { by, adjustments } => {
+        Change::ChangeIsr { by, changes } => {
             *by = (leader, view.nodes.get(&leader).map_or(Boot(0), |node| node.boot));
-            adjustments.iter_mut().for_each(|one| (one.epoch, one.version) = (epoch, version));
+            changes.iter_mut().for_each(|one| (one.epoch, one.version) = (epoch, version));
         }
         _ => {}
     }
@@ -454,7 +451,7 @@ proptest! {
         // Giving up a node takes three changes, which would rarely be generated in sequence.
         let first = view.clone();
         let steps = |change| match change {
-            Change::Decommission { disk, how: Leaving::GivenUp } if disk.0 <= nodes => {
+            Change::Decommission { disk, mode: Leaving::GivenUp } if disk.0 <= nodes => {
                 force_retire(&first, disk).to_vec()
             }
             change => vec![change],
@@ -476,7 +473,7 @@ proptest! {
                 prop_assert!(after.in_sync.iter().filter(live).any(IsrMember::is_electable));
             }
             let grown = after.members().any(|disk| before.member(disk).is_none());
-            let by_leader = matches!(change, Change::Adjust { .. });
+            let by_leader = matches!(change, Change::ChangeIsr { .. });
             prop_assert!(!grown || by_leader);
             let is_failure = matches!(change, Change::Fail { .. } | Change::Revive { .. });
             prop_assert!(!is_failure || after.min_in_sync >= before.min_in_sync);
@@ -491,8 +488,8 @@ fn backfilling_member_keeps_state_after_crash_with_replicated_durability() {
     let fourth =
         (1..=4).map(DiskId).find(|disk| !isr(&view).contains(disk)).expect("one spare node");
     change_isr(&mut view, &[], &[third]);
-    let rulings = vec![PartitionChange { placed: vec![fourth], ..empty_change(&view) }];
-    apply(&mut view, Change::Rule { rulings });
+    let changes = vec![PartitionChange { placed: vec![fourth], ..empty_change(&view) }];
+    apply(&mut view, Change::ChangePartitions { changes });
     fail(&mut view, &[second], Vec::new());
     change_isr(&mut view, &[(fourth, 1, IsrState::Tail)], &[second]);
     let patch = ConfigPatch { durability: Some(Durability::Replicated), ..ConfigPatch::default() };
@@ -501,6 +498,6 @@ fn backfilling_member_keeps_state_after_crash_with_replicated_durability() {
     let again = registration(fourth, Boot(2));
     apply(&mut view, Change::Register(Registration { level: 2, clean: false, ..again }));
     let partition = partition_in(&view);
-    assert_eq!(partition.member(fourth).map(|member| member.standing), Some(IsrState::Tail));
+    assert_eq!(partition.member(fourth).map(|member| member.state), Some(IsrState::Tail));
     assert!(partition.early && !partition.frozen, "{partition:?}");
 }

@@ -75,15 +75,15 @@ impl ReplicaCluster {
             update.removed.push(disk);
         }
         let fail =
-            Change::Fail { nodes: vec![(disk, boot)], at: WallTime(1), rulings: vec![update] };
+            Change::Fail { nodes: vec![(disk, boot)], at: WallTime(1), changes: vec![update] };
         self.commit(&fail);
     }
 
     /// Elects an arbitrary eligible leader, without any failure.
     fn elect(&mut self, choice: u16) {
-        let rulings =
+        let changes =
             vec![PartitionChange { leader: self.pick_leader(choice, &[]), ..self.empty_change() }];
-        self.commit(&Change::Rule { rulings });
+        self.commit(&Change::ChangePartitions { changes });
     }
 
     /// Assigns a replica to the node, removes the node from the ISR, or drops its replica.
@@ -101,7 +101,7 @@ impl ReplicaCluster {
                 update.leader = self.pick_leader(choice, &[disk]);
             }
         }
-        self.commit(&Change::Rule { rulings: vec![update] });
+        self.commit(&Change::ChangePartitions { changes: vec![update] });
     }
 
     fn step(&mut self, (kind, a, b): Step) {
@@ -325,8 +325,8 @@ fn response_from_an_earlier_epoch_is_ignored() {
     // is slow.
     for leader in [second, first] {
         let leader = Some(cluster.nodes[leader].disk);
-        cluster.commit(&Change::Rule {
-            rulings: vec![PartitionChange { leader, ..cluster.empty_change() }],
+        cluster.commit(&Change::ChangePartitions {
+            changes: vec![PartitionChange { leader, ..cluster.empty_change() }],
         });
         (0..3).for_each(|at| cluster.update_view(at));
         (0..5).for_each(|_| cluster.flush());
@@ -364,7 +364,7 @@ fn isr_with_lost_members_accepts_replacements() {
         cluster.crash(at, 0);
         force_retire(&cluster.view, disk).iter().for_each(|change| cluster.commit(change));
     }
-    assert!(cluster.partition().in_sync.iter().any(|one| one.standing == IsrState::Lost));
+    assert!(cluster.partition().in_sync.iter().any(|one| one.state == IsrState::Lost));
     cluster.restart(leader);
     cluster.advance(Duration::from_secs(6));
     let after = cluster.partition();
@@ -393,13 +393,13 @@ fn response_from_dropped_replica_does_not_apply_to_its_successor() {
     assert!(!delayed.is_empty(), "the replica has responded");
     for (placed, dropped) in [(vec![], vec![third]), (vec![third], vec![])] {
         let removed = cluster.partition().member(third).map(|member| member.disk);
-        let rulings = vec![PartitionChange {
+        let changes = vec![PartitionChange {
             removed: removed.into_iter().collect(),
             placed,
             dropped,
             ..cluster.empty_change()
         }];
-        cluster.commit(&Change::Rule { rulings });
+        cluster.commit(&Change::ChangePartitions { changes });
         cluster.update_view(at);
     }
     cluster.packets.clear();
@@ -412,8 +412,8 @@ fn response_from_dropped_replica_does_not_apply_to_its_successor() {
         cluster.advance_node(first, Duration::from_millis(300));
     }
     let proposed = |change: &Change| match change {
-        Change::Adjust { adjustments, .. } => {
-            adjustments.iter().any(|one| one.added.iter().any(|added| added.disk == third))
+        Change::ChangeIsr { changes, .. } => {
+            changes.iter().any(|one| one.added.iter().any(|added| added.disk == third))
         }
         _ => false,
     };

@@ -58,7 +58,7 @@ fn apply(view: &mut View, change: &Change) {
 
 fn view_with(config: TopicConfig, routing: Routing) -> View {
     let mut view = View::default();
-    apply(&mut view, &Change::Found { cluster: ClusterId(1) });
+    apply(&mut view, &Change::Bootstrap { cluster: ClusterId(1) });
     apply(&mut view, &Change::Register(registration(DiskId(1), Boot(1))));
     apply(&mut view, &Change::Raise { level: GROUPS_LEVEL });
     apply(&mut view, &View::creation(topic(), config, routing));
@@ -170,7 +170,10 @@ fn replaced_donor_starts_its_move_again() {
     let old = view.transfer_from(&topic(), 0).expect("a move is pending");
     apply(&mut view, &Change::Register(registration(DiskId(2), Boot(1))));
     force_retire(&view, DiskId(1)).iter().for_each(|change| apply(&mut view, change));
-    apply(&mut view, &Change::Regain { topic: topic(), partitions: vec![(old.donor, None)] });
+    apply(
+        &mut view,
+        &Change::ReplaceLostPartitions { topic: topic(), partitions: vec![(old.donor, None)] },
+    );
     apply(&mut view, &Change::SwitchRange(old.clone()));
     let new = view.transfer_from(&topic(), 0).expect("the move is still pending");
     assert!(new.pending == old.pending && new.donor != old.donor);
@@ -217,7 +220,7 @@ fn new_topics_get_modulo_routing_from_level_11_and_stored_ones_keep_theirs() {
     let updates = vec![WriteMode::Mirror(1).to_update(&name("copy"))];
     let change = CatalogChange { updates, topics };
     let basis = view.catalog_revision();
-    apply(&mut view, &Change::Catalog { basis, change, asked: None });
+    apply(&mut view, &Change::Catalog { basis, change, requester: None });
     assert_eq!(view.routing(&name("output")), Routing::Modulo);
     assert_eq!(view.write_mode(&name("copy")), WriteMode::Mirror(1));
     assert_eq!(view.routing(&name("copy")), Routing::Range);

@@ -34,7 +34,7 @@ fn apply(view: &mut View, change: Change) {
 
 fn cluster(level: u32) -> View {
     let mut view = View::default();
-    apply(&mut view, Change::Found { cluster: ClusterId(1) });
+    apply(&mut view, Change::Bootstrap { cluster: ClusterId(1) });
     apply(&mut view, Change::Register(registration(DiskId(1), Boot(1))));
     apply(&mut view, Change::Raise { level });
     view
@@ -77,7 +77,18 @@ fn lifetime(view: &View, consumer: &str) -> Option<Duration> {
 fn subscribe(view: &mut View, consumer: &str, delivery: Delivery) {
     let topics = vec![name("stream").into()];
     let from = StartFrom::Earliest;
-    apply(view, Change::Subscribe { id: id(consumer), topics, from, delivery, at: NOW });
+    apply(
+        view,
+        Change::Subscribe {
+            id: id(consumer),
+            topics,
+            from,
+            delivery: Box::new(delivery),
+            at: NOW,
+            group: None,
+            creatable: None,
+        },
+    );
 }
 
 /// Returns metadata with each kind of topic and consumer, as release 0.3.0 stored them.
@@ -107,13 +118,14 @@ fn old_cluster() -> View {
     let key = Some(Condition::Mqtt("a/#".parse().expect("a valid filter")));
     let filter = Filter { key, headers: Vec::new() };
     subscribe(&mut view, "mqtt", Delivery { filter, ..old.clone() });
-    let group = Change::CreateGroup {
+    let group = Change::Subscribe {
         id: id("group"),
         topics: vec![name("stream").into()],
         from: StartFrom::Earliest,
-        delivery: old,
-        config: GroupConfig::default(),
+        delivery: Box::new(old),
         at: NOW,
+        group: Some(GroupConfig::default()),
+        creatable: None,
     };
     apply(&mut view, group);
     apply(&mut view, Change::ExtendGroup { id: id("kafka"), topics: Vec::new(), at: NOW });
@@ -172,7 +184,7 @@ fn source_lifts_the_default_retention_of_an_existing_topic() {
     let topics = vec![(name("stream"), table.clone()), (name("monthly"), table)];
     let change = CatalogChange { updates: Vec::new(), topics };
     let basis = view.catalog_revision();
-    apply(&mut view, Change::Catalog { basis, change, asked: None });
+    apply(&mut view, Change::Catalog { basis, change, requester: None });
     assert_eq!(["stream", "monthly"].map(|it| retention(&view, it)), [None, MONTH]);
     assert!(!view.topics[&name("monthly")].config.compaction);
 }

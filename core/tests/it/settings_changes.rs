@@ -149,7 +149,7 @@ fn min_in_sync_never_exceeds_replication() {
 fn view_after(changes: impl IntoIterator<Item = Change>) -> View {
     let mut view = View::default();
     let node = Change::Register(registration(DiskId(1), Boot(1)));
-    let first = [Change::Found { cluster: ClusterId(1) }, node, Change::Raise { level: 2 }];
+    let first = [Change::Bootstrap { cluster: ClusterId(1) }, node, Change::Raise { level: 2 }];
     first.into_iter().chain(changes).for_each(|change| view.apply(view.version.next(), &change));
     view
 }
@@ -165,9 +165,8 @@ fn existing_log_with_min_in_sync_above_replication_replays_unchanged() {
 #[test]
 fn prefix_search_finds_every_topic_matching_a_pattern() {
     let names = ["a", "a-b.c", "a.b", "a.b.c", "a.c", "ab.c", "b.b", "_dead.a"];
-    let create = |name: &str| Change::CreateTopic {
-        name: name.parse().expect("valid name"),
-        config: TopicConfig::default(),
+    let create = |name: &str| {
+        Change::create_topic(name.parse().expect("valid name"), TopicConfig::default())
     };
     let view = view_after(names.map(create));
     for text in [">", "*", "a", "z", "a.*", "a.>", "*.b", "a.*.c", "a.b.>", "_dead.>"] {

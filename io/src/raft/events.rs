@@ -129,32 +129,27 @@ pub fn pending(step: &MetadataWrite) -> Option<(raft_model::LogId, PendingEffect
     let EntryPayload::Normal(Command(change)) = &entry.payload else { return None };
     let mut excluded = Vec::new();
     let mut exclude = |id, disks: &[DiskId]| excluded.extend(disks.iter().map(|disk| (id, *disk)));
-    if let Change::Fail { rulings, .. } | Change::Rule { rulings } = change {
-        for ruling in rulings {
-            exclude(ruling.partition, &ruling.removed);
-            exclude(ruling.partition, &ruling.lost);
+    if let Change::Fail { changes, .. } | Change::ChangePartitions { changes } = change {
+        for update in changes {
+            exclude(update.partition, &update.removed);
+            exclude(update.partition, &update.lost);
         }
     }
-    if let Change::Adjust { adjustments, .. } = change {
-        adjustments.iter().for_each(|one| exclude(one.partition, &one.removed));
+    if let Change::ChangeIsr { changes, .. } = change {
+        changes.iter().for_each(|one| exclude(one.partition, &one.removed));
     }
     let creates = matches!(
         change,
         Change::CreateTopic { .. }
             | Change::Catalog { .. }
-            | Change::CreateTopicWithSettings { .. }
             | Change::RestoreCluster(_)
             | Change::RestoreTopic { .. }
-            | Change::RestoreTopicWithSettings { .. }
             | Change::Resize { .. }
-            | Change::Regain { .. }
+            | Change::ReplaceLostPartitions { .. }
             | Change::ConfigureTopic { .. }
             | Change::Subscribe { .. }
-            | Change::CreateGroup { .. }
             | Change::ExtendGroup { .. }
             | Change::ConfigureGroup { .. }
-            | Change::SubscribeCreating { .. }
-            | Change::ConfigureGroupCreating { .. }
             | Change::Mirrored(_)
     );
     Some((of_log(entry.log_id), PendingEffects { excluded, creates }))

@@ -189,7 +189,7 @@ fn recovery_writes(
     let group = group.expect("the only voter is among the members");
     let mut writes = vec![entry(EntryPayload::Membership(group))];
     let lost = view.nodes.keys().copied().filter(|disk| !survivors.contains(disk)).collect();
-    writes.push(entry(EntryPayload::Normal(Command(Change::Succeed { lost }))));
+    writes.push(entry(EntryPayload::Normal(Command(Change::ForceRecovery { lost }))));
     writes.push(write_cell(Cell::Vote, &Vote::new(term, me)));
     writes
 }

@@ -208,7 +208,7 @@ impl Phase {
             report(Self::InSync);
             let is_tail = |disk| {
                 let tail = |of: &Partition| {
-                    of.member(disk).is_some_and(|member| member.standing == IsrState::Tail)
+                    of.member(disk).is_some_and(|member| member.state == IsrState::Tail)
                 };
                 tail(new) && !tail(old)
             };

@@ -283,7 +283,7 @@ pub(crate) fn view_changes(before: &View, after: &View) -> Vec<ViewChange> {
             format!("led by machine {} in epoch {}", name(disk), new.epoch)
         });
         let members = new.in_sync.iter();
-        let members = members.map(|one| format!("{} {:?}", name(one.disk), one.standing));
+        let members = members.map(|one| format!("{} {:?}", name(one.disk), one.state));
         let members = members.collect::<Vec<_>>().join(", ");
         let frozen = if new.frozen { ", frozen" } else { "" };
         let topic = &new.topic;

@@ -21,7 +21,7 @@ pub(super) fn violations_of<T>(history: impl FnOnce(&Findings) -> T) -> Vec<&'st
 /// Returns the view of a cluster that was bootstrapped by the change at `index`.
 pub(super) fn bootstrapped_view(index: u64, cluster: u128) -> View {
     let mut view = View::default();
-    view.apply(ChangeIndex(index), &Change::Found { cluster: ClusterId(cluster) });
+    view.apply(ChangeIndex(index), &Change::Bootstrap { cluster: ClusterId(cluster) });
     view
 }
 

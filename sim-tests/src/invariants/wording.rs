@@ -54,7 +54,7 @@ pub(crate) fn delivery(token: AckToken) -> String {
 /// Returns "replicas on a and b, with a (whole) in the ISR".
 pub(crate) fn replicas(partition: &Partition) -> String {
     let members = partition.in_sync.iter();
-    let members = members.map(|one| format!("{} ({})", one.disk, in_words(&one.standing)));
+    let members = members.map(|one| format!("{} ({})", one.disk, in_words(&one.state)));
     format!("replicas on {}, with {} in the ISR", list(&partition.replicas), list(members))
 }
 

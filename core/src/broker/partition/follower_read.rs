@@ -74,7 +74,7 @@ impl Partition {
 
     fn is_readable_follower(&self) -> bool {
         let member = self.view.member(self.replication.me().0);
-        member.is_some_and(|member| member.standing == IsrState::Whole)
+        member.is_some_and(|member| member.state == IsrState::Whole)
             && self.replication.is_reconciled_follower()
             && !self.replica.is_filling()
             && self.replica.corruption().is_none()

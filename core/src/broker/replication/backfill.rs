@@ -258,7 +258,7 @@ impl Replication {
         let Some(least) = self.thresholds.older_rate else { return };
         let me = self.me;
         let incomplete = ctx.view.held_by(me).filter(|partition| {
-            partition.member(me).is_none_or(|member| member.standing != IsrState::Whole)
+            partition.member(me).is_none_or(|member| member.state != IsrState::Whole)
         });
         let ids = incomplete.map(|partition| partition.id).chain([self.id]);
         let rate = ctx.images.rate_share.rate(least, ids, ctx.now);

@@ -260,7 +260,7 @@ impl Replication {
     fn is_in_isr(&self, ctx: &ReplicationContext<'_>) -> bool {
         let known = ctx.view.partitions.get(&self.id);
         let member = known.and_then(|partition| partition.member(self.me));
-        member.is_some_and(|member| member.standing != IsrState::Lost)
+        member.is_some_and(|member| member.state != IsrState::Lost)
     }
 
     /// Whether an unclean election has given up entries that this log may have (rule P4h).

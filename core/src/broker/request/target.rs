@@ -134,7 +134,7 @@ mod tests {
         let mut view = single_node_view();
         for &(name, partitions) in topics {
             let config = TopicConfig { partitions, ..TopicConfig::default() };
-            let change = Change::CreateTopic { name: name.parse().expect("a valid name"), config };
+            let change = Change::create_topic(name.parse().expect("a valid name"), config);
             view.apply(view.version.next(), &change);
         }
         view

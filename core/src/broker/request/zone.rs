@@ -28,7 +28,7 @@ pub fn follower_in_zone(view: &View, of: &Partition, zone: &str, me: DiskId) -> 
     if zone.is_empty() || of.led_by().is_some_and(is_in_zone) {
         return None;
     }
-    let complete = of.in_sync.iter().filter(|member| member.standing == IsrState::Whole);
+    let complete = of.in_sync.iter().filter(|member| member.state == IsrState::Whole);
     let live = complete.filter(|member| view.is_live(member)).map(|member| member.disk);
     live.filter(|disk| *disk != of.leader && is_in_zone(*disk)).min_by_key(|disk| *disk != me)
 }

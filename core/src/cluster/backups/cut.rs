@@ -127,10 +127,7 @@ mod tests {
 
     fn create(view: &mut View, name: &str) {
         let name = name.parse().expect("a name");
-        view.apply(
-            view.version.next(),
-            &Change::CreateTopic { name, config: TopicConfig::default() },
-        );
+        view.apply(view.version.next(), &Change::create_topic(name, TopicConfig::default()));
     }
 
     fn hold(cut: &mut Cut, view: &View) -> Vec<String> {

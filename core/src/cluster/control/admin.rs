@@ -147,12 +147,18 @@ impl Control {
             ControlRequest::RestoreCluster(restore) => {
                 self.propose_change(id, Change::RestoreCluster(restore), since, effects)
             }
-            ControlRequest::Regain { topic, partitions } => {
-                self.propose_change(id, Change::Regain { topic, partitions }, since, effects)
-            }
-            ControlRequest::Archive { store, instead_of } => {
-                self.propose_change(id, Change::Archive { store, instead_of }, since, effects)
-            }
+            ControlRequest::Regain { topic, partitions } => self.propose_change(
+                id,
+                Change::ReplaceLostPartitions { topic, partitions },
+                since,
+                effects,
+            ),
+            ControlRequest::Archive { store, instead_of } => self.propose_change(
+                id,
+                Change::SetObjectStore { store, instead_of },
+                since,
+                effects,
+            ),
             ControlRequest::Set(updates) => {
                 let valid = self.view.validate_settings(&updates).map_err(Refused::Settings);
                 let change = valid.map(|()| fence(Change::Set { updates }));
@@ -168,7 +174,8 @@ impl Control {
             ControlRequest::Farewell => return self.start_shutdown(id, now, effects),
             ControlRequest::Status => return self.reply_with_status(id, now, effects),
             ControlRequest::Decommission { disk, how } => {
-                let change = self.view.nodes.get(&disk).map(|_| Change::Decommission { disk, how });
+                let change =
+                    self.view.nodes.get(&disk).map(|_| Change::Decommission { disk, mode: how });
                 self.propose_valid(id, change.ok_or(Refused::NoNode(disk)), since, effects)
             }
             ControlRequest::DeleteTopic { name } => {
@@ -238,7 +245,7 @@ impl Control {
     ) -> Result<Change, Refused> {
         self.check_topics(change.topics.iter().map(|(name, _)| name.clone()))?;
         self.view.with_catalog_change(basis, &change)?;
-        Ok(Change::Catalog { basis, change, asked: self.requester(id) })
+        Ok(Change::Catalog { basis, change, requester: self.requester(id) })
     }
 
     /// Hands a traffic report to this node's controller. It is never rejected.
@@ -337,10 +344,7 @@ impl Control {
         }
         self.check_restore(&topic)?;
         let at = self.clock.at(now);
-        Ok(match settings.is_empty() {
-            true => Change::RestoreTopic { topic, at },
-            false => Change::RestoreTopicWithSettings { topic, settings, at },
-        })
+        Ok(Change::RestoreTopic { topic, settings, at })
     }
 
     /// Proposes the change of a valid request, or returns the reason why the request is invalid.
@@ -388,16 +392,15 @@ impl Control {
             Change::DeleteTopic { .. }
                 | Change::Unsubscribe { .. }
                 | Change::Decommission { .. }
-                | Change::Archive { .. }
+                | Change::SetObjectStore { .. }
                 | Change::Access(_)
         ) || matches!(&change, Change::Catalog { change, .. } if change.is_empty())
             || matches!(&change,
                 Change::ConfigureTopic { name, .. } if self.view.topics.contains_key(name));
         // The reserve takes everything else, except topics that could accept no message.
         let adds_topic = matches!(&change,
-            Change::CreateTopic { name, .. }
-            | Change::CreateTopicWithSettings { name, .. }
-            | Change::ConfigureTopic { name, .. } if !name.is_of_coordinator());
+            Change::CreateTopic { name, .. } | Change::ConfigureTopic { name, .. }
+                if !name.is_of_coordinator());
         if self.space == DiskSpace::Full
             && !is_urgent
             && (adds_topic || !self.has_room_for_consumers())
@@ -449,7 +452,7 @@ impl Control {
         {
             return ControlResponse::Refused(Refused::Changed(id.to_string()));
         }
-        if let Change::Regain { topic, partitions } = change
+        if let Change::ReplaceLostPartitions { topic, partitions } = change
             && partitions.iter().any(|(id, _)| self.view.heir(*id).is_none())
         {
             return ControlResponse::Refused(Refused::Changed(topic.to_string()));
@@ -459,16 +462,14 @@ impl Control {
         {
             return ControlResponse::Refused(refused);
         }
-        if let Change::ConfigureGroup { id, config, .. }
-        | Change::ConfigureGroupCreating { id, config, .. } = change
+        if let Change::ConfigureGroup { id, config, .. } = change
             && self.view.group(id).is_some_and(|stored| stored != *config)
             && let Err(error) = self.view.validate_group(config)
         {
             return ControlResponse::Refused(Refused::Settings(error));
         }
         if let Change::UpdateSubscription { id, created, .. }
-        | Change::ConfigureGroup { id, created, .. }
-        | Change::ConfigureGroupCreating { id, created, .. } = change
+        | Change::ConfigureGroup { id, created, .. } = change
         {
             return match self.view.subscriptions.get(id) {
                 Some(existing) if existing.created == *created => ControlResponse::Done,
@@ -476,7 +477,7 @@ impl Control {
                 None => ControlResponse::Refused(Refused::NoSubscription(id.clone())),
             };
         }
-        if let Some(topic) = change.restored_topic()
+        if let Change::RestoreTopic { topic, .. } = change
             && topic.origins.iter().any(Option::is_some)
             && let Some(refused) = self.restore_conflict(topic)
         {

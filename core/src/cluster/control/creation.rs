@@ -115,8 +115,6 @@ impl Control {
         for waiting in self.pending_changes.values() {
             if let Change::ConfigureTopic { name, .. }
             | Change::CreateTopic { name, .. }
-            | Change::CreateTopicWithSettings { name, .. }
-            | Change::RestoreTopicWithSettings { topic: RestoredTopic { name, .. }, .. }
             | Change::RestoreTopic { topic: RestoredTopic { name, .. }, .. } = &waiting.change
                 && is_new(name)
             {
@@ -140,7 +138,7 @@ impl Control {
             return Ok(());
         }
         for waiting in self.pending_changes.values() {
-            if let Some(topic) = waiting.change.restored_topic() {
+            if let Change::RestoreTopic { topic, .. } = &waiting.change {
                 new.extend(topic.subscribers.iter().map(|one| &one.id).filter(is_new));
             }
         }

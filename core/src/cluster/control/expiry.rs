@@ -95,7 +95,7 @@ impl Control {
         }
         for part in used.chunks(Limit::ExpiryUses.get(USES_PER_CHANGE_MAX)) {
             let subscriptions = part.to_vec();
-            effects.push(ControlEffect::Propose(Change::Used { subscriptions, at }));
+            effects.push(ControlEffect::Propose(Change::RecordUse { subscriptions, at }));
         }
         for (id, since) in expired {
             effects.extend(

@@ -224,9 +224,7 @@ impl Control {
             self.committed_starts.remove_deleted(name, &self.view, &view);
         }
         self.set_view(view, now, effects);
-        if let Change::CreateTopic { name, .. } | Change::CreateTopicWithSettings { name, .. } =
-            change
-        {
+        if let Change::CreateTopic { name, .. } = change {
             self.creating.remove(name);
         }
         if let Change::Unsubscribe { id, .. } = change
@@ -235,9 +233,7 @@ impl Control {
             self.committed_starts.remove(id);
             self.last_used.remove(id);
         }
-        if let Change::ConfigureGroup { id, .. } | Change::ConfigureGroupCreating { id, .. } =
-            change
-        {
+        if let Change::ConfigureGroup { id, .. } = change {
             self.committed_starts.retain_consumed(id, &self.view);
         }
         if let Change::Mirrored(mirrored) = change

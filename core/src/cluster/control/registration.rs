@@ -105,7 +105,7 @@ impl Control {
         self.joining.attempt_at = now.since_start + JOIN_INTERVAL;
         let Some(cluster) = self.view.cluster else {
             if let Some(cluster) = self.bootstrap_cluster {
-                effects.push(ControlEffect::Decide(Change::Found { cluster }));
+                effects.push(ControlEffect::Decide(Change::Bootstrap { cluster }));
                 effects.push(ControlEffect::Decide(Change::Register(self.registration.clone())));
             }
             return;

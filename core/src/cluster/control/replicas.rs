@@ -103,7 +103,7 @@ impl Control {
             return;
         }
         let by = (self.registration.disk, self.registration.boot);
-        effects.push(ControlEffect::Propose(Change::Adjust { by, adjustments: isr_changes }));
+        effects.push(ControlEffect::Propose(Change::ChangeIsr { by, changes: isr_changes }));
     }
 
     /// Requeues the ISR changes that the previous Raft leader may have lost, except for partitions

@@ -31,9 +31,11 @@ impl Control {
         let done = |()| ControlResponse::Done;
         let outcome = if let Change::Resize { name, resize, .. } = change {
             self.resize_outcome(name, *resize)
-        } else if let Change::CreateTopic { name, .. } = change {
+        } else if let Change::CreateTopic { name, settings, .. } = change
+            && settings.is_empty()
+        {
             self.check_routing(name, Routing::Range).map(done)
-        } else if let Change::CreateTopicWithSettings { name, settings, .. } = change
+        } else if let Change::CreateTopic { name, settings, .. } = change
             && settings.iter().any(|(_, value)| *value == SettingValue::Layout(Layout::Modulo))
         {
             self.check_routing(name, Routing::Modulo).map(done)

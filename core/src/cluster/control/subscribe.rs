@@ -138,16 +138,14 @@ impl Control {
             if is_planted("named-subscription-expires") {
                 default.expires = EXPIRES_TEMPORARY;
             }
-            let delivery = requested.delivery.over(&default);
+            let delivery = Box::new(requested.delivery.over(&default));
             let at = self.clock.at(now);
             let id = requested.subscription.clone();
             let topics = requested.topics.clone();
             self.create_dead_letter_topics(&topics, creatable.as_deref(), effects);
-            let change = match requested.group.clone() {
-                Some(config) => Change::CreateGroup { id, topics, from, delivery, config, at },
-                None => Change::Subscribe { id, topics, from, delivery, at },
-            };
-            let change = change.creating_only(creatable).fenced_by(requested.mirror);
+            let group = requested.group.clone();
+            let change = Change::Subscribe { id, topics, from, delivery, at, group, creatable };
+            let change = change.fenced_by(requested.mirror);
             effects.push(ControlEffect::Propose(change));
         }
         self.deadlines.insert((requested.deadline, id));

@@ -356,7 +356,7 @@ impl Controller {
                 self.mark_pending(Decision::DiskFull(disk, boot, is_full), now)
             });
             if !nodes.is_empty() {
-                effects.push(ControlEffect::Decide(Change::Fill { nodes, is_full }));
+                effects.push(ControlEffect::Decide(Change::SetDiskFull { nodes, is_full }));
             }
         }
     }

@@ -68,7 +68,7 @@ mod tests {
         let mut view = single_node_view();
         apply(&mut view, Change::Raise { level });
         let name = topic.parse().expect("a valid topic name");
-        apply(&mut view, Change::CreateTopic { name, config: TopicConfig::default() });
+        apply(&mut view, Change::create_topic(name, TopicConfig::default()));
         view
     }
 

@@ -150,7 +150,7 @@ mod tests {
         let updates =
             vec![(SettingKey { scope: SettingScope::Topic(topic.clone()), name }, Some(value))];
         let change = CatalogChange { updates, topics: vec![(topic, TopicConfig::default())] };
-        view.apply(view.version.next(), &Change::Catalog { basis, change, asked: None });
+        view.apply(view.version.next(), &Change::Catalog { basis, change, requester: None });
         assert_eq!(view.check(), Ok(()));
     }
 

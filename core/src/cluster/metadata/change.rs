@@ -109,7 +109,7 @@ pub struct IsrAddition {
     /// The boot of the node in which the replica acknowledged the committed entries.
     pub boot: Boot,
     /// The replica's new state.
-    pub standing: IsrState,
+    pub state: IsrState,
 }
 
 /// A partition leader's change to the ISR.
@@ -157,10 +157,14 @@ pub struct RestoredTopic {
 }
 
 /// A change to the metadata: one entry of the Raft log.
+///
+/// The derived code writes tagged frames, so the names of variants and fields are the format.
+/// `legacy::change` implements the serde traits, and adds the positional form of level 10.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum Change {
     /// Bootstraps the cluster. This is the first change.
-    Found {
+    Bootstrap {
         /// The cluster id.
         cluster: ClusterId,
     },
@@ -195,7 +199,7 @@ pub enum Change {
         /// The node.
         disk: DiskId,
         /// The decommission mode.
-        how: Leaving,
+        mode: Leaving,
     },
     /// Marks a batch of nodes as down.
     Fail {
@@ -204,7 +208,7 @@ pub enum Change {
         /// The cluster time at which the failure was detected.
         at: WallTime,
         /// The resulting partition changes, as many as fit in one change.
-        rulings: Vec<PartitionChange>,
+        changes: Vec<PartitionChange>,
     },
     /// Marks nodes as up again after their heartbeats have resumed.
     Revive {
@@ -216,15 +220,17 @@ pub enum Change {
         /// The feature level.
         level: u32,
     },
-    /// Creates a topic and its partitions. Does nothing if the topic exists.
+    /// Creates a topic with its partitions and settings. Does nothing if the topic exists.
     CreateTopic {
         /// The topic's name.
         name: TopicName,
         /// The topic's configuration.
         config: TopicConfig,
+        /// The topic's settings.
+        settings: Vec<(SettingName, SettingValue)>,
     },
-    /// Creates a durable subscription, and any missing topics that it names without wildcards. Does
-    /// nothing if the subscription exists.
+    /// Creates a durable subscription or a consumer group, and missing topics that it names without
+    /// wildcards. Does nothing if a subscription of that name exists.
     Subscribe {
         /// The subscription id.
         id: SubscriptionId,
@@ -233,9 +239,13 @@ pub enum Change {
         /// The start position.
         from: StartFrom,
         /// The delivery settings.
-        delivery: Delivery,
+        delivery: Box<Delivery>,
         /// Cluster time of the request.
         at: WallTime,
+        /// The group settings; `None` for a plain subscription.
+        group: Option<GroupConfig>,
+        /// The named topics that may be created; `None` allows all (rule Z12).
+        creatable: Option<Vec<TopicName>>,
     },
     /// Creates a topic or changes its configuration. Only [`Change::Resize`] changes the
     /// partition count of an existing topic.
@@ -253,6 +263,9 @@ pub enum Change {
     RestoreTopic {
         /// The topic.
         topic: RestoredTopic,
+        /// The settings of the topic and of its subscriptions. A subscription that already exists
+        /// keeps its own.
+        settings: Vec<(SettingKey, SettingValue)>,
         /// Cluster time of the request.
         at: WallTime,
     },
@@ -264,7 +277,7 @@ pub enum Change {
         /// under the same name.
         first: PartitionId,
         /// The request that waits for the deletion.
-        asked: Option<Requester>,
+        requester: Option<Requester>,
     },
     /// Deletes a subscription. Does nothing if it was re-created meanwhile.
     Unsubscribe {
@@ -275,10 +288,10 @@ pub enum Change {
         /// If set, the subscription is deleted only if it has not been used after this time.
         unused_since: Option<WallTime>,
         /// The request that waits for the deletion; `None` for expiry.
-        asked: Option<Requester>,
+        requester: Option<Requester>,
     },
     /// Records the use of subscriptions, which postpones their expiry.
-    Used {
+    RecordUse {
         /// The subscriptions that were used.
         subscriptions: Vec<SubscriptionId>,
         /// The cluster time of the use.
@@ -286,19 +299,19 @@ pub enum Change {
     },
     /// Applies the controller's partition changes. Partitions that have changed meanwhile are
     /// skipped.
-    Rule {
+    ChangePartitions {
         /// At most [`PARTITION_CHANGES_MAX`] changes.
-        rulings: Vec<PartitionChange>,
+        changes: Vec<PartitionChange>,
     },
     /// Applies a leader's ISR changes. Partitions that have changed meanwhile are skipped.
-    Adjust {
+    ChangeIsr {
         /// The leader and its boot.
         by: (DiskId, Boot),
         /// At most [`ISR_CHANGES_MAX`] changes.
-        adjustments: Vec<IsrChange>,
+        changes: Vec<IsrChange>,
     },
     /// Records that the disks of nodes are full, or have free space again.
-    Fill {
+    SetDiskFull {
         /// The reporting nodes, each with its boot.
         nodes: Vec<(DiskId, Boot)>,
         /// Whether the disks are full.
@@ -306,20 +319,20 @@ pub enum Change {
     },
     /// Unsafe recovery: one node continues without a quorum, although the lost nodes may have
     /// committed changes that it lacks. This change is written to the log without consensus.
-    Succeed {
+    ForceRecovery {
         /// The lost nodes to retire. Data that only they have is given up.
         lost: Vec<DiskId>,
     },
     /// Replaces lost partitions, which no disk holds any more, with new ones. Other partitions are
     /// skipped.
-    Regain {
+    ReplaceLostPartitions {
         /// The topic of the partitions.
         topic: TopicName,
         /// The partitions, each with the checkpoint to start from; `None` starts it empty.
         partitions: Vec<(PartitionId, Option<Origin>)>,
     },
     /// Sets or replaces the object store that the cluster archives to.
-    Archive {
+    SetObjectStore {
         /// The marker of the new store.
         store: StoreMark,
         /// The marker of the object store being replaced. The change does nothing if the cluster's
@@ -331,15 +344,6 @@ pub enum Change {
     Set {
         /// The writes, applied in order.
         updates: Vec<SettingUpdate>,
-    },
-    /// Creates a topic together with its settings. Does nothing if the topic exists.
-    CreateTopicWithSettings {
-        /// The topic's name.
-        name: TopicName,
-        /// The topic's configuration.
-        config: TopicConfig,
-        /// The topic's settings.
-        settings: Vec<(SettingName, SettingValue)>,
     },
     /// Changes the delivery settings of a subscription, which counts as a use of it. Does nothing
     /// if the subscription was deleted or re-created meanwhile.
@@ -353,22 +357,6 @@ pub enum Change {
         /// Cluster time of the request.
         at: WallTime,
     },
-    /// Creates a consumer group: a subscription as by [`Change::Subscribe`], with group settings.
-    /// Does nothing if a subscription of that name exists.
-    CreateGroup {
-        /// The group's id.
-        id: SubscriptionId,
-        /// The topic names and patterns.
-        topics: Vec<TopicPattern>,
-        /// The start position.
-        from: StartFrom,
-        /// The delivery settings.
-        delivery: Delivery,
-        /// The group settings.
-        config: GroupConfig,
-        /// Cluster time of the request.
-        at: WallTime,
-    },
     /// Changes the topics and settings of a consumer group, which counts as a use of it. Does
     /// nothing if the group was deleted or re-created meanwhile.
     ConfigureGroup {
@@ -379,11 +367,13 @@ pub enum Change {
         /// The new topic names and patterns. Missing topics without wildcards are created.
         topics: Vec<TopicPattern>,
         /// The delivery settings to change.
-        delivery: DeliveryPatch,
+        delivery: Box<DeliveryPatch>,
         /// The new group settings.
         config: GroupConfig,
         /// Cluster time of the request.
         at: WallTime,
+        /// The named topics that may be created; `None` allows all (rule Z12).
+        creatable: Option<Vec<TopicName>>,
     },
     /// Grows a topic, or starts to split or merge a key range. Does nothing if
     /// [`View::plan_resize`](super::View::plan_resize) returns an error.
@@ -396,20 +386,10 @@ pub enum Change {
         /// or merge. The change does nothing if they differ, so a repeated proposal has no effect.
         basis: (PartitionId, u64, u64),
         /// The request that waits for the change.
-        asked: Option<Requester>,
+        requester: Option<Requester>,
     },
     /// Routes a moved key range to its receiver. Does nothing unless the transfer is current.
     SwitchRange(Transfer),
-    /// Restores a topic like [`Change::RestoreTopic`], together with settings.
-    RestoreTopicWithSettings {
-        /// The topic.
-        topic: RestoredTopic,
-        /// The settings of the topic and of its subscriptions. A subscription that already exists
-        /// keeps its own.
-        settings: Vec<(SettingKey, SettingValue)>,
-        /// Cluster time of the request.
-        at: WallTime,
-    },
     /// Writes or removes a role, user, token or quota.
     Access(AccessChange),
     /// Adds existing topics to a consumer group. If no subscription has the name, first creates the
@@ -429,41 +409,7 @@ pub enum Change {
         /// The change.
         change: CatalogChange,
         /// The request that waits for the change.
-        asked: Option<Requester>,
-    },
-    /// Like [`Change::Subscribe`] or [`Change::CreateGroup`], but creates only the listed topics.
-    SubscribeCreating {
-        /// The subscription's id.
-        id: SubscriptionId,
-        /// The topic names and patterns.
-        topics: Vec<TopicPattern>,
-        /// The start position.
-        from: StartFrom,
-        /// The delivery settings.
-        delivery: Box<Delivery>,
-        /// The group settings; `None` for a plain subscription.
-        group: Option<GroupConfig>,
-        /// Cluster time of the request.
-        at: WallTime,
-        /// The named topics that may be created.
-        creatable: Vec<TopicName>,
-    },
-    /// Like [`Change::ConfigureGroup`], but creates only the listed topics.
-    ConfigureGroupCreating {
-        /// The group's id.
-        id: SubscriptionId,
-        /// The change that created the group.
-        created: ChangeIndex,
-        /// The new topic names and patterns.
-        topics: Vec<TopicPattern>,
-        /// The delivery settings to change.
-        delivery: Box<DeliveryPatch>,
-        /// The new group settings.
-        config: GroupConfig,
-        /// Cluster time of the request.
-        at: WallTime,
-        /// The named topics that may be created.
-        creatable: Vec<TopicName>,
+        requester: Option<Requester>,
     },
     /// Lets a partition's leader assign more offsets, if its topic allows unclean elections.
     ReserveOffsets {
@@ -482,48 +428,19 @@ pub enum Change {
 }
 
 impl Change {
-    /// Limits the topics that a change of a subscription creates, if there is a list (rule Z12).
-    pub(in crate::cluster) fn creating_only(self, creatable: Option<Vec<TopicName>>) -> Self {
-        let Some(creatable) = creatable else { return self };
-        match self {
-            Self::Subscribe { id, topics, from, delivery, at } => {
-                let delivery = Box::new(delivery);
-                Self::SubscribeCreating { id, topics, from, delivery, group: None, at, creatable }
-            }
-            Self::CreateGroup { id, topics, from, delivery, config, at } => {
-                Self::SubscribeCreating {
-                    id,
-                    topics,
-                    from,
-                    delivery: Box::new(delivery),
-                    group: Some(config),
-                    at,
-                    creatable,
-                }
-            }
-            Self::ConfigureGroup { id, created, topics, delivery, config, at } => {
-                let delivery = Box::new(delivery);
-                Self::ConfigureGroupCreating {
-                    id,
-                    created,
-                    topics,
-                    delivery,
-                    config,
-                    at,
-                    creatable,
-                }
-            }
-            other => other,
-        }
+    /// Returns the change that creates a topic without settings.
+    #[must_use]
+    pub fn create_topic(name: TopicName, config: TopicConfig) -> Self {
+        Self::CreateTopic { name, config, settings: Vec::new() }
     }
 
-    /// Returns the topic that this change restores, if any.
-    pub(in crate::cluster) fn restored_topic(&self) -> Option<&RestoredTopic> {
-        let (Self::RestoreTopic { topic, .. } | Self::RestoreTopicWithSettings { topic, .. }) =
-            self
-        else {
-            return None;
-        };
-        Some(topic)
+    /// Limits the topics that a change of a subscription creates, if there is a list (rule Z12).
+    pub(in crate::cluster) fn creating_only(mut self, topics: Option<Vec<TopicName>>) -> Self {
+        if let Self::Subscribe { creatable, .. } | Self::ConfigureGroup { creatable, .. } =
+            &mut self
+        {
+            *creatable = topics;
+        }
+        self
     }
 }

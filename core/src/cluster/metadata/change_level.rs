@@ -22,7 +22,7 @@ impl Versioned for TopicName {
 impl Versioned for Change {
     fn level(&self) -> u32 {
         match self {
-            Self::Found { .. }
+            Self::Bootstrap { .. }
             | Self::Register(..)
             | Self::Replace { .. }
             | Self::Retire { .. }
@@ -33,32 +33,33 @@ impl Versioned for Change {
             | Self::ConfigureTopic { .. }
             | Self::DeleteTopic { .. }
             | Self::Unsubscribe { .. }
-            | Self::Used { .. }
-            | Self::Rule { .. }
-            | Self::Adjust { .. }
-            | Self::Fill { .. }
-            | Self::Succeed { .. }
-            | Self::Regain { .. }
-            | Self::Archive { .. } => BASE_LEVEL,
-            Self::CreateTopic { name, .. } => name.level(),
+            | Self::RecordUse { .. }
+            | Self::ChangePartitions { .. }
+            | Self::ChangeIsr { .. }
+            | Self::SetDiskFull { .. }
+            | Self::ForceRecovery { .. }
+            | Self::ReplaceLostPartitions { .. }
+            | Self::SetObjectStore { .. } => BASE_LEVEL,
+            Self::CreateTopic { name, settings, .. } => {
+                settings.iter().map(|(_, value)| value.level()).fold(name.level(), u32::max)
+            }
             Self::Resize { .. } | Self::SwitchRange(_) => GROUPS_LEVEL,
-            Self::Subscribe { delivery, .. } => delivery.filter.level(),
-            Self::RestoreTopic { topic, .. } => topic.subscribers.level().max(topic.name.level()),
-            Self::RestoreTopicWithSettings { topic, settings, .. } => GROUPS_LEVEL
-                .max(topic.name.level())
-                .max(topic.subscribers.level())
-                .max(settings::level_of([].iter(), settings.iter().map(|(_, value)| value))),
+            Self::Subscribe { delivery, group, creatable, .. } => {
+                subscription_level(group.is_some(), creatable.is_some())
+                    .max(delivery.filter.level())
+            }
+            Self::ConfigureGroup { delivery, creatable, .. } => {
+                subscription_level(true, creatable.is_some()).max(delivery.level())
+            }
+            Self::RestoreTopic { topic, settings, .. } => {
+                let of_settings = settings.iter().map(|(_, value)| GROUPS_LEVEL.max(value.level()));
+                of_settings.fold(topic.subscribers.level().max(topic.name.level()), u32::max)
+            }
             Self::Set { updates } => settings::level_of(
                 updates.iter().map(|(key, _)| &key.scope),
                 updates.iter().filter_map(|(_, value)| value.as_ref()),
             ),
-            Self::CreateTopicWithSettings { name, settings, .. } => {
-                settings::level_of([].iter(), settings.iter().map(|(_, value)| value))
-                    .max(name.level())
-            }
             Self::UpdateSubscription { patch, .. } => SETTINGS_LEVEL.max(patch.level()),
-            Self::CreateGroup { delivery, .. } => GROUPS_LEVEL.max(delivery.filter.level()),
-            Self::ConfigureGroup { delivery, .. } => GROUPS_LEVEL.max(delivery.level()),
             Self::Access(change) => change.edit.level(),
             Self::ExtendGroup { .. } => KAFKA_LEVEL,
             Self::Catalog { change, .. } => {
@@ -66,11 +67,19 @@ impl Versioned for Change {
             }
             Self::RestoreCluster(_) => BACKUPS_LEVEL,
             Self::ReserveOffsets { .. } => KAFKA_4_LEVEL,
-            Self::SubscribeCreating { delivery, .. } => OWNERS_LEVEL.max(delivery.filter.level()),
-            Self::ConfigureGroupCreating { delivery, .. } => OWNERS_LEVEL.max(delivery.level()),
             Self::Mirrored(mirrored) => {
                 MIRROR_CURSORS_LEVEL.max(mirrored.open().map_or(BASE_LEVEL, |it| it.level()))
             }
         }
+    }
+}
+
+fn subscription_level(is_group: bool, limits_creation: bool) -> u32 {
+    if limits_creation {
+        OWNERS_LEVEL
+    } else if is_group {
+        GROUPS_LEVEL
+    } else {
+        BASE_LEVEL
     }
 }

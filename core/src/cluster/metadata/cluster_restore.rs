@@ -230,10 +230,7 @@ mod tests {
         view.apply(view.version.next(), &Change::Raise { level: FEATURE_LEVEL });
         for (index, name) in (first..).zip(topics) {
             let name = name.parse().expect("a name");
-            view.apply(
-                ChangeIndex(index),
-                &Change::CreateTopic { name, config: TopicConfig::default() },
-            );
+            view.apply(ChangeIndex(index), &Change::create_topic(name, TopicConfig::default()));
         }
         view
     }

@@ -61,7 +61,15 @@ impl View {
             return None;
         }
         let created = self.subscriptions.get(id)?.created;
-        Some(Change::ConfigureGroup { id: id.clone(), created, topics, delivery, config, at })
+        Some(Change::ConfigureGroup {
+            id: id.clone(),
+            created,
+            topics,
+            delivery: Box::new(delivery),
+            config,
+            at,
+            creatable: None,
+        })
     }
 
     pub(super) fn create_group(

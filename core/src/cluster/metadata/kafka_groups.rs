@@ -21,7 +21,7 @@ impl View {
         if !self.subscriptions.contains_key(id) {
             let delivery = self.defaults().group();
             let config = GroupConfig::default();
-            let no_topics = RequestedTopics::unrestricted(&[]);
+            let no_topics = RequestedTopics::new(&[], None);
             self.create_group(id, no_topics, StartFrom::Earliest, &delivery, &config, at);
             if self.is_group(id) {
                 self.put_setting(kafka_key(id), Some(SettingValue::Flag(true)));

@@ -163,7 +163,7 @@ impl DigestWriter {
     }
 
     fn partition(self, partition: &Partition) -> Self {
-        let standing = |standing| match standing {
+        let tag_of = |state| match state {
             IsrState::Whole => 0,
             IsrState::Tail => 1,
             IsrState::Lost => 2,
@@ -178,7 +178,7 @@ impl DigestWriter {
             .word(partition.version)
             .wide(partition.leader.0)
             .list(&partition.replicas, |out, disk| out.wide(disk.0))
-            .list(&partition.in_sync, |out, one| out.wide(one.disk.0).tag(standing(one.standing)))
+            .list(&partition.in_sync, |out, one| out.wide(one.disk.0).tag(tag_of(one.state)))
             .word(partition.min_in_sync)
             .word(partition.frozen)
             .word(partition.early)
@@ -261,7 +261,7 @@ mod tests {
                     compaction: true,
                     pinned: Some(tier.1),
                 };
-                Change::CreateTopic { name: name.parse().expect("valid topic name"), config }
+                Change::create_topic(name.parse().expect("valid topic name"), config)
             });
         let offset = StartFrom::Offset(Offset(5));
         let time = StartFrom::Time(WallTime(6));
@@ -271,8 +271,10 @@ mod tests {
                 id: format!("s{number}").parse().expect("valid subscription id"),
                 topics: ["*", "plain"].map(|text| text.parse().expect("valid pattern")).into(),
                 from,
-                delivery: if number == 0 { plain.clone() } else { delivery.clone() },
+                delivery: Box::new(if number == 0 { plain.clone() } else { delivery.clone() }),
                 at: WallTime(7),
+                group: None,
+                creatable: None,
             });
         topics.chain(subscriptions).collect()
     }
@@ -297,10 +299,8 @@ mod tests {
             Arc::new(Retired { id: NodeId(12), name, zone, boot, at: ChangeIndex(10) }),
         );
         let partition = Arc::make_mut(&mut view.partitions[&PartitionId(1)]);
-        let standings = [IsrState::Tail, IsrState::Lost, IsrState::Unsure];
-        partition
-            .in_sync
-            .extend(standings.map(|standing| IsrMember { disk: DiskId(13), standing }));
+        let states = [IsrState::Tail, IsrState::Lost, IsrState::Unsure];
+        partition.in_sync.extend(states.map(|state| IsrMember { disk: DiskId(13), state }));
         let home = RemotePartition { cluster: ClusterId(14), partition: PartitionId(15) };
         partition.origin = Some(Origin { home, epoch: Epoch(16), index: EntryIndex(17) });
         partition.frozen = true;

@@ -83,6 +83,7 @@ use super::topic::Topic;
 use crate::ids::{ChangeIndex, ClusterId, DiskId, NodeId, PartitionId, SubscriptionId, TopicName};
 use crate::level::Versioned as _;
 use expiry::ExpiryIndex;
+use subscriptions::RequestedTopics;
 
 /// The metadata after the change at `version`. A published view is immutable.
 ///
@@ -179,19 +180,23 @@ impl View {
 
     fn execute(&mut self, change: &Change) {
         match change {
-            Change::Found { cluster } => self.cluster = self.cluster.or(Some(*cluster)),
+            Change::Bootstrap { cluster } => self.cluster = self.cluster.or(Some(*cluster)),
             Change::Register(registration) => self.register(registration),
             Change::Replace { disk, boot, by } => self.replace(*disk, *boot, by),
             Change::Retire { disk, boot } => self.retire(*disk, *boot),
-            Change::Decommission { disk, how } => self.decommission(*disk, *how),
-            Change::Fail { nodes, at, rulings: changes } => {
+            Change::Decommission { disk, mode } => self.decommission(*disk, *mode),
+            Change::Fail { nodes, at, changes } => {
                 self.fail(nodes, *at);
                 self.apply_partition_changes(changes);
             }
             Change::Revive { nodes } => self.revive(nodes),
             Change::Raise { level } => self.raise_level(*level),
-            Change::CreateTopic { name, config } => self.create_topic(name, config),
-            Change::RestoreTopic { topic, at } => self.restore_topic(topic, *at),
+            Change::CreateTopic { name, config, settings } => {
+                self.create_topic_with_settings(name, config, settings);
+            }
+            Change::RestoreTopic { topic, settings, at } => {
+                self.restore_topic_with_settings(topic, settings, *at);
+            }
             Change::ConfigureTopic { name, patch, reset } => {
                 self.configure_topic(name, patch, *reset);
                 self.mark_stated_limits(name, patch);
@@ -200,24 +205,23 @@ impl View {
             Change::Unsubscribe { id, created, unused_since, .. } => {
                 self.unsubscribe(id, *created, *unused_since);
             }
-            Change::Used { subscriptions, at } => self.record_uses(subscriptions, *at),
-            Change::Rule { rulings: changes } => self.apply_partition_changes(changes),
-            Change::Adjust { by: (leader, boot), adjustments: isr_changes } => {
-                self.apply_isr_changes(*leader, *boot, isr_changes)
+            Change::RecordUse { subscriptions, at } => self.record_uses(subscriptions, *at),
+            Change::ChangePartitions { changes } => self.apply_partition_changes(changes),
+            Change::ChangeIsr { by: (leader, boot), changes } => {
+                self.apply_isr_changes(*leader, *boot, changes)
             }
-            Change::Fill { nodes, is_full } => self.set_disk_full(nodes, *is_full),
-            Change::Succeed { lost } => self.force_recover(lost),
-            Change::Regain { topic, partitions } => self.replace_lost_partitions(topic, partitions),
-            Change::Archive { store, instead_of } => {
+            Change::SetDiskFull { nodes, is_full } => self.set_disk_full(nodes, *is_full),
+            Change::ForceRecovery { lost } => self.force_recover(lost),
+            Change::ReplaceLostPartitions { topic, partitions } => {
+                self.replace_lost_partitions(topic, partitions)
+            }
+            Change::SetObjectStore { store, instead_of } => {
                 if self.store == *instead_of {
                     self.store = Some(*store);
                 }
             }
             Change::Resize { name, resize, basis, .. } => self.resize_topic(name, *resize, *basis),
             Change::SwitchRange(transfer) => self.switch_range(transfer),
-            Change::RestoreTopicWithSettings { topic, settings, at } => {
-                self.restore_topic_with_settings(topic, settings, *at);
-            }
             Change::RestoreCluster(restore) => self.restore_cluster(restore),
             Change::Set { updates } => self.apply_settings(updates),
             Change::ReserveOffsets { partition, epoch, until } => {
@@ -227,17 +231,20 @@ impl View {
             Change::Access(change) => self.change_access(change),
             Change::Catalog { basis, change, .. } => self.change_catalog(*basis, change),
             Change::ExtendGroup { id, topics, at } => self.extend_group(id, topics, *at),
-            Change::CreateTopicWithSettings { name, config, settings } => {
-                self.create_topic_with_settings(name, config, settings);
-            }
             Change::UpdateSubscription { id, created, patch, at } => {
                 self.update_subscription(id, *created, patch, *at);
             }
-            Change::Subscribe { .. }
-            | Change::SubscribeCreating { .. }
-            | Change::CreateGroup { .. }
-            | Change::ConfigureGroup { .. }
-            | Change::ConfigureGroupCreating { .. } => self.define_subscription(change),
+            Change::Subscribe { id, topics, from, delivery, at, group, creatable } => {
+                let topics = RequestedTopics::new(topics, creatable.as_deref());
+                match group {
+                    Some(config) => self.create_group(id, topics, *from, delivery, config, *at),
+                    None => self.subscribe(id, topics, *from, delivery, *at),
+                }
+            }
+            Change::ConfigureGroup { id, created, topics, delivery, config, at, creatable } => {
+                let topics = RequestedTopics::new(topics, creatable.as_deref());
+                self.configure_group(id, *created, topics, delivery, config, *at);
+            }
         }
     }
 
@@ -309,7 +316,7 @@ impl fmt::Debug for View {
 #[cfg(test)]
 pub(crate) fn single_node_view() -> View {
     let mut view = View::default();
-    view.apply(ChangeIndex(1), &Change::Found { cluster: ClusterId(7) });
+    view.apply(ChangeIndex(1), &Change::Bootstrap { cluster: ClusterId(7) });
     view.apply(ChangeIndex(3), &restarted(1));
     view
 }

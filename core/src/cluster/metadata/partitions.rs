@@ -57,34 +57,33 @@ pub struct IsrMember {
     /// The node.
     pub disk: DiskId,
     /// The state of the node's replica.
-    pub standing: IsrState,
+    pub state: IsrState,
 }
 
 impl IsrMember {
     /// Creates a member with a complete replica.
     #[must_use]
     pub fn whole(disk: DiskId) -> Self {
-        Self { disk, standing: IsrState::Whole }
+        Self { disk, state: IsrState::Whole }
     }
 
     /// Returns whether the member is eligible for leadership.
     #[must_use]
     pub fn is_electable(&self) -> bool {
-        self.standing == IsrState::Whole
-            || self.standing == IsrState::Tail && is_planted("tail-may-lead")
+        self.state == IsrState::Whole || self.state == IsrState::Tail && is_planted("tail-may-lead")
     }
 
     /// Returns whether the member's acknowledgements count towards commits while its node is up.
     #[must_use]
     pub fn counts(&self) -> bool {
-        matches!(self.standing, IsrState::Whole | IsrState::Tail)
+        matches!(self.state, IsrState::Whole | IsrState::Tail)
     }
 
     /// Returns whether the member's disk has all committed, retained entries, barring undetected
     /// corruption.
     #[must_use]
     pub fn holds_committed(&self) -> bool {
-        matches!(self.standing, IsrState::Whole | IsrState::Unsure)
+        matches!(self.state, IsrState::Whole | IsrState::Unsure)
     }
 }
 
@@ -143,9 +142,9 @@ impl Partition {
         self.in_sync.iter().map(|member| member.disk)
     }
 
-    fn set_member_state(&mut self, disk: DiskId, standing: IsrState) {
+    fn set_member_state(&mut self, disk: DiskId, state: IsrState) {
         if let Some(member) = self.in_sync.iter_mut().find(|member| member.disk == disk) {
-            member.standing = standing;
+            member.state = state;
         }
     }
 }
@@ -251,7 +250,7 @@ impl View {
         // Finished backfills come first, so that such a member counts as complete below.
         let mut next = Partition::clone(before);
         let is_backfilling =
-            |disk| next.member(disk).is_some_and(|one| one.standing == IsrState::Tail);
+            |disk| next.member(disk).is_some_and(|one| one.state == IsrState::Tail);
         if !filled.iter().all(|disk| is_backfilling(*disk)) {
             return None;
         }
@@ -282,7 +281,7 @@ impl View {
         if let Some(leader) = leader {
             if is_unclean {
                 // The log now continues from the new leader's, which the members may not match.
-                next.in_sync.iter_mut().for_each(|member| member.standing = IsrState::Lost);
+                next.in_sync.iter_mut().for_each(|member| member.state = IsrState::Lost);
             }
             if is_unclean || self.is_forsaken(before) && self.is_up(*leader) {
                 // The new leader may have been removed from the ISR while other members were
@@ -344,21 +343,21 @@ impl View {
             return None;
         }
         next.in_sync.retain(|member| !removed.contains(&member.disk));
-        for IsrAddition { disk, boot, standing } in added {
-            let member = IsrMember { disk: *disk, standing: *standing };
+        for IsrAddition { disk, boot, state } in added {
+            let member = IsrMember { disk: *disk, state: *state };
 
             // The leader saw this boot catch up. A later boot may have lost unsynced entries.
             let known = self.has_registered(*disk, *boot) && self.is_live(&member);
             // The change was proposed before early acknowledgements were enabled, so the replica
             // may lack some acknowledged messages.
-            let is_late = before.early && *standing == IsrState::Tail;
+            let is_late = before.early && *state == IsrState::Tail;
             if !known || is_late || !before.replicas.contains(disk) || removed.contains(disk) {
                 return None;
             }
             match next.in_sync.iter_mut().find(|member| member.disk == *disk) {
                 // A complete replica never goes back to backfilling without first being marked as
                 // lost.
-                Some(held) if held.standing == IsrState::Whole && *held != member => return None,
+                Some(held) if held.state == IsrState::Whole && *held != member => return None,
                 Some(held) => *held = member,
                 None => next.in_sync.push(member),
             }
@@ -447,7 +446,7 @@ impl View {
 
             // With a backfilling member, only committed entries are acknowledged, and it has those.
             let was_complete =
-                next.member(disk).is_some_and(|member| member.standing == IsrState::Whole);
+                next.member(disk).is_some_and(|member| member.state == IsrState::Whole);
             let may_lack_entries = next.early && !clean && !is_planted("unclean-run-counts");
             if was_complete && may_lack_entries {
                 next.set_member_state(disk, IsrState::Unsure);
@@ -523,7 +522,7 @@ impl View {
             return Err(format!("(3) partition {id} does not match its topic's partition list"));
         }
         let gone = in_sync.iter().find(|member| {
-            member.standing != IsrState::Lost && !self.nodes.contains_key(&member.disk)
+            member.state != IsrState::Lost && !self.nodes.contains_key(&member.disk)
         });
         if let Some(gone) = gone {
             return Err(format!(

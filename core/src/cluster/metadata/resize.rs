@@ -254,17 +254,17 @@ impl View {
         self.plan_resize(name, &resize)?;
         let basis =
             self.resize_basis(name, resize).ok_or_else(|| Refused::NoTopic(name.clone()))?;
-        Ok(Change::Resize { name: name.clone(), resize, basis, asked: requester })
+        Ok(Change::Resize { name: name.clone(), resize, basis, requester })
     }
 
     /// Returns the change that creates a topic with this routing.
     #[must_use]
     pub fn creation(name: TopicName, config: TopicConfig, routing: Routing) -> Change {
         match routing {
-            Routing::Range => Change::CreateTopic { name, config },
+            Routing::Range => Change::create_topic(name, config),
             Routing::Modulo => {
                 let settings = vec![(layout_name(), SettingValue::Layout(Layout::Modulo))];
-                Change::CreateTopicWithSettings { name, config, settings }
+                Change::CreateTopic { name, config, settings }
             }
         }
     }
@@ -286,11 +286,7 @@ impl View {
         config: TopicConfig,
     ) -> Change {
         let settings = self.default_routing_settings(&name);
-        if settings.is_empty() {
-            Change::CreateTopic { name, config }
-        } else {
-            Change::CreateTopicWithSettings { name, config, settings }
-        }
+        Change::CreateTopic { name, config, settings }
     }
 
     /// Creates a missing topic for which no request names a routing.

@@ -169,6 +169,11 @@ impl View {
         if self.topics.contains_key(name) {
             return;
         }
+        if settings.is_empty() {
+            // Such a topic is created even if the settings map is full.
+            self.create_topic(name, config);
+            return;
+        }
         let update = |(setting, value): &(SettingName, SettingValue)| {
             let scope = SettingScope::Topic(name.clone());
             (SettingKey { scope, name: setting.clone() }, Some(value.clone()))
@@ -234,7 +239,7 @@ mod tests {
     fn create(topic: &str, value: SettingValue) -> Change {
         let name = topic.parse().expect("valid topic name");
         let settings = vec![("option".parse().expect("valid setting name"), value)];
-        Change::CreateTopicWithSettings { name, config: TopicConfig::default(), settings }
+        Change::CreateTopic { name, config: TopicConfig::default(), settings }
     }
 
     #[test]
@@ -279,8 +284,10 @@ mod tests {
             id: id.clone(),
             topics: vec!["a".parse().expect("a pattern")],
             from: crate::cluster::subscription::StartFrom::Latest,
-            delivery: Default::default(),
+            delivery: Box::default(),
             at: Default::default(),
+            group: None,
+            creatable: None,
         };
         apply(&mut view, subscribe);
         let updates = vec![flag(SettingScope::Subscription(id.clone()), "x")];

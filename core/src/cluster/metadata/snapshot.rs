@@ -421,19 +421,21 @@ mod tests {
             id: id.parse().expect("valid subscription id"),
             topics: topics.iter().map(|text| pattern(text)).collect(),
             from: StartFrom::Latest,
-            delivery: Delivery::default(),
+            delivery: Box::default(),
             at: WallTime(5),
+            group: None,
+            creatable: None,
         };
         let changes = [
-            Change::Found { cluster: ClusterId(9) },
+            Change::Bootstrap { cluster: ClusterId(9) },
             registered(7, "n"),
             registered(8, "m"),
-            Change::CreateTopic { name: name("orders.eu"), config },
+            Change::create_topic(name("orders.eu"), config),
             subscribe("all", &["orders.>", "later"]),
             subscribe("one", &["plain"]),
-            Change::CreateTopic { name: name("orders.us"), config: TopicConfig::default() },
-            Change::DeleteTopic { name: name("plain"), first: PartitionId(5), asked: None },
-            Change::Decommission { disk: DiskId(8), how: Leaving::AtOnce },
+            Change::create_topic(name("orders.us"), TopicConfig::default()),
+            Change::DeleteTopic { name: name("plain"), first: PartitionId(5), requester: None },
+            Change::Decommission { disk: DiskId(8), mode: Leaving::AtOnce },
             Change::Retire { disk: DiskId(8), boot: Boot(2) },
         ];
         let mut view = View::default();
@@ -469,10 +471,8 @@ mod tests {
     fn round_trip(mut first: View) {
         let mut second = View::restore(&first.snapshot()).expect("the snapshot is valid");
         assert_eq!(second.fingerprint(), first.fingerprint());
-        let again = Change::CreateTopic {
-            name: "orders.late".parse().expect("a name"),
-            config: TopicConfig::default(),
-        };
+        let again =
+            Change::create_topic("orders.late".parse().expect("a name"), TopicConfig::default());
         for view in [&mut first, &mut second] {
             view.apply(ChangeIndex(100), &again);
         }

@@ -21,57 +21,12 @@ pub(super) struct RequestedTopics<'a> {
 }
 
 impl<'a> RequestedTopics<'a> {
-    /// Requests these patterns, and allows every topic that they name to be created.
-    pub(super) fn unrestricted(patterns: &'a [TopicPattern]) -> Self {
-        Self { patterns, creatable: None }
+    pub(super) fn new(patterns: &'a [TopicPattern], creatable: Option<&'a [TopicName]>) -> Self {
+        Self { patterns, creatable }
     }
 }
 
 impl View {
-    /// Applies a change that gives a subscription or group its topics, and ignores any other.
-    pub(super) fn define_subscription(&mut self, change: &Change) {
-        if let Change::Subscribe { id, topics, from, delivery, at } = change {
-            let topics = RequestedTopics::unrestricted(topics);
-            self.subscribe(id, topics, *from, delivery, *at);
-        } else if let Change::CreateGroup { id, topics, from, delivery, config, at } = change {
-            let topics = RequestedTopics::unrestricted(topics);
-            self.create_group(id, topics, *from, delivery, config, *at);
-        } else if let Change::ConfigureGroup { id, created, topics, delivery, config, at } = change
-        {
-            let topics = RequestedTopics::unrestricted(topics);
-            self.configure_group(id, *created, topics, delivery, config, *at);
-        } else if let Change::SubscribeCreating {
-            id,
-            topics,
-            from,
-            delivery,
-            group,
-            at,
-            creatable,
-        } = change
-        {
-            let topics =
-                RequestedTopics { patterns: topics, creatable: Some(creatable.as_slice()) };
-            match group {
-                Some(config) => self.create_group(id, topics, *from, delivery, config, *at),
-                None => self.subscribe(id, topics, *from, delivery, *at),
-            }
-        } else if let Change::ConfigureGroupCreating {
-            id,
-            created,
-            topics,
-            delivery,
-            config,
-            at,
-            creatable,
-        } = change
-        {
-            let topics =
-                RequestedTopics { patterns: topics, creatable: Some(creatable.as_slice()) };
-            self.configure_group(id, *created, topics, delivery, config, *at);
-        }
-    }
-
     pub(super) fn subscribe(
         &mut self,
         id: &SubscriptionId,
@@ -162,7 +117,7 @@ impl View {
         requester: Option<Requester>,
     ) -> Option<Change> {
         let created = self.subscriptions.get(id)?.created;
-        Some(Change::Unsubscribe { id: id.clone(), created, unused_since, asked: requester })
+        Some(Change::Unsubscribe { id: id.clone(), created, unused_since, requester })
     }
 
     pub(super) fn unsubscribe(

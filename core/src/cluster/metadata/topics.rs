@@ -270,7 +270,7 @@ impl View {
     #[must_use]
     pub fn deletion(&self, name: &TopicName, requester: Option<Requester>) -> Option<Change> {
         let first = self.topics.get(name)?.partitions.first()?.partition;
-        Some(Change::DeleteTopic { name: name.clone(), first, asked: requester })
+        Some(Change::DeleteTopic { name: name.clone(), first, requester })
     }
 
     pub(super) fn delete_topic(&mut self, name: &TopicName, first: PartitionId) {

@@ -67,7 +67,7 @@ impl View {
     /// Returns whether the election of `leader` gives up committed entries.
     pub(crate) fn is_unclean_choice(&self, partition: &Partition, leader: DiskId) -> bool {
         let has_committed = partition.member(leader).is_some_and(|member| {
-            member.standing == IsrState::Tail
+            member.state == IsrState::Tail
                 || member.holds_committed() && self.is_forsaken(partition)
         });
         self.may_elect_uncleanly(partition) && self.is_up(leader) && !has_committed

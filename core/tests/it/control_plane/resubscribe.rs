@@ -48,7 +48,7 @@ fn subscribe(
 fn only_new_subscription_from_latest_waits_for_an_offline_partition() {
     let mut cluster = ControlCluster::formed(3, 4, 0);
     let config = TopicConfig { partitions: 6, replication: 1, ..TopicConfig::default() };
-    cluster.append(Change::CreateTopic { name: topic(), config });
+    cluster.append(Change::create_topic(topic(), config));
     cluster.advance_millis(100);
     let subscribed = Some(ControlResponse::Subscribed { topics: vec![topic().into()] });
     assert_eq!(subscribe(&mut cluster, 0, "old", StartFrom::Latest), subscribed);

@@ -27,15 +27,15 @@ impl Harness {
             let joining =
                 |disk: &&DiskId| partition.member(**disk).is_none() && !self.view.is_full(**disk);
             let joining = partition.replicas.iter().filter(joining);
-            let standing = IsrState::Whole;
+            let state = IsrState::Whole;
             let boot = |disk: &DiskId| self.view.nodes[disk].boot;
-            let addition = |disk: &DiskId| IsrAddition { disk: *disk, boot: boot(disk), standing };
+            let addition = |disk: &DiskId| IsrAddition { disk: *disk, boot: boot(disk), state };
             let added: Vec<IsrAddition> = joining.map(addition).collect();
             if !added.is_empty() {
                 let by = (leader, boot(&leader));
                 let removed = Vec::new();
                 let adjustment = IsrChange { partition: id, epoch, version, added, removed };
-                let change = Change::Adjust { by, adjustments: vec![adjustment] };
+                let change = Change::ChangeIsr { by, changes: vec![adjustment] };
                 self.view.apply(self.view.version.next(), &change);
             }
         }
@@ -57,7 +57,7 @@ impl Harness {
 
     pub(super) fn set_full(&mut self, disk: u128, is_full: bool) {
         let nodes = vec![(DiskId(disk), self.view.nodes[&DiskId(disk)].boot)];
-        self.commit(&Change::Fill { nodes, is_full });
+        self.commit(&Change::SetDiskFull { nodes, is_full });
     }
 }
 
@@ -123,7 +123,7 @@ fn new_zone_gets_replicas_although_a_node_was_briefly_full() {
 fn decommissioning_node_is_drained() {
     let mut harness = Harness::new(4, 20);
     harness.set_all_log_ends();
-    harness.commit(&Change::Decommission { disk: DiskId(2), how: Leaving::Empty });
+    harness.commit(&Change::Decommission { disk: DiskId(2), mode: Leaving::Empty });
     harness.tick(Duration::ZERO);
     let held = harness.view.partitions_held(DiskId(2));
     assert!(held > 0, "replicas stay until they are replaced");
@@ -139,7 +139,7 @@ fn decommission_does_not_wait_for_a_full_disk() {
     let mut harness = Harness::new(5, 20);
     harness.set_all_log_ends();
     harness.settle(60);
-    harness.commit(&Change::Decommission { disk: DiskId(1), how: Leaving::Empty });
+    harness.commit(&Change::Decommission { disk: DiskId(1), mode: Leaving::Empty });
     harness.tick(Duration::ZERO);
     // Node 2 is the target of some replacement replicas.
     harness.set_full(2, true);
@@ -151,7 +151,7 @@ fn decommission_does_not_wait_for_a_full_disk() {
 fn decommissioning_one_of_three_nodes_leaves_two_replicas() {
     let mut harness = Harness::new(3, 4);
     harness.set_all_log_ends();
-    harness.commit(&Change::Decommission { disk: DiskId(1), how: Leaving::Empty });
+    harness.commit(&Change::Decommission { disk: DiskId(1), mode: Leaving::Empty });
     harness.settle(10);
     assert_eq!(harness.loads()[0], (0, 0));
     let two = |one: &Partition| (one.in_sync.len(), one.min_in_sync) == (2, 1);
@@ -196,7 +196,7 @@ fn leadership_is_balanced_through_intermediate_nodes() {
             dropped,
         };
         if first.is_some() {
-            harness.commit(&Change::Rule { rulings: vec![change] });
+            harness.commit(&Change::ChangePartitions { changes: vec![change] });
         }
     }
     assert!(harness.loads()[0].1 > 10, "{:?}", harness.loads());
@@ -250,7 +250,7 @@ fn unresponsive_or_slow_node_gets_no_leadership_for_a_while() {
 fn decommissioning_nodes_get_no_replicas_even_without_other_targets() {
     let mut harness = Harness::new(4, 6);
     harness.set_all_log_ends();
-    let leave = |disk| Change::Decommission { disk: DiskId(disk), how: Leaving::Empty };
+    let leave = |disk| Change::Decommission { disk: DiskId(disk), mode: Leaving::Empty };
     (1..=3).for_each(|disk| harness.commit(&leave(disk)));
     harness.fail(&[DiskId(4)]);
     let held =
@@ -316,7 +316,7 @@ fn replicas_on_a_full_disk_move_to_another_node() {
             removed: vec![DiskId(1)],
         };
         let by = (leader, harness.view.nodes[&leader].boot);
-        harness.commit(&Change::Adjust { by, adjustments: vec![adjustment] });
+        harness.commit(&Change::ChangeIsr { by, changes: vec![adjustment] });
     }
     harness.register(DiskId(4), 1);
     harness.set_all_log_ends();
@@ -351,7 +351,7 @@ fn only_a_lasting_imbalance_moves_a_leader() {
             placed,
             dropped,
         };
-        harness.commit(&Change::Rule { rulings: vec![change] });
+        harness.commit(&Change::ChangePartitions { changes: vec![change] });
     };
     let home = harness.partition().leader;
     let changes = harness.committed.len();
@@ -371,7 +371,7 @@ fn node_with_cold_tables_leads_no_task_until_they_are_warm() {
     let mut harness = Harness::new(3, 3);
     let name = "_sys.sessions".parse().expect("valid name");
     let config = TopicConfig { partitions: 9, ..TopicConfig::default() };
-    harness.commit(&Change::CreateTopic { name, config });
+    harness.commit(&Change::create_topic(name, config));
     harness.set_all_log_ends();
     let tasks = |harness: &Harness, disk| {
         let led = harness.view.partitions.values().filter(|one| one.leader == DiskId(disk));
@@ -398,7 +398,7 @@ fn leaderships_spread_over_the_survivors_and_return_within_30_seconds() {
     let mut harness = Harness::new(3, 1_000);
     for name in ["u", "v"] {
         let config = TopicConfig { partitions: 1_000, ..TopicConfig::default() };
-        harness.commit(&Change::CreateTopic { name: name.parse().expect("valid name"), config });
+        harness.commit(&Change::create_topic(name.parse().expect("valid name"), config));
     }
     harness.set_all_log_ends();
     harness.fail(&[DiskId(3)]);

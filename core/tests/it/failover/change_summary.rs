@@ -40,7 +40,7 @@ fn deletion_is_reported_although_the_name_exists_again() {
     let mut changes = ChangeSummarizer::default();
     assert_eq!(lines(&mut changes, &harness.view), []);
     let name = harness.partition().topic;
-    harness.commit(&Change::DeleteTopic { name: name.clone(), first: PARTITION, asked: None });
-    harness.commit(&Change::CreateTopic { name, config: TopicConfig::default() });
+    harness.commit(&Change::DeleteTopic { name: name.clone(), first: PARTITION, requester: None });
+    harness.commit(&Change::create_topic(name, TopicConfig::default()));
     assert_eq!(lines(&mut changes, &harness.view), [("deleted topics", 1, None)]);
 }

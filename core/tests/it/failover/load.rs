@@ -36,7 +36,7 @@ impl Cluster {
     fn new(nodes: &[(&str, u32)], topics: usize, replication: u32) -> Self {
         let mut harness = Harness::new(1, 1);
         harness.view = View::default();
-        harness.commit(&Change::Found { cluster: ClusterId(7) });
+        harness.commit(&Change::Bootstrap { cluster: ClusterId(7) });
         for (disk, (zone, weight)) in (1..).zip(nodes) {
             let zone = (*zone).to_owned();
             let capacity = weight * CAPACITY_NORMAL;
@@ -47,7 +47,7 @@ impl Cluster {
         for topic in 0..topics {
             let name = format!("t{topic}").parse().expect("a valid name");
             let config = TopicConfig { replication, ..TopicConfig::default() };
-            harness.view.apply(harness.view.version.next(), &Change::CreateTopic { name, config });
+            harness.view.apply(harness.view.version.next(), &Change::create_topic(name, config));
         }
         harness.failover.clear();
         harness.set_all_log_ends();
@@ -432,7 +432,7 @@ fn failover_full_disks_and_decommissioning_override_pins() {
 
     let (mut cluster, rates) = Cluster::balanced();
     cluster.transfers.clear();
-    cluster.harness.commit(&Change::Decommission { disk: DiskId(3), how: Leaving::Empty });
+    cluster.harness.commit(&Change::Decommission { disk: DiskId(3), mode: Leaving::Empty });
     cluster.run_steady(60, &rates);
     assert_eq!((cluster.harness.loads()[2], cluster.moves()), ((0, 0), moves));
 }

@@ -17,7 +17,7 @@ use crate::harness::topic;
 fn replicated() -> (BrokerCluster, [DiskId; 3]) {
     let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: GROUPS_LEVEL });
-    nodes.commit(Change::CreateTopic { name: topic(), config: TopicConfig::default() });
+    nodes.commit(Change::create_topic(topic(), TopicConfig::default()));
     let replicas =
         nodes.first_partition(topic().as_str()).replicas[..].try_into().expect("3 replicas");
     (nodes, replicas)
@@ -55,7 +55,7 @@ fn forwarded_batch_is_stored_once_across_a_failover() {
             placed: Vec::new(),
             dropped: Vec::new(),
         };
-        nodes.commit(Change::Rule { rulings: vec![change] });
+        nodes.commit(Change::ChangePartitions { changes: vec![change] });
         nodes.env.partitioned = false;
         nodes.advance(Duration::from_secs(2));
         let outcome = outcome_of(nodes.env.responses.remove(&pending).expect("a response"));

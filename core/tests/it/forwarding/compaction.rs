@@ -21,7 +21,7 @@ fn cluster() -> (BrokerCluster, Vec<DiskId>) {
     let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: GROUPS_LEVEL });
     let config = TopicConfig { compaction: true, ..TopicConfig::default() };
-    nodes.commit(Change::CreateTopic { name: name(TOPIC), config });
+    nodes.commit(Change::create_topic(name(TOPIC), config));
     let replicas = nodes.first_partition(TOPIC).replicas;
     (nodes, replicas)
 }
@@ -79,7 +79,7 @@ fn rule(nodes: &mut BrokerCluster, fill: impl FnOnce(&mut PartitionChange)) {
         dropped: Vec::new(),
     };
     fill(&mut change);
-    nodes.commit(Change::Rule { rulings: vec![change] });
+    nodes.commit(Change::ChangePartitions { changes: vec![change] });
 }
 
 #[test]

@@ -29,16 +29,17 @@ const GROUP_CREATED: ChangeIndex = ChangeIndex(7);
 fn group(keys: &str) -> (BrokerCluster, [u128; 3]) {
     let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: GROUPS_LEVEL });
-    nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
+    nodes.commit(Change::create_topic(name("t"), TopicConfig::default()));
     let id = subscription();
     let topics = vec![name("t").into()];
-    nodes.commit(Change::CreateGroup {
+    nodes.commit(Change::Subscribe {
         id,
         topics,
         from: StartFrom::Earliest,
-        delivery: Delivery::default(),
-        config: GroupConfig::default(),
+        delivery: Box::default(),
         at: WallTime(1),
+        group: Some(GroupConfig::default()),
+        creatable: None,
     });
     assert_eq!(ChangeIndex(nodes.log.len() as u64), GROUP_CREATED);
     let replicas: Vec<u128> =

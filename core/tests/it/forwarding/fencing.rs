@@ -16,7 +16,7 @@ use crate::harness::cluster::brokers::{BrokerCluster, message, name};
 fn replicated() -> (BrokerCluster, u128) {
     let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
-    nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
+    nodes.commit(Change::create_topic(name("t"), TopicConfig::default()));
     let leader = nodes.first_partition("t").leader.0;
     (nodes, leader)
 }

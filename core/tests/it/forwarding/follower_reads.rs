@@ -33,7 +33,7 @@ impl Cluster {
     fn new() -> Self {
         let mut nodes = BrokerCluster::new(4);
         nodes.commit(Change::Raise { level: KAFKA_LEVEL });
-        nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
+        nodes.commit(Change::create_topic(name("t"), TopicConfig::default()));
         let partition = nodes.first_partition("t");
         let leader = partition.leader.0;
         let replicas = partition.replicas;
@@ -190,8 +190,8 @@ fn only_a_complete_isr_member_outside_the_leaders_zone_is_chosen() {
     };
     let chosen = [follower, leader, other].map(|zone| choose(&partition, zone));
     assert_eq!(chosen, [Some(DiskId(follower)), None, None]);
-    for standing in [IsrState::Tail, IsrState::Lost, IsrState::Unsure] {
-        partition.in_sync.iter_mut().for_each(|member| member.standing = standing);
+    for state in [IsrState::Tail, IsrState::Lost, IsrState::Unsure] {
+        partition.in_sync.iter_mut().for_each(|member| member.state = state);
         assert_eq!(choose(&partition, follower), None);
     }
 }

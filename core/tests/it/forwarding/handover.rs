@@ -18,7 +18,7 @@ const SECOND: Duration = Duration::from_secs(1);
 fn leased(level: u32) -> (BrokerCluster, [u128; 3], Vec<AckToken>) {
     let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level });
-    nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
+    nodes.commit(Change::create_topic(name("t"), TopicConfig::default()));
     subscribe(&mut nodes, &["t"]);
     nodes.advance(SECOND);
     let [first, next, other] = nodes.first_partition("t").replicas[..] else {
@@ -51,7 +51,7 @@ pub(super) fn move_leader(nodes: &mut BrokerCluster, to: u128) {
         placed,
         dropped,
     };
-    nodes.commit(Change::Rule { rulings: vec![change] });
+    nodes.commit(Change::ChangePartitions { changes: vec![change] });
 }
 
 fn start_ack(nodes: &mut BrokerCluster, disk: u128, token: AckToken) -> RequestId {

@@ -19,7 +19,7 @@ fn pending_publishes_are_resolved_by_the_next_leader() {
     for replicated in [true, false] {
         let mut nodes = BrokerCluster::new(3);
         nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
-        nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
+        nodes.commit(Change::create_topic(name("t"), TopicConfig::default()));
         let before = nodes.first_partition("t");
         let [first, next, _] = before.replicas[..] else { panic!("expected 3 replicas") };
         let stored = nodes.publish(first.0, "t", "a");
@@ -43,7 +43,7 @@ fn pending_publishes_are_resolved_by_the_next_leader() {
             placed,
             dropped,
         };
-        nodes.commit(Change::Rule { rulings: vec![change] });
+        nodes.commit(Change::ChangePartitions { changes: vec![change] });
         assert_eq!(nodes.first_partition("t").led_by(), Some(next));
         assert!(pending.iter().all(|id| !nodes.env.responses.contains_key(id)));
         nodes.env.partitioned = false;
@@ -65,7 +65,7 @@ fn pending_publishes_are_resolved_by_the_next_leader() {
 fn request_to_failed_leader_is_resent_to_new_leader_immediately() {
     let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
-    nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
+    nodes.commit(Change::create_topic(name("t"), TopicConfig::default()));
     let before = nodes.first_partition("t");
     let [first, next, via] = before.replicas[..] else { panic!("expected 3 replicas") };
     nodes.set_link(first.0, Link::Blackhole);
@@ -88,7 +88,7 @@ fn request_to_failed_leader_is_resent_to_new_leader_immediately() {
         dropped,
     };
     let failed = vec![(first, Boot(1))];
-    nodes.commit(Change::Fail { nodes: failed, at: WallTime(9), rulings: vec![change] });
+    nodes.commit(Change::Fail { nodes: failed, at: WallTime(9), changes: vec![change] });
     nodes.advance(Duration::from_millis(1));
     assert_eq!(published(nodes.env.responses.get(&pending)), Some((0, false)));
 }
@@ -98,7 +98,7 @@ fn request_to_failed_leader_is_resent_to_new_leader_immediately() {
 fn new_leader_rejects_settlements_until_it_is_ready() {
     let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
-    nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
+    nodes.commit(Change::create_topic(name("t"), TopicConfig::default()));
     subscribe(&mut nodes, &["t"]);
     nodes.advance(Duration::from_secs(1));
     let before = nodes.first_partition("t");
@@ -123,7 +123,7 @@ fn new_leader_rejects_settlements_until_it_is_ready() {
         placed,
         dropped,
     };
-    nodes.commit(Change::Rule { rulings: vec![change] });
+    nodes.commit(Change::ChangePartitions { changes: vec![change] });
     let request =
         Request::Settle { subscription: subscription(), tokens, settlement: Settlement::Ack };
     let here = nodes.send(next.0, request.clone());
@@ -144,7 +144,7 @@ fn ack_in_doubt_stays_unknown_if_a_sibling_shard_rejects_its_retry() {
     nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
     let topics = ["t", "u", "v", "w", "x", "y", "z", "a", "b", "c", "d", "e"];
     for topic in topics {
-        nodes.commit(Change::CreateTopic { name: name(topic), config: TopicConfig::default() });
+        nodes.commit(Change::create_topic(name(topic), TopicConfig::default()));
     }
     subscribe(&mut nodes, &topics);
     nodes.advance(Duration::from_secs(1));
@@ -188,7 +188,7 @@ fn ack_in_doubt_stays_unknown_if_a_sibling_shard_rejects_its_retry() {
         placed,
         dropped,
     };
-    nodes.commit(Change::Rule { rulings: vec![change] });
+    nodes.commit(Change::ChangePartitions { changes: vec![change] });
     nodes.advance(FORWARD_TIMEOUT);
     let response = nodes.env.responses.get(&ack);
     assert!(matches!(response, Some(Response::Unknown)), "{response:?}");

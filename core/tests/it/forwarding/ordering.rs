@@ -131,7 +131,7 @@ fn failover_keeps_order_even_if_entry_node_becomes_leader() {
     for entry_leads in [false, true] {
         let mut nodes = BrokerCluster::new(3);
         nodes.commit(Change::Raise { level: REPLICATION_LEVEL });
-        nodes.commit(Change::CreateTopic { name: name("t"), config: TopicConfig::default() });
+        nodes.commit(Change::create_topic(name("t"), TopicConfig::default()));
         let before = nodes.first_partition("t");
         let [first, next, third] = before.replicas[..] else { panic!("expected 3 replicas") };
         let via = if entry_leads { next.0 } else { third.0 };
@@ -156,7 +156,7 @@ fn failover_keeps_order_even_if_entry_node_becomes_leader() {
         };
         let failed = vec![(first, Boot(1))];
         let at = WallTime(9);
-        nodes.commit(Change::Fail { nodes: failed, at, rulings: vec![change] });
+        nodes.commit(Change::Fail { nodes: failed, at, changes: vec![change] });
         for at in 20..40 {
             nodes.send(via, Request::Publish(numbered("t", at)));
         }
@@ -183,7 +183,7 @@ fn forwarding_keeps_every_attribute() {
     const YEAR: Duration = Duration::from_secs(366 * 24 * 3_600);
     let mut nodes = BrokerCluster::new(2);
     let config = TopicConfig { retention: None, ..TopicConfig::default() };
-    nodes.commit(Change::CreateTopic { name: name("t"), config });
+    nodes.commit(Change::create_topic(name("t"), config));
     let via = 3 - nodes.first_partition("t").leader.0;
     let priority = Priority::new(8).expect("valid priority");
     let options =

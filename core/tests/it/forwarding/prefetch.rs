@@ -50,7 +50,7 @@ fn suspect_shares_no_response_with_messages_of_other_nodes() {
 fn next_leader_knows_which_leases_are_prefetched() {
     let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: OWNERS_LEVEL });
-    nodes.commit(Change::CreateTopic { name: name("t"), config: Default::default() });
+    nodes.commit(Change::create_topic(name("t"), Default::default()));
     subscribe(&mut nodes, &["t"]);
     nodes.advance(Duration::from_secs(1));
     let replicas = nodes.first_partition("t").replicas;

@@ -34,7 +34,7 @@ const A_WHILE: Duration = Duration::from_millis(600);
 fn cluster_with(config: TopicConfig) -> BrokerCluster {
     let mut nodes = BrokerCluster::new(3);
     nodes.commit(Change::Raise { level: GROUPS_LEVEL });
-    nodes.commit(Change::CreateTopic { name: topic(), config });
+    nodes.commit(Change::create_topic(topic(), config));
     nodes
 }
 
@@ -69,7 +69,7 @@ fn election(nodes: &BrokerCluster, number: u32) -> Change {
         placed,
         dropped,
     };
-    Change::Rule { rulings: vec![change] }
+    Change::ChangePartitions { changes: vec![change] }
 }
 
 /// Returns the switches that donors have asked for since the last call.
@@ -311,7 +311,7 @@ fn deleted_topic_ends_its_move() {
     let mut nodes = cluster();
     until_acquired(&mut nodes, SPLIT);
     nodes.commit(nodes.newest_view().deletion(&topic(), None).expect("the topic exists"));
-    nodes.commit(Change::CreateTopic { name: topic(), config: TopicConfig::default() });
+    nodes.commit(Change::create_topic(topic(), TopicConfig::default()));
     nodes.advance(Duration::from_secs(2));
     assert_eq!((switches(&mut nodes), publish(&mut nodes, "m", 3)), (vec![], (0, 0, false)));
 }
@@ -384,13 +384,14 @@ fn passed_barrier_needs_no_donor_after_a_failover() {
 #[test]
 fn group_member_waits_for_the_member_that_owns_the_donor() {
     let mut nodes = cluster_with(TopicConfig::default());
-    nodes.commit(Change::CreateGroup {
+    nodes.commit(Change::Subscribe {
         id: subscription(),
         topics: vec![topic().into()],
         from: StartFrom::Earliest,
-        delivery: Delivery::default(),
-        config: GroupConfig::default(),
+        delivery: Box::default(),
         at: WallTime(1),
+        group: Some(GroupConfig::default()),
+        creatable: None,
     });
     publish(&mut nodes, "old", 3);
     resize(&mut nodes, SPLIT);

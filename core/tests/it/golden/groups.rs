@@ -53,13 +53,14 @@ fn changes_and_control_records_have_their_bytes() {
         || GroupConfig { session_timeout: TIMEOUT, metadata: [(name("k"), name("v"))].into() };
     let id = name("g");
     let delivery = super::recorded_delivery();
-    let create = Change::CreateGroup {
+    let create = Change::Subscribe {
         id,
         topics: topics(),
         from: StartFrom::Earliest,
-        delivery,
-        config: config(),
+        delivery: Box::new(delivery),
         at,
+        group: Some(config()),
+        creatable: None,
     };
     forms.change("create-group", create);
     let id = name("g");
@@ -69,9 +70,10 @@ fn changes_and_control_records_have_their_bytes() {
         id,
         created,
         topics: topics(),
-        delivery: DeliveryPatch::default(),
+        delivery: Box::default(),
         config,
         at,
+        creatable: None,
     };
     forms.change("configure-group", configure);
     for resize in [
@@ -80,7 +82,7 @@ fn changes_and_control_records_have_their_bytes() {
         Resize::Merge { partition: 1, into: Some(2) },
     ] {
         let basis = (PartitionId(1), 2, 3);
-        forms.change("resize", Change::Resize { name: name("t"), resize, basis, asked: None });
+        forms.change("resize", Change::Resize { name: name("t"), resize, basis, requester: None });
     }
     forms.change("switch-range", Change::SwitchRange(transfer()));
 

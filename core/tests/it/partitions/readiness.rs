@@ -33,7 +33,7 @@ fn new_node_waits_for_a_replica_that_is_unplaced_or_goes_elsewhere() {
     (3..=4).for_each(|disk| register(&mut view, disk, 1));
     assert_eq!(readiness(&view, DiskId(4)), Readiness::Copying(1));
     let placement = PartitionChange { placed: vec![DiskId(3)], ..empty_change(&view) };
-    apply(&mut view, Change::Rule { rulings: vec![placement] });
+    apply(&mut view, Change::ChangePartitions { changes: vec![placement] });
     assert_eq!(readiness(&view, DiskId(4)), Readiness::Copying(1));
     change_isr(&mut view, &[(DiskId(3), 1, IsrState::Whole)], &[]);
     assert_eq!(readiness(&view, DiskId(4)), Readiness::Complete);

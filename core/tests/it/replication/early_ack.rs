@@ -107,7 +107,7 @@ fn unclean_election_picks_longest_log_when_crashes_are_noticed_late() {
     // The node registers before the failure of the other two is detected.
     cluster.restart(second);
     let disk = cluster.nodes[second].disk;
-    let state = cluster.partition().member(disk).map(|member| member.standing);
+    let state = cluster.partition().member(disk).map(|member| member.state);
     assert_eq!(
         state,
         Some(IsrState::Unsure),

@@ -40,8 +40,8 @@ fn with_installed_snapshot() -> (ReplicaCluster, usize, usize) {
     let at = cluster.position(spare);
     let third = before.replicas.iter().copied().find(|disk| cluster.position(*disk) != leader);
     cluster.crash(cluster.position(third.expect("3 replicas")), 0);
-    let rulings = vec![PartitionChange { placed: vec![spare], ..cluster.empty_change() }];
-    cluster.commit(&Change::Rule { rulings });
+    let changes = vec![PartitionChange { placed: vec![spare], ..cluster.empty_change() }];
+    cluster.commit(&Change::ChangePartitions { changes });
     (0..4).for_each(|at| cluster.update_view(at));
     for _ in 0..1_000 {
         (0..cluster.env.reads.len().min(1)).for_each(|_| cluster.read(0));
@@ -98,7 +98,7 @@ fn entries_after_a_just_backfilled_log_are_reconciled() {
     assert_eq!(last(&cluster, at), last(&cluster, leader));
     assert!(is_backfilling(&cluster, at), "backfill is not synced yet");
     let change = PartitionChange { leader: other, ..cluster.empty_change() };
-    cluster.commit(&Change::Rule { rulings: vec![change] });
+    cluster.commit(&Change::ChangePartitions { changes: vec![change] });
     cluster.crash(leader, 0);
     (0..4).for_each(|at| cluster.update_view(at));
     assert!((0..5).all(|_| cluster.publish(next).is_some()));
@@ -130,7 +130,7 @@ fn with_backfilling_member() -> (ReplicaCluster, usize, DiskId) {
     }
     cluster.advance(Duration::from_secs(3));
     let after = cluster.partition();
-    let backfiller = after.in_sync.iter().find(|one| one.standing == IsrState::Tail);
+    let backfiller = after.in_sync.iter().find(|one| one.state == IsrState::Tail);
     let backfiller = backfiller.unwrap_or_else(|| panic!("{after:?}")).disk;
     assert!(!after.frozen && is_backfilling(&cluster, cluster.position(backfiller)));
     (cluster, leader, backfiller)
@@ -189,10 +189,7 @@ fn backfill_resumes_after_a_crash() {
     assert!(is_backfilling(&cluster, at));
     assert!(cluster.publish(leader).is_some());
     cluster.advance(Duration::from_secs(1));
-    assert_eq!(
-        cluster.partition().member(backfiller).map(|one| one.standing),
-        Some(IsrState::Tail)
-    );
+    assert_eq!(cluster.partition().member(backfiller).map(|one| one.state), Some(IsrState::Tail));
     cluster.env.blocks_backfill = false;
     // Crash again when the backfill is partly done.
     for _ in 0..200 {
@@ -227,7 +224,7 @@ fn replaced_replica_serves_backfill_to_its_replacement() {
     cluster.advance(Duration::from_secs(8));
     let after = cluster.partition();
     // Both replacements complete their backfill with equal logs, so either may lead.
-    let former_state = before.member(after.leader).map(|member| member.standing);
+    let former_state = before.member(after.leader).map(|member| member.state);
     assert_eq!((former_state, after.frozen), (Some(IsrState::Tail), false), "{after:?}");
     assert_eq!(after.member(backfiller), Some(IsrMember::whole(backfiller)));
     assert_eq!(after.member(gone), None);
@@ -272,10 +269,7 @@ fn backfilling_member_keeps_its_log_when_missing_entries_are_partly_trimmed() {
     cluster.advance(Duration::from_secs(1));
     let at = cluster.position(backfiller);
     assert!(cluster.nodes[leader].storage.start > 2 && is_backfilling(&cluster, at));
-    assert_eq!(
-        cluster.partition().member(backfiller).map(|one| one.standing),
-        Some(IsrState::Tail)
-    );
+    assert_eq!(cluster.partition().member(backfiller).map(|one| one.state), Some(IsrState::Tail));
     // The replica requests backfill and gets a newer snapshot. The invariants require it to leave
     // the ISR first.
     cluster.env.blocks_backfill = false;
@@ -301,10 +295,7 @@ fn backfill_completion_is_reported_again_if_lost() {
     }
     assert!(!is_backfilling(&cluster, at));
     cluster.flush();
-    assert_eq!(
-        cluster.partition().member(backfiller).map(|one| one.standing),
-        Some(IsrState::Tail)
-    );
+    assert_eq!(cluster.partition().member(backfiller).map(|one| one.state), Some(IsrState::Tail));
     cluster.env.muted = None;
     // Nothing is published.
     cluster.advance(Duration::from_secs(8));
@@ -327,10 +318,10 @@ fn replica_of_partly_corrupt_log_gets_a_snapshot_and_joins_the_isr() {
     cluster.env.corrupt_entry = Some((before.leader, 5));
     let spare = (1..=3).map(DiskId).find(|disk| !before.replicas.contains(disk));
     let spare = spare.expect("one spare node");
-    let rulings = vec![PartitionChange { placed: vec![spare], ..cluster.empty_change() }];
-    cluster.commit(&Change::Rule { rulings });
+    let changes = vec![PartitionChange { placed: vec![spare], ..cluster.empty_change() }];
+    cluster.commit(&Change::ChangePartitions { changes });
     cluster.advance(Duration::from_secs(8));
-    let member = cluster.partition().member(spare).map(|member| member.standing);
+    let member = cluster.partition().member(spare).map(|member| member.state);
     assert_eq!(member, Some(IsrState::Tail), "in the ISR, but missing the corrupt entry");
     assert!(cluster.publish(cluster.position(cluster.partition().leader)).is_some());
 }

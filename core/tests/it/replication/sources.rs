@@ -61,8 +61,8 @@ impl Setup {
     fn copy(mut self, tamper: impl Fn(&mut ReplicaMessage) -> bool) -> (usize, usize) {
         let cluster = &mut self.cluster;
         let new = self.new;
-        let rulings = vec![PartitionChange { placed: vec![new], ..cluster.empty_change() }];
-        cluster.commit(&Change::Rule { rulings });
+        let changes = vec![PartitionChange { placed: vec![new], ..cluster.empty_change() }];
+        cluster.commit(&Change::ChangePartitions { changes });
         (0..3).for_each(|at| cluster.update_view(at));
         let mut counts = (0, 0);
         for _ in 0..300 {

@@ -259,7 +259,12 @@ fn recreated_group_starts_without_members() {
     let id = fixture.group.clone();
     let disk = fixture.coordinator();
     let created = fixture.cluster.view(disk).subscriptions[&id].created;
-    fixture.cluster.commit(Change::Unsubscribe { id, created, unused_since: None, asked: None });
+    fixture.cluster.commit(Change::Unsubscribe {
+        id,
+        created,
+        unused_since: None,
+        requester: None,
+    });
     fixture.create();
     assert_eq!(fixture.heartbeat("a", 1), UNKNOWN);
     assert_eq!(joined(fixture.join(request("b", JoinKind::New))).generation, 1);

@@ -33,7 +33,7 @@ impl Fixture {
     fn new() -> Self {
         let mut cluster = BrokerCluster::with_tasks(3, builtin_task);
         cluster.create_topic("out", 1);
-        cluster.commit(Change::CreateTopic { name: name(LOG), config: connector_topic_config() });
+        cluster.commit(Change::create_topic(name(LOG), connector_topic_config()));
         cluster.advance(MOMENT);
         Self { cluster }
     }
@@ -135,7 +135,7 @@ fn commit_for_an_earlier_connector_of_the_same_name_conflicts() {
 fn rejected_commit_has_no_effect() {
     let mut fixture = Fixture::new();
     let config = TopicConfig { message_bytes_max: Some(4), ..TopicConfig::default() };
-    fixture.cluster.commit(Change::CreateTopic { name: name("small"), config });
+    fixture.cluster.commit(Change::create_topic(name("small"), config));
     let large = |bytes| message("out", vec![0; bytes]);
     let limit = COMMIT_BYTES_MAX as u64;
     for (messages, error) in [

@@ -48,13 +48,14 @@ impl Fixture {
     fn creation(&self, pattern: &str) -> Change {
         let id = self.group.clone();
         let topics = vec![pattern.parse().expect("valid pattern")];
-        Change::CreateGroup {
+        Change::Subscribe {
             id,
             topics,
             from: StartFrom::Earliest,
-            delivery: Delivery::default(),
-            config: GroupConfig::default(),
+            delivery: Box::default(),
             at: WallTime(1),
+            group: Some(GroupConfig::default()),
+            creatable: None,
         }
     }
 
@@ -65,15 +66,16 @@ impl Fixture {
             id,
             created,
             topics,
-            delivery: DeliveryPatch::default(),
+            delivery: Box::default(),
             config: GroupConfig::default(),
             at: WallTime(1),
+            creatable: None,
         }
     }
 
     fn deletion(&self) -> Change {
         let GroupRequest { group: id, created, .. } = self.group_request(GroupAction::Describe);
-        Change::Unsubscribe { id, created, unused_since: None, asked: None }
+        Change::Unsubscribe { id, created, unused_since: None, requester: None }
     }
 
     fn log_number(&self) -> u32 {
@@ -479,7 +481,8 @@ fn new_coordinator_waits_for_the_view_of_its_predecessor() {
     fixture.cluster.create_topic("u", 1);
     fixture.join(1);
     let log = fixture.cluster.partition(GROUPS_TOPIC, fixture.log_number());
-    let election = Change::Rule { rulings: vec![BrokerCluster::election(&log, Vec::new())] };
+    let election =
+        Change::ChangePartitions { changes: vec![BrokerCluster::election(&log, Vec::new())] };
     let mut view = fixture.cluster.view(1).clone();
     for change in [election, fixture.configuration(&["t", "u"])] {
         view.apply(view.version.next(), &change);

@@ -51,7 +51,7 @@ impl Fixture {
     fn on(mut cluster: BrokerCluster) -> Self {
         cluster.create_topic("t", 1);
         let config = sessions_topic_config();
-        cluster.commit(Change::CreateTopic { name: sessions_topic(), config });
+        cluster.commit(Change::create_topic(sessions_topic(), config));
         cluster.advance(MOMENT);
         Self { cluster, connections: 0, epoch: SessionEpoch(0), sequence: 0 }
     }
@@ -286,7 +286,7 @@ fn connection_breaks_once_its_node_has_been_down_for_some_seconds() {
         .try_connect(|connect| (connect.connection.node.disk, connect.will) = (disk, will("w", 0)));
     let nodes = vec![(disk, Boot(1))];
     let at = fixture.cluster.now.wall;
-    fixture.cluster.commit(Change::Fail { nodes, at, rulings: Vec::new() });
+    fixture.cluster.commit(Change::Fail { nodes, at, changes: Vec::new() });
     for (seconds, is_open) in [(6, true), (3, false)] {
         let request = SessionRequest::DescribeSession(CLIENT.to_owned()).to_request();
         fixture.cluster.advance(Duration::from_secs(seconds));

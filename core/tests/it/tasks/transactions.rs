@@ -34,7 +34,7 @@ impl Fixture {
         let mut cluster = BrokerCluster::with_tasks(3, builtin_task);
         cluster.create_topic("t", 2);
         let config = transactions_topic_config();
-        cluster.commit(Change::CreateTopic { name: transactions_topic(), config });
+        cluster.commit(Change::create_topic(transactions_topic(), config));
         cluster.advance(MOMENT);
         let mut fixture = Self { cluster, id: "id".parse().expect("valid name") };
         assert_eq!(fixture.init(1, None), Producer(producer(0)));
@@ -195,7 +195,7 @@ fn deleted_topic_does_not_block_the_outcome() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.add(0, 0), Done);
     let first = fixture.cluster.partition("t", 0).id;
-    fixture.cluster.commit(Change::DeleteTopic { name: name("t"), first, asked: None });
+    fixture.cluster.commit(Change::DeleteTopic { name: name("t"), first, requester: None });
     assert_eq!(fixture.end(0, Outcome::Commit), Done);
     assert_eq!(fixture.init(2, None), Producer(producer(1)));
     assert_eq!(fixture.take_markers(), [(0, Begin, 0, 1)]);
@@ -284,7 +284,7 @@ fn participants_are_limited_by_the_size_of_their_row() {
     let mut fixture = Fixture::new();
     // The partitions of a deleted topic need no markers, which keeps this fast.
     let id = fixture.cluster.partition("t", 0).id;
-    fixture.cluster.commit(Change::DeleteTopic { name: name("t"), first: id, asked: None });
+    fixture.cluster.commit(Change::DeleteTopic { name: name("t"), first: id, requester: None });
     let add = |topic: &str| {
         let topic = name(topic);
         let all =

@@ -142,12 +142,12 @@ impl ReplicaChecker {
             let trimmed = disk.trimmed_replica(partition);
             // A backfilling replica holds everything that its snapshot covers, and the entries
             // after it.
-            let snapshot = if member.standing == IsrState::Tail { trimmed.as_ref() } else { None };
+            let snapshot = if member.state == IsrState::Tail { trimmed.as_ref() } else { None };
             let end = disk.log_end(partition).max(snapshot.map(|snapshot| snapshot.commit()));
             let held = ReplicaOnDisk {
                 machine,
                 partition,
-                isr_state: member.standing,
+                isr_state: member.state,
                 is_intact: !self.observer.is_corrupt(machine, partition),
                 end: end.unwrap_or_default(),
                 entry: disk.entry(partition, committed),

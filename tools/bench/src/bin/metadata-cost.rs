@@ -49,12 +49,12 @@ fn main() {
     let mut view = View::default();
     let before = resident_kib();
     let start = Instant::now();
-    apply(&mut view, &Change::Found { cluster: ClusterId(1) });
+    apply(&mut view, &Change::Bootstrap { cluster: ClusterId(1) });
     (1..=NODES).for_each(|disk| apply(&mut view, &registration(disk, 1)));
     for topic in 0..TOPICS {
         let name = format!("topic-{topic}").parse().expect("valid topic name");
         let config = TopicConfig { partitions: PARTITIONS, ..TopicConfig::default() };
-        apply(&mut view, &Change::CreateTopic { name, config });
+        apply(&mut view, &Change::create_topic(name, config));
     }
     let partitions = view.partitions.len();
     let kib = resident_kib() - before;
@@ -82,10 +82,10 @@ fn main() {
     let third: Vec<(DiskId, Boot)> =
         (60..=92_u128).map(|disk| (DiskId(disk << 64), Boot(1))).collect();
     let start = Instant::now();
-    apply(&mut view, &Change::Fail { nodes: third, at: WallTime(1), rulings: vec![] });
+    apply(&mut view, &Change::Fail { nodes: third, at: WallTime(1), changes: vec![] });
     println!("failure of 33 nodes: {:?}", start.elapsed());
     let start = Instant::now();
-    apply(&mut view, &Change::Decommission { disk: DiskId(1 << 64), how: Leaving::Empty });
+    apply(&mut view, &Change::Decommission { disk: DiskId(1 << 64), mode: Leaving::Empty });
     println!("decommission: {:?}", start.elapsed());
     let start = Instant::now();
     let snapshot = view.snapshot();

@@ -32,6 +32,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/insight/history/ring.rs", None),
     ("core/src/cluster/boot_history.rs", None),
     ("core/src/cluster/message.rs", None),
+    ("core/src/legacy/change.rs", None),
     ("core/src/cluster/metadata/change.rs", None),
     ("core/src/cluster/metadata/mirrored.rs", None),
     ("core/src/cluster/metadata/nodes.rs", None),

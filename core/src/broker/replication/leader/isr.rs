@@ -186,8 +186,8 @@ impl Leader {
         let followers = self.all_progress();
         let ready = followers.filter(|(_, progress)| self.may_join(partition, progress, ctx));
         let ready = ready.filter_map(|(&disk, progress)| {
-            let standing = state_on_join(partition, disk, progress, ctx.view)?;
-            Some(IsrAddition { disk, boot: progress.boot, standing })
+            let state = state_on_join(partition, disk, progress, ctx.view)?;
+            Some(IsrAddition { disk, boot: progress.boot, state })
         });
         ready.collect()
     }
@@ -241,16 +241,15 @@ fn state_on_join(
 ) -> Option<IsrState> {
     // A backfilling replica joins, but cannot lead. Topics that acknowledge before syncing exclude
     // it, because any member may have to be elected on trust.
-    let standing = match progress.backfill_from() {
+    let state = match progress.backfill_from() {
         None => IsrState::Whole,
         Some(_) if partition.early => return None,
         Some(_) => IsrState::Tail,
     };
-    let current = partition.member(disk).map(|member| member.standing);
-    let is_member =
-        current.is_some_and(|current| current == IsrState::Whole || current == standing);
+    let current = partition.member(disk).map(|member| member.state);
+    let is_member = current.is_some_and(|current| current == IsrState::Whole || current == state);
     let is_known = view.has_registered(disk, progress.boot) && progress.is_up;
-    (!is_member && is_known && !progress.is_outdated).then_some(standing)
+    (!is_member && is_known && !progress.is_outdated).then_some(state)
 }
 
 /// The ISR that results if a proposal is committed.
@@ -258,7 +257,6 @@ fn isr_after(partition: &Partition, added: &[IsrAddition], removed: &[DiskId]) -
     let joins = |disk: &DiskId| added.iter().any(|addition| addition.disk == *disk);
     let stays = |member: &&IsrMember| !removed.contains(&member.disk) && !joins(&member.disk);
     let staying = partition.in_sync.iter().filter(stays).copied();
-    let joining =
-        added.iter().map(|&IsrAddition { disk, standing, .. }| IsrMember { disk, standing });
+    let joining = added.iter().map(|&IsrAddition { disk, state, .. }| IsrMember { disk, state });
     staying.chain(joining).collect()
 }

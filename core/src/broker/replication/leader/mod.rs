@@ -170,7 +170,7 @@ impl Leader {
             self.ahead.retain(|disk| self.isr.contains(disk));
             let complete = partition.in_sync.iter().filter(|member| member.holds_committed());
             self.complete = complete.map(|member| member.disk).collect();
-            let relied = partition.in_sync.iter().filter(|one| one.standing != IsrState::Lost);
+            let relied = partition.in_sync.iter().filter(|one| one.state != IsrState::Lost);
             self.relied_on = relied.map(|member| member.disk).collect();
             self.proposed.clear();
             self.propose_at = ctx.now;

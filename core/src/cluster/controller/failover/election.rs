@@ -86,7 +86,7 @@ impl Elector<'_> {
     /// metadata.
     fn is_backfilling(&self, partition: &Partition, disk: DiskId) -> bool {
         let member = partition.member(disk);
-        member.is_some_and(|one| one.standing == IsrState::Tail && self.view.is_live(&one))
+        member.is_some_and(|one| one.state == IsrState::Tail && self.view.is_live(&one))
     }
 
     /// Returns the candidates for leadership, whose log ends are requested. Normally these are the

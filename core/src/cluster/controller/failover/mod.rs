@@ -391,7 +391,7 @@ impl Failover {
         let mut after = view.clone();
         if !self.failing.is_empty() {
             let nodes = self.failing.iter().copied().collect();
-            after.apply(view.version.next(), &Change::Fail { nodes, at, rulings: Vec::new() });
+            after.apply(view.version.next(), &Change::Fail { nodes, at, changes: Vec::new() });
         }
         after
     }
@@ -682,9 +682,11 @@ impl Failover {
             .map(<[PartitionChange]>::to_vec);
         if !nodes.is_empty() {
             let changes = parts.next().unwrap_or_default();
-            out.push(FailoverAction::Decide(Change::Fail { nodes, at, rulings: changes }));
+            out.push(FailoverAction::Decide(Change::Fail { nodes, at, changes }));
         }
-        out.extend(parts.map(|changes| FailoverAction::Decide(Change::Rule { rulings: changes })));
+        out.extend(
+            parts.map(|changes| FailoverAction::Decide(Change::ChangePartitions { changes })),
+        );
     }
 
     /// Checks the invariants.

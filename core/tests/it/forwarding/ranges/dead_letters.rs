@@ -29,7 +29,7 @@ fn extended_dead_letter_is_stored_once_across_a_move() {
     let binary = binary.find(|key| IdHash::of(key).slot() >> 63 == 1).expect("a key that moves");
     for key in [key_in(3).into_bytes(), binary] {
         let mut nodes = cluster();
-        nodes.commit(Change::CreateTopic { name: name(DEAD), config: TopicConfig::default() });
+        nodes.commit(Change::create_topic(name(DEAD), TopicConfig::default()));
         let donor = nodes.first_partition(DEAD).leader;
         if partition(&nodes, 0).leader == donor {
             nodes.commit(election(&nodes, 0));

@@ -128,7 +128,7 @@ impl BrokerCluster {
                 callers: BTreeMap::new(),
             });
         }
-        cluster.commit(Change::Found { cluster: ClusterId(7) });
+        cluster.commit(Change::Bootstrap { cluster: ClusterId(7) });
         for disk in 1..=count {
             cluster.commit(Change::Register(registration(DiskId(disk), Boot(1))));
         }
@@ -170,8 +170,8 @@ impl BrokerCluster {
         if let Some(deletion) = self.view.deletion(&name(topic), None) {
             self.append(deletion);
         }
-        self.append(Change::Fail { nodes: nodes.clone(), at: WallTime(1), rulings: Vec::new() });
-        self.append(Change::CreateTopic { name: name(topic), config: TopicConfig::default() });
+        self.append(Change::Fail { nodes: nodes.clone(), at: WallTime(1), changes: Vec::new() });
+        self.append(Change::create_topic(name(topic), TopicConfig::default()));
         self.append(Change::Revive { nodes });
     }
 
@@ -244,7 +244,7 @@ impl BrokerCluster {
     /// Commits the ISR changes that leaders have proposed.
     pub(crate) fn commit_isr_changes(&mut self) {
         for (disk, change) in std::mem::take(&mut self.env.isr_changes) {
-            self.commit(Change::Adjust { by: (disk, Boot(1)), adjustments: vec![change] });
+            self.commit(Change::ChangeIsr { by: (disk, Boot(1)), changes: vec![change] });
         }
     }
 

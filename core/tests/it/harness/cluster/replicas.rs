@@ -188,7 +188,7 @@ impl ReplicaCluster {
     ) -> Self {
         let mut cluster = Self::empty();
         cluster.env.newest_first_bytes = newest_first_bytes;
-        cluster.commit(&Change::Found { cluster: ClusterId(7) });
+        cluster.commit(&Change::Bootstrap { cluster: ClusterId(7) });
         for disk in (1..=count).map(DiskId) {
             let node = ReplicaNode {
                 disk,
@@ -207,7 +207,7 @@ impl ReplicaCluster {
         cluster.commit(&Change::Raise { level: REPLICATION_LEVEL });
         let config = TopicConfig { replication, durability, ..TopicConfig::default() };
         let name = "t".parse().expect("valid name");
-        cluster.commit(&Change::CreateTopic { name, config });
+        cluster.commit(&Change::create_topic(name, config));
         cluster
     }
 
@@ -267,7 +267,7 @@ impl ReplicaCluster {
                 Action::Propose(adjustment) => {
                     self.env
                         .proposals
-                        .push(Change::Adjust { by: from, adjustments: vec![adjustment] });
+                        .push(Change::ChangeIsr { by: from, changes: vec![adjustment] });
                 }
                 Action::Complain(ReplicaReport::Slow { partition, epoch }) => {
                     self.env.failover.complain(from.0, partition, epoch);
@@ -493,8 +493,10 @@ impl ReplicaCluster {
                     self.env.failover.heard(to, LogEnds { number: ask.number, ends });
                 }
                 FailoverAction::Decide(change) => {
-                    if let Change::Fail { rulings, .. } | Change::Rule { rulings } = &change {
-                        let lost = rulings.iter().find(|ruling| !ruling.lost.is_empty());
+                    if let Change::Fail { changes, .. } | Change::ChangePartitions { changes } =
+                        &change
+                    {
+                        let lost = changes.iter().find(|update| !update.lost.is_empty());
                         assert_eq!(lost, None, "no replica may be marked lost");
                     }
                     self.env.proposals.push(change);

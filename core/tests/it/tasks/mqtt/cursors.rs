@@ -198,7 +198,7 @@ fn backlog_in_a_deleted_topic_is_counted_as_lost() {
     fixture.update(Vec::from_iter(cursor.save(true)));
     assert_eq!(fixture.backlog(), [2, 3, 4]);
     let first = fixture.end().partition;
-    fixture.cluster.commit(Change::DeleteTopic { name: name("t"), first, asked: None });
+    fixture.cluster.commit(Change::DeleteTopic { name: name("t"), first, requester: None });
     assert_eq!(fixture.rows(b"tm"), 0);
     let reply = fixture.ask(SessionRequest::Statistics(SessionRequest::partition_of(CLIENT)));
     let SessionReply::Statistics(all) = reply else { panic!("{reply:?}") };

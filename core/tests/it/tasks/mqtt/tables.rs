@@ -95,7 +95,7 @@ fn retained_messages_are_deleted_with_their_topic() {
     };
     assert_eq!(count(&fixture), 2);
     let first = fixture.end().partition;
-    fixture.cluster.commit(super::Change::DeleteTopic { name: name("t"), first, asked: None });
+    fixture.cluster.commit(super::Change::DeleteTopic { name: name("t"), first, requester: None });
     fixture.cluster.advance(Duration::from_secs(2));
     assert_eq!(count(&fixture), 0);
 }
@@ -117,6 +117,10 @@ fn partition_beyond_64_is_read_before_and_after_a_topic_is_deleted() {
     assert_is_retained(&mut fixture, 0);
 
     let first = fixture.cluster.partition("big", 0).id;
-    fixture.cluster.commit(super::Change::DeleteTopic { name: name("big"), first, asked: None });
+    fixture.cluster.commit(super::Change::DeleteTopic {
+        name: name("big"),
+        first,
+        requester: None,
+    });
     assert_is_retained(&mut fixture, 1);
 }

@@ -236,7 +236,7 @@ fn describe_partition(view: &View, info: &PartitionInfo, hot: bool) -> Partition
         leader: part.led_by().map(|leader| node_name(view, leader)),
         replicas: names(&part.replicas),
         in_sync: names(&members(|_| true)),
-        lost: names(&members(|one| one.standing == IsrState::Lost)),
+        lost: names(&members(|one| one.state == IsrState::Lost)),
         tail: names(&members(|one| one.counts() && !one.is_electable())),
         min_in_sync: part.min_in_sync,
         frozen: part.frozen,

@@ -51,9 +51,10 @@ impl Moves {
             let copies = old.in_sync.iter().filter(lives).filter(out).count();
             let leads = old.in_sync.iter().filter(lives);
             let leads = leads.filter(|one| one.disk == old.leader && old.leader != new.leader);
-            let tails = new.in_sync.iter().filter(|one| {
-                one.standing == IsrState::Tail && old.member(one.disk) != Some(**one)
-            });
+            let tails = new
+                .in_sync
+                .iter()
+                .filter(|one| one.state == IsrState::Tail && old.member(one.disk) != Some(**one));
             self.backfilling += tails.count() as u64;
             self.replicas += copies as u64;
             self.leaderships += leads.count() as u64;

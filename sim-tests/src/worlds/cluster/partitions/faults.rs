@@ -269,7 +269,11 @@ impl World {
             placed: Vec::new(),
             dropped: Vec::new(),
         };
-        self.propose(self.working_leader()?, Change::Rule { rulings: vec![change] }, None);
+        self.propose(
+            self.working_leader()?,
+            Change::ChangePartitions { changes: vec![change] },
+            None,
+        );
         Some(())
     }
 

@@ -46,7 +46,7 @@ impl MetadataLog {
     /// Returns the log of a cluster that has registered the first boot of each node.
     pub(super) fn bootstrap(plan: &PartitionsPlan, nodes: &[Node], findings: &Findings) -> Self {
         let mut log = Self::default();
-        log.append(Change::Found { cluster: CLUSTER });
+        log.append(Change::Bootstrap { cluster: CLUSTER });
         for node in nodes {
             log.append(Change::Register(node.registration(Boot(1))));
         }
@@ -64,7 +64,7 @@ impl MetadataLog {
             if topic.commits_alone {
                 config.min_in_sync = Some(1);
             }
-            log.append(Change::CreateTopic { name, config });
+            log.append(Change::create_topic(name, config));
         }
         let view = log.view();
         let mut members = view.nodes.values().map(|node| node.id);
@@ -101,13 +101,13 @@ impl MetadataLog {
     /// leader no longer waits for a replica that such a change adds, so it may lack entries.
     fn check_stale_isr_changes(&self, findings: &Findings) {
         let [.., (_, before), (change, after)] = self.entries.as_slice() else { return };
-        let Change::Adjust { adjustments, .. } = change else { return };
-        for isr_change in adjustments {
+        let Change::ChangeIsr { changes, .. } = change else { return };
+        for isr_change in changes {
             let id = isr_change.partition;
             let Some(old) = before.partitions.get(&id) else { continue };
             // An entry may have several changes of a partition. One that is current may alter it.
             let has_current_change =
-                adjustments.iter().any(|one| one.partition == id && one.version == old.version);
+                changes.iter().any(|one| one.partition == id && one.version == old.version);
             if !has_current_change && after.partitions.get(&id) != Some(old) {
                 let detail = format!(
                     "partition {id}: an ISR change based on version {} was applied to version {}",

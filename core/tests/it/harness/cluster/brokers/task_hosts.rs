@@ -116,7 +116,7 @@ impl BrokerCluster {
 
     pub(crate) fn create_topic(&mut self, topic: &str, partitions: u32) {
         let config = TopicConfig { partitions, ..TopicConfig::default() };
-        self.commit(Change::CreateTopic { name: name(topic), config });
+        self.commit(Change::create_topic(name(topic), config));
     }
 
     /// Returns the newest metadata of a partition that any node has.
@@ -146,7 +146,9 @@ impl BrokerCluster {
     /// Moves the leadership of a partition, which drops its task with everything in memory.
     pub(crate) fn fail_over(&mut self, topic: &str, number: u32) {
         let before = self.partition(topic, number);
-        self.commit(Change::Rule { rulings: vec![Self::election(&before, Vec::new())] });
+        self.commit(Change::ChangePartitions {
+            changes: vec![Self::election(&before, Vec::new())],
+        });
         assert_ne!(self.partition(topic, number).leader, before.leader);
     }
 
@@ -155,8 +157,8 @@ impl BrokerCluster {
         let before = self.partition(topic, number);
         let old = before.leader;
         self.isolated = Some(old);
-        let rulings = vec![Self::election(&before, vec![old])];
-        self.append(Change::Fail { nodes: vec![(old, Boot(1))], at: WallTime(9), rulings });
+        let changes = vec![Self::election(&before, vec![old])];
+        self.append(Change::Fail { nodes: vec![(old, Boot(1))], at: WallTime(9), changes });
         for disk in self.disks().into_iter().filter(|disk| *disk != old) {
             self.catch_up(disk);
         }

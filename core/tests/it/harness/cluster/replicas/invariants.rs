@@ -136,10 +136,10 @@ impl ReplicaCluster {
     fn check_in_sync(&mut self) {
         let partition = self.partition();
         let is_backfilling = |disk: DiskId| {
-            partition.member(disk).is_some_and(|member| member.standing == IsrState::Tail)
+            partition.member(disk).is_some_and(|member| member.state == IsrState::Tail)
         };
         self.env.checker.backfilling.retain(|disk, _| is_backfilling(*disk));
-        for member in partition.in_sync.iter().filter(|one| one.standing != IsrState::Lost) {
+        for member in partition.in_sync.iter().filter(|one| one.state != IsrState::Lost) {
             let storage = &self.nodes[self.position(member.disk)].storage;
             let replica = storage.recover();
             let first_required = is_backfilling(member.disk).then(|| {

@@ -65,7 +65,7 @@ impl MetadataLog {
     /// Returns the log of a cluster that has registered the first boot of each node.
     pub(super) fn bootstrap(nodes: &[Node], findings: &Findings) -> Self {
         let mut log = Self { elected_at: Some(Duration::ZERO), ..Self::default() };
-        log.append(&Change::Found { cluster: CLUSTER });
+        log.append(&Change::Bootstrap { cluster: CLUSTER });
         for node in nodes {
             log.append(&Change::Register(node.registration.clone()));
             let id = log.view.nodes[&node.registration.disk].id;
@@ -286,12 +286,12 @@ impl World {
         if let Change::Fail { nodes, .. } = change {
             self.observer.log_world(&format!("{} nodes are declared failed", nodes.len()));
         }
-        if let Change::Fail { rulings, .. } | Change::Rule { rulings } = change {
-            let leaders = rulings.iter().filter(|ruling| ruling.leader.is_some()).count();
-            let placed: usize = rulings.iter().map(|ruling| ruling.placed.len()).sum();
+        if let Change::Fail { changes, .. } | Change::ChangePartitions { changes } = change {
+            let leaders = changes.iter().filter(|update| update.leader.is_some()).count();
+            let placed: usize = changes.iter().map(|update| update.placed.len()).sum();
             self.observer.log_world(&format!(
                 "the controller changes {} partitions: {leaders} leaders, {placed} new replicas",
-                rulings.len()
+                changes.len()
             ));
         }
     }
@@ -299,10 +299,10 @@ impl World {
 
 /// Returns the units of work that it takes to make or to apply a change.
 fn units(change: &Change) -> usize {
-    if let Change::Fail { rulings, .. } | Change::Rule { rulings } = change {
-        rulings.len()
-    } else if let Change::Adjust { adjustments, .. } = change {
-        adjustments.len()
+    if let Change::Fail { changes, .. } | Change::ChangePartitions { changes } = change {
+        changes.len()
+    } else if let Change::ChangeIsr { changes, .. } = change {
+        changes.len()
     } else {
         1
     }

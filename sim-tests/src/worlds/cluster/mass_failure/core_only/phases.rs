@@ -67,8 +67,7 @@ impl World {
         self.observer.log_world("the topics are created");
         let config = self.topic_config();
         let names = self.clients.all.iter().map(|client| client.topic.clone());
-        self.metadata
-            .install(names.map(|name| Change::CreateTopic { name, config: config.clone() }));
+        self.metadata.install(names.map(|name| Change::create_topic(name, config.clone())));
         self.advance(SPREAD)?;
         for number in 0..self.clients.all.len() {
             self.set_goal(number, Goal::WriteOne, SPREAD);
@@ -97,7 +96,7 @@ impl World {
         for name in COORDINATOR_TOPICS {
             let name = name.parse().expect("the topic name is valid");
             let config = TopicConfig { partitions: PROBES_MAX, ..TopicConfig::default() };
-            view.apply(view.version.next(), &Change::CreateTopic { name, config });
+            view.apply(view.version.next(), &Change::create_topic(name, config));
         }
         let mut placement =
             Placement { voters: self.metadata.voter_machines(), ..Placement::default() };

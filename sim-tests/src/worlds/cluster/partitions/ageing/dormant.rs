@@ -39,7 +39,7 @@ impl AgeingWorld {
         let table = TopicConfig { retention: None, compaction: true, ..TopicConfig::default() };
         let change = CatalogChange { updates: Vec::new(), topics: vec![(name(ROWS), table)] };
         let basis = self.world.metadata.view().catalog_revision();
-        self.commit(Change::Catalog { basis, change, asked: None })?;
+        self.commit(Change::Catalog { basis, change, requester: None })?;
         self.publish(ROWS, Some(1), PAYLOAD)?;
 
         let subscribe = ControlRequest::Subscribe {
@@ -94,8 +94,10 @@ impl AgeingWorld {
             id: name(OLD_READER),
             topics: vec![name(OLD_TABLE)],
             from: StartFrom::Earliest,
-            delivery: Delivery { expires: EXPIRES_TEMPORARY, ..Delivery::default() },
+            delivery: Box::new(Delivery { expires: EXPIRES_TEMPORARY, ..Delivery::default() }),
             at: self.wall(),
+            group: None,
+            creatable: None,
         })?;
         self.publish(OLD_TABLE, Some(1), PAYLOAD)
     }

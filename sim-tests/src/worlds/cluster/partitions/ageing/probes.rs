@@ -119,8 +119,10 @@ impl AgeingWorld {
                 id: name(id),
                 topics: vec![name(topic)],
                 from: StartFrom::Earliest,
-                delivery: Delivery::default(),
+                delivery: Box::default(),
                 at: self.wall(),
+                group: None,
+                creatable: None,
             })?;
         }
         Some(())

@@ -87,8 +87,10 @@ impl AgeingWorld {
             id: name(READER),
             topics: vec![name(SLOW), name("temporary.*")],
             from: StartFrom::Earliest,
-            delivery: Delivery::default(),
+            delivery: Box::default(),
             at: self.wall(),
+            group: None,
+            creatable: None,
         })?;
         self.publish(IDLE, None, PAYLOAD)
     }
@@ -178,7 +180,7 @@ impl AgeingWorld {
 
     pub(super) fn create_topic(&mut self, topic: &str, config: TopicConfig) -> Option<()> {
         self.topics.insert(name(topic), TopicModel { config: config.clone(), sent: Vec::new() });
-        self.commit(Change::CreateTopic { name: name(topic), config })
+        self.commit(Change::create_topic(name(topic), config))
     }
 
     fn replace_temporary_topic(&mut self, number: u64) -> Option<()> {

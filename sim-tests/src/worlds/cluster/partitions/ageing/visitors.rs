@@ -31,9 +31,9 @@ impl AgeingWorld {
     /// Creates the topics that the front ends create on first use.
     pub(super) fn prepare_for_visitors(&mut self) -> Option<()> {
         let config = sessions_topic_config();
-        self.commit(Change::CreateTopic { name: sessions_topic(), config })?;
+        self.commit(Change::create_topic(sessions_topic(), config))?;
         let config = transactions_topic_config();
-        self.commit(Change::CreateTopic { name: transactions_topic(), config })
+        self.commit(Change::create_topic(transactions_topic(), config))
     }
 
     /// Sends one visitor each hour.
@@ -62,20 +62,23 @@ impl AgeingWorld {
             id,
             topics: vec![name(EMPTY), name(SLOW)],
             from: StartFrom::Latest,
-            delivery: Delivery { expires: DAY, ..Delivery::default() },
+            delivery: Box::new(Delivery { expires: DAY, ..Delivery::default() }),
             at: self.wall(),
+            group: None,
+            creatable: None,
         })?;
         Some(DAY)
     }
 
     fn join_group(&mut self, id: SubscriptionId, number: u64) -> Option<Duration> {
-        self.commit(Change::CreateGroup {
+        self.commit(Change::Subscribe {
             id: id.clone(),
             topics: vec![name(EMPTY)],
             from: StartFrom::Latest,
-            delivery: Delivery { expires: DAY, ..Delivery::default() },
-            config: GroupConfig::default(),
+            delivery: Box::new(Delivery { expires: DAY, ..Delivery::default() }),
             at: self.wall(),
+            group: Some(GroupConfig::default()),
+            creatable: None,
         })?;
         let member = MemberId(number);
         let join = GroupAction::Join { member, instance: None, session_timeout: None };

@@ -117,7 +117,7 @@ pub(super) async fn set_control(cluster: &Cluster, job: &str, control: JobContro
     let updates = vec![control.to_update(&job_topic(job))];
     let basis = cluster.view().catalog_revision();
     let change = CatalogChange { updates, topics: Vec::new() };
-    cluster.commit(Change::Catalog { basis, change, asked: None }).await;
+    cluster.commit(Change::Catalog { basis, change, requester: None }).await;
 }
 
 pub(super) async fn scan(cluster: &Cluster, task: u32, from: Vec<u8>, count_max: u32) -> Page {

@@ -57,7 +57,7 @@ impl Run {
                 compaction: self.plan.has_stray_values,
                 ..TopicConfig::default()
             };
-            self.cluster.commit(Change::CreateTopic { name: topic(side.topic()), config }).await;
+            self.cluster.commit(Change::create_topic(topic(side.topic()), config)).await;
             if query.is_timed() {
                 for key in END_KEY..END_KEY + self.plan.partitions {
                     self.add(side, key, Body::Row(Row { ts: END_TIME, ..Row::default() }));

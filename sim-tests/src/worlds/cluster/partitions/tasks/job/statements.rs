@@ -110,7 +110,7 @@ impl JobPlan {
         updates.extend(succession);
         let basis = cluster.view().catalog_revision();
         let change = CatalogChange { updates, topics };
-        cluster.commit(Change::Catalog { basis, change, asked: None }).await;
+        cluster.commit(Change::Catalog { basis, change, requester: None }).await;
         Ok(())
     }
 

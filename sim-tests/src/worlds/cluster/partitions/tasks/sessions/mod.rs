@@ -200,7 +200,7 @@ impl Run {
             // Idle partitions only cost time.
             config.partitions = PARTITION + 1;
         }
-        cluster.commit(Change::CreateTopic { name: sessions_topic(), config }).await;
+        cluster.commit(Change::create_topic(sessions_topic(), config)).await;
         if plan.will_grant_ms.is_some() {
             cluster.spawn(grants::grant_after(plan.wills_allowed_from(), cluster.clone()));
         }

@@ -35,7 +35,7 @@ pub(super) async fn create_topics(plan: &SessionsPlan, cluster: &Cluster) -> Vec
         let topic = topic_name(index);
         let message_bytes_max = Some(PAYLOAD_BYTES_MAX);
         let config = TopicConfig { partitions, message_bytes_max, ..TopicConfig::default() };
-        cluster.commit(Change::CreateTopic { name: topic.clone(), config }).await;
+        cluster.commit(Change::create_topic(topic.clone(), config)).await;
         let view = cluster.view();
         for number in 0..partitions {
             let partition = view.partition_number(&topic, number).expect("it was created").id;

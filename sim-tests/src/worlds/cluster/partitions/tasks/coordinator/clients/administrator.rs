@@ -52,7 +52,7 @@ async fn recreate(context: &ClientContext, group: usize) {
     context.deleted.borrow_mut().insert((id.clone(), created), context.cluster.now());
     context
         .cluster
-        .commit(Change::Unsubscribe { id, created, unused_since: None, asked: None })
+        .commit(Change::Unsubscribe { id, created, unused_since: None, requester: None })
         .await;
     context.extend_groups().await;
 }

@@ -76,9 +76,9 @@ impl ClientContext {
     ) -> Self {
         // All names map to the first coordinator. The others would only cost time.
         let config = TopicConfig { partitions: 1, ..transactions_topic_config() };
-        cluster.commit(Change::CreateTopic { name: groups_topic(), config: config.clone() }).await;
+        cluster.commit(Change::create_topic(groups_topic(), config.clone())).await;
         if !plan.producers.is_empty() {
-            cluster.commit(Change::CreateTopic { name: transactions_topic(), config }).await;
+            cluster.commit(Change::create_topic(transactions_topic(), config)).await;
         }
         let groups = (0..plan.groups()).map(|number| coordinated_name(&format!("g{number}")));
         let context = Self {
@@ -153,7 +153,7 @@ impl ClientContext {
 
     async fn create_topic(&self, name: &str, partitions: u32) {
         let config = TopicConfig { partitions, ..TopicConfig::default() };
-        self.cluster.commit(Change::CreateTopic { name: topic(name), config }).await;
+        self.cluster.commit(Change::create_topic(topic(name), config)).await;
         self.extend_groups().await;
     }
 

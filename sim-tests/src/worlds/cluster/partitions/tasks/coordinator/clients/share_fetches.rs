@@ -50,8 +50,14 @@ pub(crate) async fn fetch_shares(context: &ClientContext, plan: ShareFetchPlan) 
         id: subscription(),
         topics: vec![topic(TOPIC).into()],
         from: StartFrom::Earliest,
-        delivery: Delivery { ack_wait: LOCK_DURATION, max_deliver, ..Delivery::default() },
+        delivery: Box::new(Delivery {
+            ack_wait: LOCK_DURATION,
+            max_deliver,
+            ..Delivery::default()
+        }),
         at: context.cluster.wall(),
+        group: None,
+        creatable: None,
     };
     context.cluster.commit(subscribe).await;
     let group = ShareGroup {
