@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::expiry::Subject;
 use super::{Mode, Step};
-use crate::streams::modifier::Distinct;
+use crate::streams::plan::Distinct;
 use crate::streams::results::ResultRow;
 use crate::streams::row_error::RowError;
 use crate::streams::state::{Section, check_key_length, invert, short_key};

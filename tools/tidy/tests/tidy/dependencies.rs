@@ -99,7 +99,7 @@ pub(super) const UNSIMULATED_MEMBERS: [&str; 5] =
     [SDK, "server/ctl", "server/grpc", "server/telemetry", "tools/launcher"];
 /// The crates that core may use: encoding, compression, hashing, cryptography, dates, seeded
 /// randomness and persistent collections. None of them does I/O.
-const CORE_ALLOWED: [&str; 25] = [
+const CORE_ALLOWED: [&str; 26] = [
     "bigdecimal",
     "bincode",
     "bytes",
