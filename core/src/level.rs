@@ -86,6 +86,9 @@ pub const MIRROR_CURSORS_LEVEL: u32 = AGEING_LEVEL;
 /// The level from which the controller checks the boot history of a node that registers.
 pub(crate) const REJOIN_LEVEL: u32 = AGEING_LEVEL;
 
+/// The lowest feature level at which a node serves: that of release 0.3.0 (rule U3).
+pub const OLDEST_LEVEL: u32 = 10;
+
 /// The first feature level after release 0.3.0. It changes the defaults that could lose or repeat
 /// data, and adds the records that the new defaults need.
 pub const SAFE_DEFAULTS_LEVEL: u32 = 11;

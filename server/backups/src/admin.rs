@@ -7,7 +7,6 @@ use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use sprawl_core::cluster::backups::{BackupName, BackupRef, Operation, OperationKind, RestorePlan};
 use sprawl_core::ids::ClusterId;
 use sprawl_server_formats::duration;
-use sprawl_server_service::archive::backup::BackupReport;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::topics::topic_settings::check_lifetime;
 use sprawl_server_service::{Caller, ServiceError};
@@ -85,15 +84,11 @@ impl Backups {
         Ok(repository.summary(backup.cluster, &backup.name).await?)
     }
 
-    /// Returns the recorded operations, oldest first, and whether the cluster can run any.
-    pub async fn list_operations(
-        &self,
-        caller: &Caller,
-    ) -> Result<(Vec<Operation>, bool), ServiceError> {
+    /// Returns the recorded operations, oldest first.
+    pub async fn list_operations(&self, caller: &Caller) -> Result<Vec<Operation>, ServiceError> {
         self.service.authorize(caller, Need::MONITOR)?;
-        let is_supported = self.check_level().await.is_ok();
         self.service.catch_up_view().await;
-        Ok((Operation::all(&self.service.view()).collect(), is_supported))
+        Ok(Operation::all(&self.service.view()).collect())
     }
 
     /// Starts a backup, unless its name is taken.
@@ -131,24 +126,12 @@ impl Backups {
     }
 
     /// Makes a backup in the cluster's object store once no other operation runs, and waits for it.
-    /// Until all nodes support named backups, only archives everything, and returns that report.
-    pub async fn back_up(
-        &self,
-        caller: &Caller,
-    ) -> Result<Result<Summary, BackupReport>, ServiceError> {
+    pub async fn back_up(&self, caller: &Caller) -> Result<Summary, ServiceError> {
         self.service.authorize(caller, Need::ADMIN)?;
         self.service.archive()?;
-        let backup = async {
-            if self.check_level().await.is_ok() {
-                return self.await_backup(caller).await.map(Ok);
-            }
-            let report = self.service.archive_everything().await?;
-            self.service.record_backup(report.time).await;
-            Ok(Err(report))
-        };
         let result = tokio::select! {
             biased;
-            result = timeout(BACKUP_WAIT_MAX, backup.boxed()) => result.ok(),
+            result = timeout(BACKUP_WAIT_MAX, self.await_backup(caller).boxed()) => result.ok(),
             () = self.service.shutting_down() => None,
         };
         let unfinished = || Err(ServiceError::Unavailable("it has not finished yet".to_owned()));

@@ -33,10 +33,8 @@ impl OperationRunner {
         // What the archive has need not be read from the leaders, and no backup copies it twice.
         let time = match service.node().archive() {
             // A restore trusts the archive for the metadata and the cluster's own topics.
-            Some(_) if self.skips_archive => {
-                service.archive_topics(is_own_topic).boxed().await?.time
-            }
-            Some(_) => service.archive_everything().boxed().await?.time,
+            Some(_) if self.skips_archive => service.archive_topics(is_own_topic).boxed().await?,
+            Some(_) => service.archive_everything().boxed().await?,
             None => service.control_status().await?.time,
         };
         let previous = if is_full { None } else { self.previous_manifest().await? };

@@ -8,8 +8,6 @@ use sprawl_core::cluster::backups::{
     BackupRef, Operation, OperationKind, Phase, Progress, Schedule,
 };
 use sprawl_core::cluster::metadata::{CatalogChange, SettingUpdate, View};
-use sprawl_core::error::Refused;
-use sprawl_core::level::BACKUPS_LEVEL;
 use sprawl_io::archive::ArchiveReadError;
 use sprawl_io::memory;
 use sprawl_server_service::{Caller, Service, ServiceError};
@@ -60,7 +58,6 @@ impl Backups {
         requester: Option<Requester>,
         updates: impl Fn(&View) -> Vec<SettingUpdate>,
     ) -> Result<Operation, ServiceError> {
-        self.check_level().await?;
         let turn = timeout(TURN_WAIT, self.turn.clone().lock_owned()).await;
         let turn = turn.map_err(|_| busy(Operation::running(&self.service.view()).as_ref()))?;
         let me = (self.service.identity().disk, self.service.identity().boot);
@@ -73,14 +70,6 @@ impl Backups {
         let operation = self.service.edit_catalog(plan).await?;
         tokio::spawn(self.clone().run(operation.clone(), requester, turn).boxed());
         Ok(operation)
-    }
-
-    pub(crate) async fn check_level(&self) -> Result<(), ServiceError> {
-        self.service.await_first_level().await;
-        match self.service.view().level {
-            current if current >= BACKUPS_LEVEL => Ok(()),
-            current => Err(Refused::FeatureLevel { needed: BACKUPS_LEVEL, current }.into()),
-        }
     }
 
     pub(crate) async fn run(

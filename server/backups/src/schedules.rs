@@ -59,7 +59,6 @@ impl Backups {
         };
         let checked = location_in(&self.service.view());
         Repository::open(&self.service, checked.as_deref())?.names().await?;
-        self.check_level().await?;
         let plan = |view: &View| {
             let old = Schedule::find(view, &name);
             let keep = keep.or(old.as_ref().map(|old| old.keep)).unwrap_or(KEEP_DEFAULT);

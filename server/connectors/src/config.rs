@@ -5,7 +5,6 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
-use sprawl_core::level::{CHANGE_DATA_LEVEL, CONNECTOR_OPTIONS_LEVEL, OWNERS_LEVEL, STREAMS_LEVEL};
 use sprawl_core::streams::RowType;
 
 use crate::allow_list::Destination;
@@ -111,32 +110,6 @@ impl ConnectorConfig {
         options.check_columns(topic)
     }
 
-    /// Returns the lowest feature level at which every node can read these options.
-    #[must_use]
-    pub fn level(&self) -> u32 {
-        let needs_level_9 = match self {
-            Self::WebhookSink(options) => options.concurrency.is_some(),
-            Self::PostgresSink(options) => options.needs_level_9(),
-            Self::PostgresSource(options) => options.needs_level_9(),
-            Self::S3Sink(options) => options.needs_level_9(),
-        };
-        let needs_level_10 = match self {
-            Self::PostgresSource(options) => options.needs_level_10(),
-            Self::S3Sink(options) => options.needs_level_10(),
-            Self::PostgresSink(options) => options.accept_json_null_loss,
-            Self::WebhookSink(_) => false,
-        };
-        if needs_level_10 {
-            CHANGE_DATA_LEVEL
-        } else if needs_level_9 {
-            CONNECTOR_OPTIONS_LEVEL
-        } else if self.sets_addressing() || self.sets_headers() {
-            OWNERS_LEVEL
-        } else {
-            STREAMS_LEVEL
-        }
-    }
-
     /// Returns `schema.table` and the topic of each table of a source, whose own topic is `topic`.
     #[must_use]
     pub fn source_tables(&self, topic: &str) -> Vec<(String, String)> {
@@ -188,18 +161,6 @@ impl ConnectorConfig {
     #[must_use]
     pub fn to_json(&self) -> Value {
         serde_json::to_value(self).expect("options can be serialized")
-    }
-
-    /// Returns whether an S3 sink sets `addressing`, which nodes below feature level 7 reject.
-    #[must_use]
-    pub fn sets_addressing(&self) -> bool {
-        matches!(self, Self::S3Sink(options) if options.addressing.is_some())
-    }
-
-    /// Returns whether a webhook sink adds headers, which nodes below feature level 7 reject.
-    #[must_use]
-    pub fn sets_headers(&self) -> bool {
-        matches!(self, Self::WebhookSink(options) if options.headers().count() > 0)
     }
 
     /// Returns the host and port that the connector connects to, or the first of several.

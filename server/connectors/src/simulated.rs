@@ -4,7 +4,6 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use sprawl_core::level::CONNECTOR_OPTIONS_LEVEL;
 use sprawl_core::streams::RowType;
 
 use crate::batch::Batching;
@@ -86,10 +85,6 @@ impl ConnectorConfig {
 
     pub fn check_columns(&self, _: Option<&RowType>) -> Result<(), ConfigError> {
         Ok(())
-    }
-
-    pub fn level(&self) -> u32 {
-        CONNECTOR_OPTIONS_LEVEL
     }
 
     pub fn needs_json_nulls(&self) -> bool {

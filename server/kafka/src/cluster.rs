@@ -10,7 +10,6 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use sprawl_core::cluster::access::{Acl, ResourceType};
-use sprawl_core::level::KAFKA_4_LEVEL;
 
 use crate::codec;
 use crate::context::{RequestContext, text};
@@ -29,7 +28,7 @@ const KEY_BATCH_VERSION: i16 = 4;
 /// The endpoint type of brokers.
 const BROKERS: i8 = 1;
 
-/// Returns the supported APIs, and the features of a cluster at this feature level.
+/// Returns the supported APIs, and the features. Their epoch is the cluster's feature level.
 pub(crate) fn api_versions(level: u32) -> ApiVersionsResponse {
     let supported = FEATURES.map(|(name, version)| {
         SupportedFeatureKey::default()
@@ -37,8 +36,7 @@ pub(crate) fn api_versions(level: u32) -> ApiVersionsResponse {
             .with_min_version(1)
             .with_max_version(version)
     });
-    let enabled: &[_] = if level >= KAFKA_4_LEVEL { &FEATURES } else { &[] };
-    let finalized = enabled.iter().map(|&(name, version)| {
+    let finalized = FEATURES.iter().map(|&(name, version)| {
         let feature = FinalizedFeatureKey::default().with_name(text(name));
         feature.with_min_version_level(version).with_max_version_level(version)
     });

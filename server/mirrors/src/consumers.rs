@@ -5,9 +5,8 @@
 //!
 //! The mirror advances a cursor by acknowledging the messages below the offset, which never
 //! moves it backwards. A delayed commit would rewind a cursor that a switchover has moved
-//! further, and drop its acknowledged ranges (rule F19). A commit is used only to move backwards,
-//! or below `SWITCHOVER_LEVEL`. Each change carries the mirror's token, so that a promoted topic
-//! refuses it (rule F14a).
+//! further, and drop its acknowledged ranges (rule F19). A commit is used only to move backwards.
+//! Each change carries the mirror's token, so that a promoted topic refuses it (rule F14a).
 //!
 //! # F14. A consumer's offset is copied up to the mirrored end
 //!
@@ -16,9 +15,8 @@
 //!
 //! # F14a. A mirror changes consumers only while its topics follow it
 //!
-//! From feature level 10, each change carries the mirror's token, which the leader checks as in
-//! F10. A Kafka commit therefore goes straight to the cursor (Q8), and keeps the cursor's stamp
-//! (Q6).
+//! Each change carries the mirror's token, which the leader checks as in F10. A Kafka commit
+//! therefore goes straight to the cursor (Q8), and keeps the cursor's stamp (Q6).
 //!
 //! A metadata change that creates or configures a consumer carries the token too
 //! (`Change::Mirrored`). It applies only if some topic follows the mirror at that point of the Raft
@@ -57,7 +55,6 @@ use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, StartFrom, Sub
 use sprawl_core::cluster::topic::Topic;
 use sprawl_core::error::{AppendError, Refused};
 use sprawl_core::ids::{Offset, SubscriptionId, TopicName};
-use sprawl_core::level::{MIRROR_CURSORS_LEVEL, SWITCHOVER_LEVEL};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::zoo::is_planted;
 use sprawl_server_service::{Caller, ServiceError};
@@ -265,7 +262,7 @@ impl Mirrors {
         if offset == local.committed || is_in_use(&local) || !may_move() {
             return Ok(local);
         }
-        let action = move_action(&local, offset, self.service.view().level);
+        let action = move_action(&local, offset);
         self.change_cursor(mirror, subscription, topic, partition, action).await
     }
 
@@ -279,11 +276,7 @@ impl Mirrors {
     ) -> Result<CursorPosition, ServiceError> {
         let deadline = tokio::time::Instant::now() + COMMAND_TIMEOUT;
         let command = cursor_command(subscription, action);
-        let command = if self.service.view().level >= MIRROR_CURSORS_LEVEL {
-            Command::Mirror(MirrorCommand::Cursor { token: mirror.token, command })
-        } else {
-            Command::Cursor(command)
-        };
+        let command = Command::Mirror(MirrorCommand::Cursor { token: mirror.token, command });
         let change = self.position_after(topic, partition, command);
         self.service.move_cursor(&subscription.id, (topic, partition), deadline, change).await
     }
@@ -327,9 +320,9 @@ pub(crate) fn cursor_command(subscription: &Subscription, action: CursorAction) 
 }
 
 /// Returns the action that moves a cursor from its reported position to `offset`.
-fn move_action(local: &CursorPosition, offset: Offset, level: u32) -> CursorAction {
+fn move_action(local: &CursorPosition, offset: Offset) -> CursorAction {
     // A commit that arrives after a switchover has moved the cursor further would rewind it.
-    if offset > local.committed && level >= SWITCHOVER_LEVEL {
+    if offset > local.committed {
         return CursorAction::Acknowledge(vec![(Offset(0), offset)]);
     }
     // The generation fences this commit if a member has joined since the report.
@@ -443,8 +436,7 @@ mod tests {
         let generation = Some(local.generation);
         let commit = |offset| CursorAction::Commit { offset, generation, member: None };
         let acknowledge = CursorAction::Acknowledge(vec![(Offset(0), Offset(7))]);
-        assert_eq!(move_action(&local, Offset(7), SWITCHOVER_LEVEL), acknowledge);
-        assert_eq!(move_action(&local, Offset(3), SWITCHOVER_LEVEL), commit(Offset(3)));
-        assert_eq!(move_action(&local, Offset(7), SWITCHOVER_LEVEL - 1), commit(Offset(7)));
+        assert_eq!(move_action(&local, Offset(7)), acknowledge);
+        assert_eq!(move_action(&local, Offset(3)), commit(Offset(3)));
     }
 }

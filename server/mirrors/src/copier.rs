@@ -21,7 +21,7 @@ use sprawl_core::cluster::access::{Action, Traffic};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
 use sprawl_core::key_order::Prerequisite;
-use sprawl_core::level::{CHAINS_LEVEL, PACKS_LEVEL, SAFE_DEFAULTS_LEVEL};
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 use sprawl_server_service::memory::MIRRORS;
 use sprawl_server_service::owners::RECHECK_INTERVAL;
 use sprawl_server_service::{ServiceError, response};
@@ -140,8 +140,8 @@ async fn fetch(
     let level = worker.mirrors.service.view().level;
     let request = SourceRequest {
         positions: asked.iter().map(position).collect(),
-        packs: level >= PACKS_LEVEL,
-        barriers: level >= CHAINS_LEVEL,
+        packs: true,
+        barriers: true,
         growths: level >= SAFE_DEFAULTS_LEVEL,
         ..Default::default()
     };

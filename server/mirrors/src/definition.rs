@@ -81,7 +81,7 @@ pub(crate) enum Phase {
     },
 }
 
-/// A mirror's latest promotion, until it has succeeded. Needs feature level 9.
+/// A mirror's latest promotion, until it has succeeded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Attempt {
     pub(crate) id: u64,
@@ -102,7 +102,7 @@ pub(crate) struct Rollback {
     pub(crate) is_done: bool,
 }
 
-/// An unfinished failback. Needs feature level 9.
+/// An unfinished failback.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FailbackRecord {
     pub(crate) id: u64,

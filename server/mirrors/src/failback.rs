@@ -21,7 +21,7 @@ use crate::protocol::{Listing, PromotionRecord, ReplyBody, SourceAction, SourceR
 use crate::source::sealed_by_key;
 use crate::status::MirrorInfo;
 use crate::topics::{CHANGE_TOPICS_MAX, has_lost_messages};
-use crate::workflow::{StepRunner, require_level};
+use crate::workflow::StepRunner;
 
 /// The time for which a request waits for a step that keeps failing.
 const OBSTACLE_WAIT: Duration = Duration::from_secs(30);
@@ -85,7 +85,6 @@ impl Mirrors {
         let mut mirror = self.new_mirror(caller, name, Vec::new(), connection)?;
         let (record, _) = self.read_promotion(&mut mirror).await?;
         self.service.sync_catalog().await?;
-        require_level(&self.service.view(), "a failback")?;
         let old = Mirror::find(&self.service.view(), &mirror.name).ok();
         match &old {
             Some(old) if old.follows() && old.source_cluster == mirror.source_cluster => {

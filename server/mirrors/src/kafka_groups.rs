@@ -10,7 +10,6 @@ use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, View};
 use sprawl_core::cluster::subscription::{DeliveryPatch, EXPIRES_NEVER};
 use sprawl_core::ids::{PartitionId, SubscriptionId, TopicName};
-use sprawl_core::level::MIRROR_CURSORS_LEVEL;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::groups::{
     Committer, GroupAction, GroupReply, OffsetsAction, OffsetsReply, OffsetsRequest,
@@ -148,16 +147,12 @@ impl Mirrors {
         if !is_copy || commit.metadata.len() > OFFSET_METADATA_BYTES_MAX {
             return Ok(());
         }
-        let Some(partition) = view.partition_number(topic, *number) else {
+        if view.partition_number(topic, *number).is_none() {
             return Ok(());
-        };
+        }
         // Leader epochs differ between the clusters. A negative one stands for a negative offset.
         let leader_epoch = commit.leader_epoch.filter(|epoch| epoch.cast_signed() < 0);
         let commit = CommittedOffset { leader_epoch, ..commit.clone() };
-        if view.level < MIRROR_CURSORS_LEVEL {
-            let action = commit_without_member(vec![(partition.id, commit)]);
-            return self.call_offsets(id, action).await.map(drop);
-        }
         let reply = self.call_offsets(id, commit_without_member(Vec::new())).await?;
         if matches!(reply, OffsetsReply::Rejected(_)) {
             return Ok(());

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use sprawl_core::cluster::metadata::CatalogChange;
 use sprawl_core::ids::ChangeIndex;
-use sprawl_core::level::{SAFE_DEFAULTS_LEVEL, SWITCHOVER_LEVEL};
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 use sprawl_server_service::ServiceError;
 use tokio::time::{Instant, sleep};
 
@@ -208,9 +208,7 @@ impl Worker {
     pub(crate) fn request(&self, action: SourceAction) -> SourceRequest {
         let names =
             self.mirror.patterns.iter().map(|pattern| pattern.as_str().to_owned()).collect();
-        let level = self.mirrors.service.view().level;
-        let dead_letters = level >= SWITCHOVER_LEVEL;
-        let growths = level >= SAFE_DEFAULTS_LEVEL;
-        SourceRequest { action, names, dead_letters, growths, ..Default::default() }
+        let growths = self.mirrors.service.view().level >= SAFE_DEFAULTS_LEVEL;
+        SourceRequest { action, names, dead_letters: true, growths, ..Default::default() }
     }
 }

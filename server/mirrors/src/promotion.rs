@@ -6,7 +6,6 @@ use futures_util::future::try_join_all;
 use sprawl_core::broker::command::MirrorEnd;
 use sprawl_core::cluster::metadata::{CatalogChange, View, WriteMode};
 use sprawl_core::ids::TopicName;
-use sprawl_core::level::SWITCHOVER_LEVEL;
 use sprawl_core::mirror::PromotionStage;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
@@ -20,7 +19,6 @@ use crate::definition::{Attempt, Mirror, PartitionReport, Phase, TopicLink};
 use crate::differences::Comparison;
 use crate::supervisor::Worker;
 use crate::topics::CHANGE_TOPICS_MAX;
-use crate::workflow::require_level;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 const TIMEOUT_MAX: Duration = Duration::from_secs(3_600);
@@ -96,7 +94,6 @@ impl Mirrors {
         if !worker.mirror.follows() {
             return Err(ServiceError::Conflict(format!("mirror '{name}' has been promoted")));
         }
-        require_level(&self.service.view(), "a planned switchover")?;
         let (listing, survey) = worker.survey(true).await?;
         Ok(worker.compare(&listing, survey.as_ref()))
     }
@@ -113,10 +110,6 @@ impl Mirrors {
                 Ok::<_, ServiceError>((change, ()))
             })
             .await?;
-        if self.service.view().level < SWITCHOVER_LEVEL {
-            // No node runs stored stages yet.
-            self.release(mirror).await?;
-        }
         self.await_promotion(mirror, SEAL_TIMEOUT).await
     }
 
@@ -139,7 +132,6 @@ impl Mirrors {
         limit: Duration,
         allows_differences: bool,
     ) -> Result<(), ServiceError> {
-        require_level(&self.service.view(), "a planned switchover")?;
         let due = WallTime(self.service.now().0 + limit.as_millis() as u64);
         if mirror.phase == Phase::Following {
             // A refusal at this point needs no rollback.
@@ -300,9 +292,7 @@ pub(crate) fn end_copying(
     let mut change = storing(&mirror);
     let owned = mirror.owned_links(view);
     change.updates.extend(owned.iter().map(|link| WriteMode::ReadOnly.to_update(&link.topic)));
-    if view.level >= SWITCHOVER_LEVEL {
-        change.updates.push(mirror.store_attempt(Some(attempt)));
-    }
+    change.updates.push(mirror.store_attempt(Some(attempt)));
     change
 }
 

@@ -21,7 +21,6 @@ use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::topic::{Topic, dead_letters};
 use sprawl_core::ids::{NUMBER_MAX, Offset, SettingName, TopicName};
 use sprawl_core::key_order::KeyOrder;
-use sprawl_core::level::{PACKS_LEVEL, SWITCHOVER_LEVEL};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::wire;
 use sprawl_server_service::authorization::Need;
@@ -69,9 +68,7 @@ impl Mirrors {
             || ServiceError::Unavailable("the node has not joined a cluster".to_owned());
         let cluster = view.cluster.ok_or_else(not_ready)?;
         let body = match request.action {
-            SourceAction::List if request.survey && view.level >= SWITCHOVER_LEVEL => {
-                self.survey(caller, request).await?
-            }
+            SourceAction::List if request.survey => self.survey(caller, request).await?,
             SourceAction::List => ReplyBody::Listing(self.list_for_mirror(caller, &view, request)?),
             SourceAction::Fetch if request.barriers => {
                 let pages = self.fetch_for_mirror(caller, request).await?;
@@ -154,7 +151,7 @@ impl Mirrors {
         };
         let mut topics: Vec<_> =
             view.topics.values().filter(is_offered).take(TOPICS_MAX + 1).cloned().collect();
-        if request.dead_letters && view.level >= SWITCHOVER_LEVEL {
+        if request.dead_letters {
             let letters_of = |topic: &Arc<Topic>| {
                 let name = dead_letters(&topic.name)?;
                 let letters = view.topics.get(&name)?;
@@ -235,8 +232,7 @@ impl Mirrors {
             self.service.fetch_allowance(caller, topic, 1)?;
         }
         let bytes_max = u64::from(request.number).clamp(1, FETCH_BYTES_MAX) as usize;
-        let keeps_packs = request.packs && self.service.view().level >= PACKS_LEVEL;
-        let form: FetchKind = if keeps_packs { FetchFrom::packs } else { FetchFrom::offset };
+        let form: FetchKind = if request.packs { FetchFrom::packs } else { FetchFrom::offset };
         let pages = self.read_mirror_pages(caller, &positions, form, bytes_max).await;
         let is_news = |(page, (.., from)): (&Option<SourcePage>, &ReadPosition)| {
             page.as_ref().is_some_and(|page| page.next != *from)

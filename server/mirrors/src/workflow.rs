@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Boot, DiskId};
-use sprawl_core::level::SWITCHOVER_LEVEL;
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::mirror::{PromotionStage, StepOutcome, WorkflowInput};
 use sprawl_core::state_machine::Machine;
 use sprawl_core::time::{Now, Time, WallTime};
@@ -82,7 +82,7 @@ impl Mirrors {
                 && view.nodes.get(&disk).is_some_and(|it| it.down.is_none())
         };
         let me = self.process();
-        if view.level < SWITCHOVER_LEVEL || !view.has_registered(me.0, me.1) {
+        if view.level < OLDEST_LEVEL || !view.has_registered(me.0, me.1) {
             return Vec::new();
         }
         let takes_over = self.coordinates_mirrors(view) && !is_planted("switchover-not-resumed");
@@ -171,14 +171,4 @@ impl Mirrors {
             _ => StepOutcome::Failed(error.to_string()),
         })
     }
-}
-
-/// Refuses an operation whose stage the cluster cannot store yet.
-pub(crate) fn require_level(view: &View, what: &str) -> Result<(), ServiceError> {
-    if view.level >= SWITCHOVER_LEVEL {
-        return Ok(());
-    }
-    Err(ServiceError::Conflict(format!(
-        "{what} needs feature level {SWITCHOVER_LEVEL}; finish the upgrade of this cluster"
-    )))
 }

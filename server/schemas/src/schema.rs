@@ -111,16 +111,6 @@ impl Schema {
         &self.text
     }
 
-    /// Returns whether `text`, from which this schema was parsed, has syntax that nodes below
-    /// feature level 9 reject, such as look-ahead or an edition.
-    pub fn has_extended_syntax(&self, text: &str) -> bool {
-        match &self.parsed {
-            Parsed::Avro(_) => false,
-            Parsed::Json(schema) => schema.has_look_ahead(),
-            Parsed::Protobuf(_) => ProtobufSchema::needs_rewriting(text),
-        }
-    }
-
     /// Returns a Protobuf schema as a `FileDescriptorProto` in base64.
     pub fn serialized(&self) -> Option<&str> {
         match &self.parsed {

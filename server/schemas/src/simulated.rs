@@ -24,14 +24,6 @@ impl Unsupported {
         false
     }
 
-    pub(crate) fn needs_rewriting(_: &str) -> bool {
-        false
-    }
-
-    pub(crate) fn has_look_ahead(&self) -> bool {
-        match *self {}
-    }
-
     pub(crate) fn serialized(&self) -> &str {
         match *self {}
     }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sprawl_core::ids::{DiskId, IdHash, MemberId, NUMBER_MAX, SubscriptionId};
-use sprawl_core::level::KAFKA_4_LEVEL;
 use sprawl_core::tasks::groups::{
     ClassicAction, ClassicReply, ConsumerAction, ConsumerReply, GroupAction, GroupReply,
 };
@@ -70,7 +69,7 @@ impl Service {
     pub async fn member_hosts(&self, group: &GroupInfo) -> BTreeMap<String, String> {
         let id = &group.backlog.subscription.id;
         let members = group.membership.as_ref().map_or(&[][..], |found| &found.members[..]);
-        if members.is_empty() || self.view().level < KAFKA_4_LEVEL {
+        if members.is_empty() {
             return BTreeMap::new();
         }
         let hosts = self.kafka_hosts(id).await;

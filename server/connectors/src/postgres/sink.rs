@@ -97,13 +97,6 @@ impl PostgresSinkConfig {
         self.on_error == Some(OnError::Stop)
     }
 
-    pub(crate) fn needs_level_9(&self) -> bool {
-        self.mode.is_some()
-            || self.on_error.is_some()
-            || self.on_delete.is_some()
-            || self.url.needs_level_9()
-    }
-
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
         self.url.check_trust(self.ca_pem.as_ref())?;
         let Some(columns) = &self.key_columns else { return Ok(()) };

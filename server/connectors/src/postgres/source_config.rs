@@ -147,15 +147,6 @@ impl PostgresSourceConfig {
         Err(ConfigError::invalid(reason))
     }
 
-    pub(crate) fn needs_level_9(&self) -> bool {
-        self.url.needs_level_9() || !self.tables.is_empty() || self.publication.is_some()
-    }
-
-    pub(crate) fn needs_level_10(&self) -> bool {
-        let has_options = |one: &WantedTable| one.is_full_row || !one.selection.is_everything();
-        self.slot.is_some() || self.insert_only || self.wanted_tables().iter().any(has_options)
-    }
-
     /// Refuses the changes after which the stored position would mean something else.
     pub(crate) fn check_edit(&self, new: &Self) -> Result<(), ConfigError> {
         if self.publication != new.publication || self.url.database != new.url.database {

@@ -49,13 +49,6 @@ impl PostgresUrl {
         self.read_ca_file(environment).await.map(drop)
     }
 
-    /// Returns whether nodes below feature level 9 reject this URL.
-    pub(crate) fn needs_level_9(&self) -> bool {
-        let query = self.text.split_once('?').map(|(_, query)| query);
-        !self.other_hosts.is_empty()
-            || !matches!(query, None | Some("sslmode=verify-full" | "sslmode=disable"))
-    }
-
     /// Checks the URL against the option `ca_pem`.
     pub(super) fn check_trust(&self, ca_pem: Option<&CaPem>) -> Result<(), ConfigError> {
         match (ca_pem, &self.ca_file) {

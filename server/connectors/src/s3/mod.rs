@@ -173,14 +173,6 @@ impl S3SinkConfig {
         self.column_prefix.as_deref().unwrap_or("_")
     }
 
-    pub(crate) fn needs_level_9(&self) -> bool {
-        self.format.is_some() || self.time_path.is_some()
-    }
-
-    pub(crate) fn needs_level_10(&self) -> bool {
-        self.column_prefix.is_some()
-    }
-
     /// Refuses an edit after which the batch in progress could have two names in one place.
     pub(crate) fn check_edit(&self, new: &Self) -> Result<(), ConfigError> {
         let is_renamed = self.is_parquet() != new.is_parquet() || self.time_path != new.time_path;

@@ -6,7 +6,6 @@ use sprawl_core::cluster::metadata::CatalogChange;
 use sprawl_core::cluster::topic::DEAD_LETTERS;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::TopicName;
-use sprawl_core::level::CHANGE_DATA_LEVEL;
 use sprawl_core::tasks::connectors::connector_topic;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::messages::publish::parse_topic;
@@ -152,13 +151,8 @@ impl Connectors {
         if config.kind() != ConnectorKind::S3Sink {
             return Ok(config);
         }
-        self.service.await_first_level().await;
         self.service.catch_up_view().await;
         let view = self.service.view();
-        // Older nodes cannot read the option.
-        if view.level < CHANGE_DATA_LEVEL {
-            return Ok(config);
-        }
         let stored = Definition::find(&view, log).and_then(|old| old.config().ok());
         config.with_column_prefix(stored.as_ref()).map_err(invalid_config)
     }
@@ -272,16 +266,9 @@ impl Connectors {
         }
     }
 
-    /// Checks that this node could run a configuration, and that all nodes can read it.
+    /// Checks that this node could run a configuration.
     async fn check_config(&self, config: &ConnectorConfig) -> Result<(), ServiceError> {
-        self.service.security().connectors.check(config).await.map_err(invalid_config)?;
-        self.service.await_first_level().await;
-        let needed = config.level();
-        let current = self.service.view().level;
-        if current < needed {
-            return Err(Refused::FeatureLevel { needed, current }.into());
-        }
-        Ok(())
+        self.service.security().connectors.check(config).await.map_err(invalid_config)
     }
 
     async fn release_connector(&self, definition: &Definition) -> Result<(), ReleaseError> {

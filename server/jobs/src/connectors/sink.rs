@@ -33,7 +33,7 @@ use sprawl_core::cluster::access::{Action, Traffic};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{ChangeIndex, Offset, TopicName};
 use sprawl_core::key_order::KeyOrder;
-use sprawl_core::level::{CONNECTOR_OPTIONS_LEVEL, SAFE_DEFAULTS_LEVEL};
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 use sprawl_core::tasks::connectors::{COMMIT_BYTES_MAX, COMMIT_MESSAGES_MAX};
 use sprawl_core::zoo::is_planted;
 use sprawl_server_service::ServiceError;
@@ -191,7 +191,7 @@ impl<'a> Sink<'a> {
         let partial = self.connector.take_partial_write();
         self.has_written = result.is_ok() || partial.is_some_and(|count| count > 0);
         // A parked batch has no mark for the dead letters that are already stored.
-        let may_park = view.level >= CONNECTOR_OPTIONS_LEVEL && pending.dead_below == Offset(0);
+        let may_park = pending.dead_below == Offset(0);
         match partial.is_some() && may_park {
             true => self.park(pending),
             false => self.input = result.is_err().then_some(input),
@@ -482,9 +482,7 @@ impl<'a> Sink<'a> {
         if let Some(key) = key_fields(view, topic) {
             self.connector.set_key_fields(key);
         }
-        // Only a parked batch gets to see later messages.
-        let may_park = view.level >= CONNECTOR_OPTIONS_LEVEL;
-        self.connector.set_passing_conflicts(may_park && has_changes(view, topic));
+        self.connector.set_passing_conflicts(has_changes(view, topic));
     }
 
     /// Shows the connector a partition's oldest messages, and those just before `offset`. After a

@@ -14,7 +14,6 @@ use bytes::Bytes;
 use sprawl_connectors::{Changes, Connector};
 use sprawl_core::cluster::access::Actor;
 use sprawl_core::ids::TopicName;
-use sprawl_core::level::CONNECTOR_OPTIONS_LEVEL;
 use sprawl_core::tasks::connectors::{
     CHECKPOINT_BYTES_MAX, COMMIT_BYTES_MAX, COMMIT_MESSAGES_MAX, OutboxMessage, RejectedCommit,
     SourceTable,
@@ -146,10 +145,7 @@ impl Destinations<'_> {
             let topic = &self.topics[sweep.table];
             let is_shared = of_other_sources(&view, definition).contains(topic);
             let sweeper = Sweeper { connectors, definition, topic, is_shared, sweep };
-            let is_complete = match view.level >= CONNECTOR_OPTIONS_LEVEL {
-                true => sweeper.run(store).await?,
-                false => sweep.is_initial,
-            };
+            let is_complete = sweeper.run(store).await?;
             if !is_complete && let Some(letter) = sweep.dead_letter.clone() {
                 changes.batch.messages.push(letter);
                 changes.targets.push(sweep.table);
@@ -171,7 +167,7 @@ impl Destinations<'_> {
         }
         let view = self.connectors.service.view();
         let is_recent = self.described_at.is_some_and(|at| at.elapsed() < DESCRIBE_INTERVAL);
-        if is_recent || view.level < CONNECTOR_OPTIONS_LEVEL {
+        if is_recent {
             return Ok(());
         }
         let shared = of_other_sources(&view, self.definition);

@@ -6,7 +6,6 @@ use std::time::Duration;
 use sprawl_core::cluster::metadata::{CatalogChange, SettingUpdate, View};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::TopicName;
-use sprawl_core::level::CONNECTOR_OPTIONS_LEVEL;
 use sprawl_core::limits::CHANGE_SETTINGS_BYTES_MAX;
 use sprawl_core::tasks::connectors::SourceTable;
 use sprawl_core::wire;
@@ -80,17 +79,15 @@ pub(super) fn plan(
         if known.contains(entry) {
             continue;
         }
-        if view.level >= CONNECTOR_OPTIONS_LEVEL {
-            let table = tables.get(index).cloned().flatten();
-            bytes += wire::length(&table);
-            let is_stored = bytes <= DESCRIPTIONS_BYTES_MAX && !shared.contains(&topic);
-            let mut table = match table {
-                Some(table) if is_stored => table,
-                Some(_) | None => SourceTable::default(),
-            };
-            table.is_loading = true;
-            change.updates.push(table.to_update(&topic));
-        }
+        let table = tables.get(index).cloned().flatten();
+        bytes += wire::length(&table);
+        let is_stored = bytes <= DESCRIPTIONS_BYTES_MAX && !shared.contains(&topic);
+        let mut table = match table {
+            Some(table) if is_stored => table,
+            Some(_) | None => SourceTable::default(),
+        };
+        table.is_loading = true;
+        change.updates.push(table.to_update(&topic));
         let config = TopicConfig { retention: None, compaction: true, ..TopicConfig::default() };
         change.topics.push((topic, config));
     }

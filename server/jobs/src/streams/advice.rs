@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
-use sprawl_core::level::CHAINS_LEVEL;
 use sprawl_core::streams::{DataType, Plan, Selected};
 use sprawl_core::tasks::connectors::SourceTable;
 use sprawl_core::tasks::jobs::JobDefinition;
@@ -25,7 +24,7 @@ pub(super) fn advice(view: &View, job: &JobDefinition) -> Option<String> {
     if orders_outdated_enum(view, plan) {
         return Some(format!("the job {OUTDATED_ENUM}"));
     }
-    if plan.is_revised || view.level < CHAINS_LEVEL {
+    if plan.is_revised {
         return super::untyped_keys::advice(view, job);
     }
     let keeps_rows = plan.join.is_none() && plan.aggregation.is_none() && plan.key.is_empty();

@@ -12,7 +12,7 @@ use sprawl_server_service::Service;
 use sprawl_server_service::catalog::function_definition::FunctionDefinition;
 use sprawl_server_service::schemas::{DecodeError, SchemaCache, with_schema_id};
 
-use super::wasm::{CompiledFunction, compiles_on_older_nodes};
+use super::wasm::CompiledFunction;
 
 /// A compiled function, or the reason why this node cannot compile it.
 type Compiled = Result<Arc<CompiledFunction>, String>;
@@ -35,11 +35,9 @@ pub(super) fn create(service: &Service) -> Arc<dyn Extensions> {
     })
 }
 
-/// Checks that a module implements a function, and returns whether nodes of every release can run
-/// it. This takes CPU time.
-pub(super) fn check_module(definition: FunctionDefinition, module: &[u8]) -> Result<bool, String> {
-    CompiledFunction::new(definition, module).map_err(|error| error.to_string())?;
-    Ok(compiles_on_older_nodes(module))
+/// Checks that a module implements a function. This takes CPU time.
+pub(super) fn check_module(definition: FunctionDefinition, module: &[u8]) -> Result<(), String> {
+    CompiledFunction::new(definition, module).map(drop).map_err(|error| error.to_string())
 }
 
 impl Extensions for NodeExtensions {

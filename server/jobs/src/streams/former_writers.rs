@@ -4,7 +4,6 @@ use sprawl_core::cluster::metadata::{
     CatalogChange, SettingKey, SettingScope, SettingValue, View, WriteMode,
 };
 use sprawl_core::ids::TopicName;
-use sprawl_core::level::CHAINS_LEVEL;
 use sprawl_core::streams::RowType;
 use sprawl_core::tasks::connectors::SourceTable;
 
@@ -33,8 +32,7 @@ pub(super) fn removal(view: &View, topic: &TopicName) -> Option<&'static str> {
 
 /// Returns the change that marks a job's output, unless its recorded columns do so already.
 pub(super) fn mark(view: &View, topic: &TopicName) -> Option<CatalogChange> {
-    let is_needed = view.level >= CHAINS_LEVEL
-        && view.topics.contains_key(topic)
+    let is_needed = view.topics.contains_key(topic)
         && !matches!(view.write_mode(topic), WriteMode::Mirror(_))
         && removal(view, topic).is_none();
     let updates = vec![(key(topic), Some(SettingValue::Flag(true)))];

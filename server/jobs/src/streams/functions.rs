@@ -4,8 +4,6 @@ use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
 use sprawl_core::cluster::metadata::{CatalogChange, View};
-use sprawl_core::error::Refused;
-use sprawl_core::level::OWNERS_LEVEL;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::catalog::function_definition::{FunctionDefinition, FunctionType};
 use sprawl_server_service::{Caller, ServiceError};
@@ -95,14 +93,9 @@ impl Jobs {
         let function = FunctionDefinition { parameters, returns, export, bytes, digest, created };
         let checked = (function.clone(), module.clone());
         let checked = self.state.slots.compile(move || check_module(checked.0, &checked.1));
-        let runs_everywhere =
-            checked.await?.map_err(|reason| ServiceError::invalid(field, reason))?;
+        checked.await?.map_err(|reason| ServiceError::invalid(field, reason))?;
         self.service.await_first_level().await;
         let plan = |view: &View| {
-            if !runs_everywhere && view.level < OWNERS_LEVEL {
-                let current = view.level;
-                return Err(Refused::FeatureLevel { needed: OWNERS_LEVEL, current }.into());
-            }
             let mut updates = Vec::new();
             if let Some(old) = FunctionDefinition::of(view, name) {
                 if old.is_same_as(&function) {

@@ -8,7 +8,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Offset, TopicName};
-use sprawl_core::level::{CHAINS_LEVEL, SAFE_DEFAULTS_LEVEL};
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 use sprawl_core::streams::Division;
 use sprawl_core::tasks::jobs::{
     JobDefinition, JobReply, JobRequest, Rebuild, RetainedInput, Succession,
@@ -47,7 +47,7 @@ impl Jobs {
         let partitions = statement.options.partitions;
         let accepts_loss = statement.options.accepts_data_loss;
         let mut new = self.define_job(caller, sql, statement).await?;
-        check_replacement(basis, &old, &new)?;
+        check_replacement(&old, &new)?;
         let succession = self.succession(caller, basis, &old, &new).await?;
         let before = &*old.definition;
         let after = (*new.definition).clone();
@@ -224,12 +224,10 @@ impl Jobs {
 }
 
 /// Checks what no replacement can change.
-fn check_replacement(view: &View, old: &JobEntry, new: &JobEntry) -> Result<(), ServiceError> {
+fn check_replacement(old: &JobEntry, new: &JobEntry) -> Result<(), ServiceError> {
     let before = &old.definition;
     let after = &new.definition;
-    let obstacle = if view.level < CHAINS_LEVEL {
-        format!("that needs feature level {CHAINS_LEVEL}")
-    } else if before.is_table != after.is_table {
+    let obstacle = if before.is_table != after.is_table {
         format!("it is a {}", if before.is_table { "table" } else { "stream" })
     } else if before.output != after.output {
         format!("its topic must stay '{}'", before.output)

@@ -3,7 +3,6 @@
 
 use futures_util::future;
 use sprawl_core::ids::TopicName;
-use sprawl_core::level::CHAINS_LEVEL;
 use sprawl_core::tasks::connectors::SourceTable;
 use sprawl_core::tasks::jobs::{JobReply, JobReport, JobRequest, QueryCeilings};
 use sprawl_core::time::WallTime;
@@ -130,7 +129,6 @@ impl Upstream {
     fn of(jobs: &Jobs, topic: &TopicName) -> Option<Self> {
         let view = jobs.service.view();
         let writer = match jobs.writer_of(topic) {
-            _ if view.level < CHAINS_LEVEL => return None,
             Some(job) => Writer::Job(job.definition.created),
             None => Writer::Source { is_loading: SourceTable::find(&view, topic)?.is_loading },
         };

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use sprawl_core::cluster::access::{AccessPolicy, Action, Permissions};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
-use sprawl_core::level::{CHAINS_LEVEL, CHANGE_DATA_LEVEL};
 use sprawl_core::streams::RowType;
 use sprawl_core::tasks::connectors::SourceTable;
 use sprawl_core::tasks::jobs::JobDefinition;
@@ -43,11 +42,11 @@ impl Catalog for VisibleNames {
     }
 
     fn is_typed(&self) -> bool {
-        self.view.level >= CHAINS_LEVEL
+        true
     }
 
     fn is_extended(&self) -> bool {
-        self.view.level >= CHANGE_DATA_LEVEL
+        true
     }
 
     fn columns(&self, topic: &TopicName) -> Option<RowType> {

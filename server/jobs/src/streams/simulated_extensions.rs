@@ -10,6 +10,6 @@ pub(super) fn create(_: &Service) -> Arc<dyn Extensions> {
     Arc::new(NoExtensions)
 }
 
-pub(super) fn check_module(_: FunctionDefinition, _: &[u8]) -> Result<bool, String> {
+pub(super) fn check_module(_: FunctionDefinition, _: &[u8]) -> Result<(), String> {
     Err("a simulated node cannot run WebAssembly".to_owned())
 }

@@ -6,8 +6,8 @@
 use sprawl_core::streams::{Value, limit_error};
 use sprawl_server_service::catalog::function_definition::{FunctionDefinition, FunctionType};
 use wasmi::{
-    CompilationMode, Config, EnforcedLimits, Engine, ExternType, F64, Instance, Memory, Module,
-    Store, StoreLimits, StoreLimitsBuilder, TrapCode, Val, ValType,
+    CompilationMode, Config, Engine, ExternType, F64, Instance, Memory, Module, Store, StoreLimits,
+    StoreLimitsBuilder, TrapCode, Val, ValType,
 };
 
 use super::wasm_limits::{ModuleError, checked_binary};
@@ -233,13 +233,6 @@ impl CompiledFunction {
     }
 }
 
-/// Returns whether nodes of feature level 6 and below can compile a valid module.
-pub(super) fn compiles_on_older_nodes(source: &[u8]) -> bool {
-    let mut config = engine_config();
-    config.enforced_limits(EnforcedLimits::strict()).wasm_simd(false);
-    Module::new(&Engine::new(&config), source).is_ok()
-}
-
 fn engine_config() -> Config {
     let mut config = Config::default();
     // Lazy compilation would charge its fuel to the first call, and so depend on the cache.
@@ -379,8 +372,6 @@ mod tests {
         assert_eq!(call_with_one(&with("i64x2.neg")), Ok(Value::Int(-1)));
         assert_eq!(call_with_one(&with("f64x2.neg f64x2.sqrt")), Ok(Value::Int(0x7ff8 << 48)));
         assert!(call_with_one(&with("i32x4.relaxed_trunc_f32x4_s")).is_err());
-        assert!(!compiles_on_older_nodes(with("i64x2.neg").as_bytes()));
-        assert!(compiles_on_older_nodes(module("local.get 0", "").as_bytes()));
     }
 
     #[test]

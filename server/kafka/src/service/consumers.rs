@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use sprawl_core::ids::{SubscriptionId, TopicName};
-use sprawl_core::level::{KAFKA_4_LEVEL, MIXED_GROUPS_LEVEL};
 use sprawl_core::tasks::groups::{
     ClassicError, ConsumerAction, ConsumerDescription, ConsumerError, ConsumerHeartbeat,
     ConsumerMember, ConsumerReply, GroupAction, GroupReply,
@@ -33,10 +32,6 @@ impl Kafka {
         for topic in beat.topics.iter().flatten() {
             let allowed = self.service.authorize(caller, Need::DescribeTopic(topic.as_str()));
             allowed.map_err(|_| MembershipError::HiddenTopic)?;
-        }
-        self.view_at_level(KAFKA_4_LEVEL).await?;
-        if let Some(topics) = &mut beat.topics {
-            topics.retain(|topic| self.is_decodable(topic));
         }
         if let Some((pattern, matched)) = &mut beat.regex {
             *matched = self.matching_topics(caller, pattern)?;
@@ -75,9 +70,6 @@ impl Kafka {
         with_members: bool,
         deadline: Instant,
     ) -> Result<Option<ConsumerDescription>, MembershipError> {
-        if self.service.view().level < KAFKA_4_LEVEL {
-            return Ok(None);
-        }
         match self.call_consumer(id, ConsumerAction::Describe { with_members }, deadline).await {
             Ok(ConsumerReply::Group(found)) => Ok(Some(found)),
             Ok(_) | Err(MembershipError::Consumer(ConsumerError::OtherProtocol)) => Ok(None),
@@ -93,9 +85,6 @@ impl Kafka {
     ) -> Result<BTreeSet<String>, MembershipError> {
         let id = parse_group(group)?;
         self.service.authorize(caller, Need::DescribeGroup(id.as_str()))?;
-        if self.service.view().level < MIXED_GROUPS_LEVEL {
-            return Ok(BTreeSet::new());
-        }
         let deadline = Instant::now() + CHANGE_WAIT;
         let reply = self.call_consumer(&id, ConsumerAction::ListClassicMembers, deadline).await?;
         let ConsumerReply::ClassicMembers(ids) = reply else { return Err(bad_reply().into()) };

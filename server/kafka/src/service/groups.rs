@@ -11,7 +11,6 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{NAME_BYTES_MAX, SubscriptionId, TopicName};
-use sprawl_core::level::KAFKA_LEVEL;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::groups::{
     ClassicAction, ClassicDescription, ClassicError, ClassicJoin, ClassicMember, ClassicReply,
@@ -117,7 +116,6 @@ impl Kafka {
         id: &SubscriptionId,
         topics: &[TopicName],
     ) -> Result<Arc<Subscription>, ServiceError> {
-        self.view_at_level(KAFKA_LEVEL).await?;
         if let Ok(found) = find_with_topics(&self.service.view(), id, topics) {
             return Ok(found);
         }
@@ -165,9 +163,8 @@ impl Kafka {
         caller: &Caller,
         group: &str,
         id: &SubscriptionId,
-        mut join: ClassicJoin,
+        join: ClassicJoin,
     ) -> Result<JoinedGeneration, MembershipError> {
-        join.profile.topics.retain(|topic| self.is_decodable(topic));
         let topics = self.consumable(caller, join.profile.topics.iter());
         self.ensure_kafka_group(caller, group, &topics).await?;
         self.service.record_use(id).await;
@@ -203,7 +200,7 @@ impl Kafka {
         caller: &Caller,
         group: &str,
         from: Committer,
-        mut assignments: Vec<(String, MemberAssignment)>,
+        assignments: Vec<(String, MemberAssignment)>,
     ) -> Result<Bytes, MembershipError> {
         let id = self.authorize_member(caller, group)?;
         check_identity(&from.member, from.instance.as_deref())?;
@@ -212,9 +209,6 @@ impl Kafka {
             return Err(MembershipError::Rejected(ClassicError::AssignmentsTooLarge));
         }
         self.service.find_group(&id).await?;
-        for (_, assignment) in &mut assignments {
-            assignment.partitions.retain(|(topic, _)| self.is_decodable(topic));
-        }
         let action = ClassicAction::Sync(from, assignments);
         loop {
             let reply = self.poll_classic(&id, action.clone()).await?;
@@ -414,11 +408,6 @@ impl Kafka {
         action: ClassicAction,
         deadline: Instant,
     ) -> Result<ClassicReply, MembershipError> {
-        let current = self.service.view().level;
-        if current < KAFKA_LEVEL {
-            let refused = Refused::FeatureLevel { needed: KAFKA_LEVEL, current };
-            return Err(ServiceError::from(refused).into());
-        }
         let reply = self.service.call_group(id, GroupAction::Classic(action), deadline).await?;
         let GroupReply::Classic(reply) = reply else { return Err(bad_reply().into()) };
         if let ClassicReply::Refused(error) = reply {

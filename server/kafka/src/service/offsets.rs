@@ -15,7 +15,6 @@ use sprawl_core::cluster::metadata::{SettingKey, SettingScope, View};
 use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{KafkaProducer, PartitionId, SubscriptionId, TopicName};
-use sprawl_core::level::KAFKA_LEVEL;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::groups::{
     Committer, GroupAction, GroupReply, OFFSETS_PER_REQUEST_MAX, OffsetsAction, OffsetsError,
@@ -209,9 +208,6 @@ impl Kafka {
         wanted: Option<&BTreeSet<TopicPartition>>,
     ) -> Result<Arc<View>, ServiceError> {
         let view = self.view_with(&[]).await;
-        if view.level < KAFKA_LEVEL {
-            return Err(Refused::FeatureLevel { needed: KAFKA_LEVEL, current: view.level }.into());
-        }
         let has_all = view.subscriptions.get(id).zip(wanted).is_some_and(|(group, wanted)| {
             let has = |(topic, number): &TopicPartition| {
                 group.matched.contains(topic) && view.partition_number(topic, *number).is_some()

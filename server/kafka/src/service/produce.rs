@@ -10,7 +10,6 @@ use sprawl_core::cluster::access::{Action, Operation};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{KafkaProducer, NUMBER_MAX, PartitionId, TopicName};
-use sprawl_core::level::PACKS_LEVEL;
 use sprawl_core::records::{Compression, RecordsSummary};
 use sprawl_core::time::WallTime;
 use sprawl_server_service::authorization::Need;
@@ -145,11 +144,7 @@ impl Kafka {
         let view = self.service.view();
         let summary = *records.summary();
         let compression = records.compression();
-        let pack = if view.level >= PACKS_LEVEL {
-            Pack::of_records(&records, view.compression(&target.topic), target.append_time)
-        } else {
-            None
-        };
+        let pack = Pack::of_records(&records, view.compression(&target.topic), target.append_time);
         let needs_messages = pack.is_none()
             || target.is_compacted && summary.lacks_key
             || target.timestamps.start().0 > 0

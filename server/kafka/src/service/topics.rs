@@ -10,7 +10,7 @@ use sprawl_core::cluster::metadata::{
 use sprawl_core::cluster::topic::{Routing, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::TopicName;
-use sprawl_core::level::{KAFKA_LEVEL, TOPIC_NAMES_LEVEL};
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_server_service::audit::{AuditEvent, AuditOutcome};
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::topics::{check_not_reserved, find_topic};
@@ -26,36 +26,7 @@ impl Kafka {
     /// Returns a view that has the named topics, if any node has confirmed their creation.
     pub(crate) async fn view_with(&self, topics: &[&TopicName]) -> Arc<View> {
         let has_topics = |view: &View| topics.iter().all(|name| view.topics.contains_key(*name));
-        self.service.await_view(|view| view.level >= KAFKA_LEVEL && has_topics(view)).await
-    }
-
-    /// Returns a view once every node supports a feature level.
-    pub(super) async fn view_at_level(&self, needed: u32) -> Result<Arc<View>, ServiceError> {
-        let view = self.service.await_view(|view| view.level >= needed).await;
-        if view.level < needed {
-            return Err(Refused::FeatureLevel { needed, current: view.level }.into());
-        }
-        Ok(view)
-    }
-
-    /// Returns whether every node can decode a topic's name. If not, there is no such topic, and
-    /// the name must not reach a coordinator.
-    pub(super) fn is_decodable(&self, name: &TopicName) -> bool {
-        !name.has_empty_level() || self.service.view().level >= TOPIC_NAMES_LEVEL
-    }
-
-    /// Checks that a new topic may have this name.
-    pub(super) fn check_new_name(
-        &self,
-        caller: &Caller,
-        name: &TopicName,
-    ) -> Result<(), ServiceError> {
-        if !self.is_decodable(name) {
-            let current = self.service.view().level;
-            let refused = Refused::FeatureLevel { needed: TOPIC_NAMES_LEVEL, current };
-            return Err(ServiceError::invalid("a name with an empty level", refused));
-        }
-        check_not_reserved(caller.protocol, name)
+        self.service.await_view(|view| view.level >= OLDEST_LEVEL && has_topics(view)).await
     }
 
     /// Checks that the caller may create a topic, or any topic.
@@ -99,7 +70,7 @@ impl Kafka {
             found => return found.map(drop),
         }
         self.authorize_creation(caller, name)?;
-        self.check_new_name(caller, name)?;
+        check_not_reserved(caller.protocol, name)?;
         let defaults = self.service.view().defaults();
         let config = self.kafka_topic_defaults();
         let request =

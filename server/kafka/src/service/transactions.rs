@@ -10,7 +10,6 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::topic::Routing;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{KafkaProducer, NUMBER_MAX, SubscriptionId, TopicName};
-use sprawl_core::level::{KAFKA_4_LEVEL, KAFKA_LEVEL};
 use sprawl_core::tasks::groups::escape_name;
 use sprawl_core::tasks::transactions::{
     InitProducer, Outcome, Participant, TransactionAction, TransactionError, TransactionReply,
@@ -133,7 +132,6 @@ impl Kafka {
         ends_epoch: bool,
     ) -> Result<TransactionReply, ServiceError> {
         let action = if ends_epoch {
-            self.view_at_level(KAFKA_4_LEVEL).await?;
             TransactionAction::EndEpoch(
                 producer,
                 outcome,
@@ -158,7 +156,7 @@ impl Kafka {
 
     /// Creates the coordinators' topic on first use, so that other clusters do not pay for it.
     async fn ensure_transactions_topic(&self) -> Result<(), ServiceError> {
-        let view = self.view_at_level(KAFKA_LEVEL).await?;
+        let view = self.view_with(&[]).await;
         let name = transactions_topic();
         if view.topics.contains_key(&name) {
             return Ok(());

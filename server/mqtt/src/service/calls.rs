@@ -9,7 +9,6 @@ use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::topic::{ConfigPatch, Routing, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{MessageId, NUMBER_MAX, Offset, TopicName};
-use sprawl_core::level::{LARGE_TABLES_LEVEL, MQTT_LEVEL};
 use sprawl_core::tasks::mqtt::{LogPosition, NodeRun, sessions_topic, sessions_topic_config};
 use sprawl_server_service::{ErrorKind, Page, ServiceError, response};
 use tokio::time::{Instant, sleep};
@@ -57,12 +56,7 @@ pub(super) fn is_transient(error: &ServiceError) -> bool {
     use ErrorKind::{OutcomeUnknown, OverQuota, Overloaded, Unavailable};
     matches!(error.kind(), OverQuota | Overloaded | Unavailable | OutcomeUnknown)
         || error.rate_limit_wait().is_some()
-        || matches!(
-            error,
-            ServiceError::Refused(
-                Refused::NoTopic(_) | Refused::NoPartition(..) | Refused::FeatureLevel { .. }
-            )
-        )
+        || matches!(error, ServiceError::Refused(Refused::NoTopic(_) | Refused::NoPartition(..)))
 }
 
 /// Repeats an idempotent operation while it fails for a transient reason.
@@ -88,10 +82,6 @@ impl Mqtt {
 
     /// Creates the topic of the sessions and the mapped topics, unless they exist.
     pub(super) async fn ensure_mqtt_topics(&self) -> Result<(), ServiceError> {
-        let level = self.service.view().level;
-        if level < MQTT_LEVEL {
-            return Err(Refused::FeatureLevel { needed: MQTT_LEVEL, current: level }.into());
-        }
         for name in self.settings().topics() {
             self.ensure_mapped_topic(name).await?;
         }
@@ -127,11 +117,6 @@ impl Mqtt {
             Ok(()) | Err(ServiceError::Refused(Refused::TopicExists(_))) => Ok(()),
             Err(error) => Err(error),
         }
-    }
-
-    /// Returns whether the session task knows the requests of feature level 9.
-    pub(super) fn has_large_tables(&self) -> bool {
-        self.service.view().level >= LARGE_TABLES_LEVEL
     }
 
     pub(super) fn new_message_id(&self) -> MessageId {

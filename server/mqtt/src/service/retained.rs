@@ -44,7 +44,6 @@ impl Mqtt {
         let allowance = &self.state.retained_allowance;
         let spend = |left: u64| left.checked_sub(bytes);
         if writes.is_empty()
-            || !self.has_large_tables()
             || allowance.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
         {
             return Ok(verdicts);

@@ -22,7 +22,7 @@ pub(super) static EVENTS_TOPIC: LazyLock<TopicName> =
 static BRIDGE_STATES: LazyLock<TopicFilter> =
     LazyLock::new(|| "$SYS/broker/connection/+/state".parse().expect("a valid filter"));
 
-/// The limits on what clients store. They apply from feature level 9.
+/// The limits on what clients store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MqttLimits {

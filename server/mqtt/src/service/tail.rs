@@ -78,7 +78,7 @@ impl Mqtt {
             };
             let wait = delayed.first().map_or(READ_WAIT, |(due, _)| left(*due).min(READ_WAIT));
             // A fetch without filters counts however often they change.
-            let may_filter = !std::mem::take(&mut is_refetching) && self.has_large_tables();
+            let may_filter = !std::mem::take(&mut is_refetching);
             let (from, version) = match &self.state.hub.lock().interest {
                 it if may_filter => {
                     (FetchFrom::matching(next.offset, it.filters().clone()), Some(it.version()))

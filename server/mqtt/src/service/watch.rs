@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use sprawl_core::level::MQTT_LEVEL;
 use sprawl_core::tasks::mqtt::{
     SESSIONS_PARTITIONS, SessionReply, SessionRequest, Watch, sessions_topic, sessions_topic_config,
 };
@@ -22,7 +21,7 @@ impl Mqtt {
         let mapped = self.settings().topics();
         let is_in_use = || {
             let view = self.service.view();
-            view.level >= MQTT_LEVEL && mapped.iter().any(|topic| view.topics.contains_key(topic))
+            mapped.iter().any(|topic| view.topics.contains_key(topic))
         };
         while !is_in_use()
             || self.ensure_topic(sessions_topic(), sessions_topic_config()).await.is_err()

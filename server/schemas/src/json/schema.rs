@@ -81,10 +81,6 @@ impl JsonSchema {
         Ok((Self { validator, graph }, canonical))
     }
 
-    pub(crate) fn has_look_ahead(&self) -> bool {
-        self.graph.costs.has_look_ahead
-    }
-
     pub(crate) fn validate(&self, body: &[u8]) -> Result<(), Violation> {
         let document = Item::parse(utf8(body)?)?;
         let meter = || Meter::new(body.len(), self.graph.costs);

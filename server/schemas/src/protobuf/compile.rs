@@ -47,19 +47,6 @@ pub(super) fn descriptor_bytes(text: &str) -> Option<Vec<u8>> {
     bytes.filter(|bytes| !bytes.is_empty())
 }
 
-/// Returns whether a valid schema compiles only after it is rewritten.
-pub(super) fn needs_rewriting(text: &str) -> bool {
-    if let Some(bytes) = descriptor_bytes(text) {
-        let file = FileDescriptorProto::decode(bytes.as_slice());
-        return file.is_ok_and(|file| file.syntax() == "editions");
-    }
-    let Ok(file) = File::from_source(ROOT_NAME, text) else { return true };
-    let mut tree = file.file_descriptor_proto().transcode_to_dynamic();
-    let before = tree.encode_to_vec();
-    prepare::prepare(&mut tree);
-    tree.encode_to_vec() != before
-}
-
 /// The only files that an import can name, next to the built-in ones.
 #[derive(Default)]
 struct Files {

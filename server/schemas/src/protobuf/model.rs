@@ -83,10 +83,6 @@ impl ProtobufSchema {
         compile::descriptor_bytes(text).is_some()
     }
 
-    pub(crate) fn needs_rewriting(text: &str) -> bool {
-        compile::needs_rewriting(text)
-    }
-
     pub(crate) fn serialized(&self) -> &str {
         &self.serialized
     }

@@ -252,14 +252,3 @@ fn compatibility_follows_confluent() {
     assert_reads(Protobuf, required, "message M {}", "the reader requires it");
     assert_reads(Protobuf, "message M {}", required, "the writer requires it");
 }
-
-#[test]
-fn syntax_that_older_nodes_reject_is_recognized() {
-    for (text, is_extended) in [
-        ("syntax = 'proto3'; message M { int32 a = 1 [deprecated = true]; }", false),
-        ("edition = '2023'; message M { int32 a = 1; map<string, M> b = 2; }", true),
-    ] {
-        let schema = sprawl_schemas::Schema::parse(sprawl_schemas::Format::Protobuf, text, &[]);
-        assert_eq!(schema.expect(text).has_extended_syntax(text), is_extended);
-    }
-}

@@ -18,7 +18,6 @@ pub mod quota;
 use sprawl_core::cluster::access::{AccessChange, AccessEdit, AccessPolicy};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::error::{AccessError, Refused};
-use sprawl_core::level::SECURITY_LEVEL;
 
 use crate::{Service, ServiceError};
 
@@ -32,7 +31,7 @@ impl Service {
         &self,
         mut decide: impl FnMut(&AccessPolicy) -> Result<(AccessEdit, T), ServiceError>,
     ) -> Result<T, ServiceError> {
-        self.await_view(|view| view.level >= SECURITY_LEVEL).await;
+        self.await_first_level().await;
         self.catch_up_view().await;
         // Edits from one node would otherwise make each other retry.
         let _turn = self.0.access_edits.lock().await;

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::topic::Topic;
-use sprawl_core::error::Refused;
 use sprawl_core::ids::{ClusterId, NUMBER_MAX, SubscriptionId, TopicName};
-use sprawl_core::level::GROUPS_LEVEL;
 use sprawl_io::archive::{ArchiveClient, ArchiveReadError};
 use tokio::time::Instant;
 
@@ -154,10 +152,6 @@ impl Service {
         let view = self.view();
         if view.store.is_some() || self.0.node.archive().is_some() {
             return self.archive().map(drop);
-        }
-        if view.level < GROUPS_LEVEL {
-            let refused = Refused::FeatureLevel { needed: GROUPS_LEVEL, current: view.level };
-            return Err(ServiceError::Refused(refused));
         }
         Ok(())
     }

@@ -1,6 +1,5 @@
 //! The first step of a backup: archives every partition up to now, then the metadata (rule O12).
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -10,12 +9,11 @@ use sprawl_core::broker::command::{
 use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::metadata::{CatalogChange, SettingKey, SettingScope, SettingValue, View};
 use sprawl_core::error::Refused;
-use sprawl_core::ids::{ClusterId, TopicName};
+use sprawl_core::ids::TopicName;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use tokio::time::{Instant, sleep};
 
-use crate::catalog::catalog_counts::CatalogCounts;
 use crate::groups::commands::{CONCURRENT_COMMANDS_MAX, bad_reply};
 use crate::{Service, ServiceError, response};
 
@@ -29,33 +27,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The cluster setting that holds the time of the last complete backup.
 const LAST_BACKUP: &str = "backup.time";
-
-/// The contents of the object store after a backup.
-pub struct BackupReport {
-    /// The id under which the backup is stored.
-    pub cluster: ClusterId,
-    /// The cluster time at the start. All that was acknowledged before it is in the backup.
-    pub time: WallTime,
-    /// The result for each topic.
-    pub topics: BTreeMap<TopicName, TopicBackup>,
-    /// The number of subscriptions.
-    pub subscriptions: usize,
-    /// The number of users.
-    pub users: usize,
-    /// The size of the catalog.
-    pub catalog: CatalogCounts,
-}
-
-/// The archived part of one topic.
-#[derive(Default)]
-pub struct TopicBackup {
-    /// The number of messages.
-    pub messages: u64,
-    /// Their size in bytes.
-    pub bytes: u64,
-    /// For each partition, the offset below which the backup is complete.
-    pub end_offsets: Vec<u64>,
-}
 
 impl Service {
     /// Records the time of a complete backup, and retries during a change of controller.
@@ -86,8 +57,9 @@ impl Service {
     }
 
     /// Archives all messages, consumer positions and metadata, and returns once the object store
-    /// has them. The caller must be authorized.
-    pub async fn archive_everything(&self) -> Result<BackupReport, ServiceError> {
+    /// has them. Returns the cluster time at the start: all that was acknowledged before it is
+    /// archived. The caller must be authorized.
+    pub async fn archive_everything(&self) -> Result<WallTime, ServiceError> {
         self.archive_topics(|_| true).await
     }
 
@@ -95,7 +67,7 @@ impl Service {
     pub async fn archive_topics(
         &self,
         is_chosen: fn(&TopicName) -> bool,
-    ) -> Result<BackupReport, ServiceError> {
+    ) -> Result<WallTime, ServiceError> {
         let archive = self.archive()?;
         let time = self.control_status().await?.time;
         self.sync_catalog().await?;
@@ -109,14 +81,7 @@ impl Service {
             .collect();
         let uploads = stream::iter(partitions).map(|(topic, at)| self.back_up_partition(topic, at));
         let commands_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
-        let done: Vec<_> = uploads.buffered(commands_max).try_collect().await?;
-        let mut topics = BTreeMap::<_, TopicBackup>::new();
-        for (name, progress) in done.into_iter().flatten() {
-            let topic = topics.entry(name).or_default();
-            topic.messages += progress.messages;
-            topic.bytes += progress.bytes;
-            topic.end_offsets.push(progress.target.end.0);
-        }
+        uploads.buffered(commands_max).try_collect::<()>().await?;
         let view = self.view();
         let cluster = view.cluster.ok_or_else(ServiceError::timed_out)?;
         let started = Instant::now();
@@ -126,23 +91,20 @@ impl Service {
             }
             sleep(RETRY_INTERVAL).await;
         }
-        let subscriptions = view.subscriptions.len();
-        let users = view.access().users.len();
-        let catalog = CatalogCounts::of(&view);
-        Ok(BackupReport { cluster, time, topics, subscriptions, users, catalog })
+        Ok(time)
     }
 
-    /// Waits until a partition is archived. Returns `None` if its topic is deleted meanwhile.
+    /// Waits until a partition is archived, or its topic is deleted.
     async fn back_up_partition(
         &self,
         topic: TopicName,
         partition: u32,
-    ) -> Result<Option<(TopicName, BackupProgress)>, ServiceError> {
+    ) -> Result<(), ServiceError> {
         let mut command = BackupCommand::Start;
         let mut last_success = Instant::now();
         while self.view().partition_number(&topic, partition).is_some() {
             let problem = match self.command_backup(&topic, partition, command).await {
-                Ok(progress) if progress.is_complete => return Ok(Some((topic, progress))),
+                Ok(progress) if progress.is_complete => return Ok(()),
                 Ok(progress) => {
                     command = BackupCommand::Continue(progress.target);
                     progress.problem
@@ -161,7 +123,7 @@ impl Service {
                 }
             }
         }
-        Ok(None)
+        Ok(())
     }
 
     pub(super) async fn command_backup(

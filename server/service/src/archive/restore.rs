@@ -11,7 +11,7 @@ use sprawl_core::cluster::metadata::{IsrMember, Partition, View};
 use sprawl_core::cluster::remote::RemotePartition;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{ClusterId, SubscriptionId, TopicName};
-use sprawl_core::level::{MIRRORS_LEVEL, SAFE_DEFAULTS_LEVEL};
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 use sprawl_core::time::WallTime;
 use sprawl_core::wire;
 use sprawl_io::archive::{ArchiveClient, ArchiveReadError, ArchivedTopic};
@@ -161,11 +161,6 @@ impl Service {
         until: WallTime,
     ) -> Result<(), ServiceError> {
         self.await_cluster_time("until", until).await?;
-        // An older leader would ignore the cut.
-        let current = self.view().level;
-        if current < MIRRORS_LEVEL {
-            return Err(Refused::FeatureLevel { needed: MIRRORS_LEVEL, current }.into());
-        }
         let cut = self.archive()?.find_cut(topic, until).await;
         let cut = cut.map_err(|error| read_error(name, error))?;
         let compacted =

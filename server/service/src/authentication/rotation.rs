@@ -5,7 +5,6 @@ use std::time::Duration;
 use sprawl_core::cluster::access::{
     AccessName, AccessPolicy, AccessRecord, Rotations, SecretHash, Token,
 };
-use sprawl_core::level::OWNERS_LEVEL;
 
 use super::tokens::{Expiry, IssuedToken, find};
 use crate::auth::token;
@@ -43,7 +42,6 @@ impl Service {
             return Err(ServiceError::invalid("overlap", rule));
         }
         let expected = options.if_rotations.unwrap_or(count(view.access(), key)?);
-        self.await_view(|view| view.level >= OWNERS_LEVEL).await;
         self.edit_as_admin(caller, |policy| {
             let old = find_after(policy, key, expected)?;
             let now = self.now();

@@ -8,9 +8,7 @@ use sprawl_core::cluster::access::Operation;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{CatalogChange, ClusterDefault, ClusterDefaults, View};
 use sprawl_core::cluster::topic::PARTITIONS_MAX;
-use sprawl_core::error::Refused;
 use sprawl_core::ids::TopicName;
-use sprawl_core::level::DEFAULTS_LEVEL;
 
 use crate::authorization::Need;
 use crate::messages::delivery_settings::EXPIRES;
@@ -69,9 +67,6 @@ impl Service {
 
 /// Validates edits, and returns the defaults after them.
 pub fn plan_defaults(view: &View, edits: &[DefaultEdit]) -> Result<ClusterDefaults, ServiceError> {
-    if view.level < DEFAULTS_LEVEL {
-        return Err(Refused::FeatureLevel { needed: DEFAULTS_LEVEL, current: view.level }.into());
-    }
     let mut defaults = view.defaults();
     for edit in edits {
         match *edit {

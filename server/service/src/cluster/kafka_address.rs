@@ -5,7 +5,7 @@ use std::time::Duration;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingValue, View};
 use sprawl_core::ids::DiskId;
-use sprawl_core::level::KAFKA_LEVEL;
+use sprawl_core::level::OLDEST_LEVEL;
 use tokio::time::sleep;
 
 use crate::Service;
@@ -97,7 +97,7 @@ impl Service {
         let disk = self.identity().disk;
         loop {
             let view = self.view();
-            if view.level < KAFKA_LEVEL || !view.has_registered(disk, self.identity().boot) {
+            if view.level < OLDEST_LEVEL || !view.has_registered(disk, self.identity().boot) {
                 sleep(REGISTRATION_INTERVAL).await;
                 continue;
             }

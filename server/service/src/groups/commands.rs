@@ -13,7 +13,7 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{ChangeIndex, DiskId, SubscriptionId};
-use sprawl_core::level::{BASE_LEVEL, GROUPS_LEVEL};
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::tasks::groups::{GroupAction, GroupDescription, GroupReply, GroupRequest};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -76,7 +76,7 @@ impl Service {
 
     /// Waits for a new cluster to set its first feature level, which it does just after it starts.
     pub async fn await_first_level(&self) {
-        self.await_view(|view| view.level > BASE_LEVEL).await;
+        self.await_view(|view| view.level >= OLDEST_LEVEL).await;
     }
 
     /// Finds a group or plain subscription, which another node may just have created.
@@ -178,7 +178,7 @@ fn is_current(view: &View, is_registered: bool, newest: Option<ChangeIndex>) -> 
         return false;
     }
     // A single node has every change, but raises its feature level just after it starts.
-    let may_lag = view.nodes.len() > 1 || view.level < GROUPS_LEVEL;
+    let may_lag = view.nodes.len() > 1 || view.level < OLDEST_LEVEL;
     !may_lag || newest.is_some_and(|newest| view.version >= newest)
 }
 
@@ -225,7 +225,7 @@ mod tests {
     #[test]
     fn view_is_not_current_until_the_node_has_registered() {
         let mut view = View::default();
-        view.level = GROUPS_LEVEL;
+        view.level = OLDEST_LEVEL;
         assert!(!is_current(&view, false, None));
         assert!(!is_current(&view, false, Some(view.version)));
         assert!(is_current(&view, true, None));

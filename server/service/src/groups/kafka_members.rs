@@ -15,7 +15,6 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{Generation, Offset, SubscriptionId, TopicName};
-use sprawl_core::level::KAFKA_LEVEL;
 use sprawl_core::tasks::groups::{
     Committer, GroupAction, GroupReply, OFFSETS_PER_REQUEST_MAX, OffsetsAction, OffsetsReply,
     OffsetsRequest,
@@ -157,9 +156,6 @@ impl Service {
 
 /// Returns the group whose Kafka members could use the cursors of `id`.
 fn group_of(view: &View, id: &SubscriptionId) -> Option<SubscriptionId> {
-    if view.level < KAFKA_LEVEL {
-        return None;
-    }
     if view.is_group(id) {
         return Some(id.clone());
     }

@@ -25,7 +25,6 @@ use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, StartFrom};
 use sprawl_core::error::GroupError;
 use sprawl_core::ids::{SubscriptionId, TopicName};
-use sprawl_core::level::GROUPS_LEVEL;
 use sprawl_core::tasks::groups::GroupDescription;
 use tokio::time::Instant;
 
@@ -216,7 +215,7 @@ impl Service {
         // Another node may have confirmed a change of the topics that has yet to arrive here.
         let view = self.await_view(|view| {
             let found = if view.is_group(id) { view.subscriptions.get(id) } else { None };
-            view.level >= GROUPS_LEVEL && found.is_none_or(|found| found.topics == topics)
+            found.is_none_or(|found| found.topics == topics)
         });
         let mut authorized = Vec::new();
         if !view.await.subscriptions.contains_key(id) {

@@ -14,7 +14,6 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::subscription::{StartFrom, Subscription};
 use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{Generation, MemberId, Offset, SubscriptionId, TopicName};
-use sprawl_core::level::{GROUPS_LEVEL, REPAIR_LEVEL};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::groups::{GroupAction, OffsetsAction, OffsetsRequest};
 use tokio::time::Instant;
@@ -435,9 +434,8 @@ impl Service {
         command: impl Future<Output = Result<T, ServiceError>>,
     ) -> Result<T, ServiceError> {
         let view = self.view();
-        let is_coordinated = view.level >= REPAIR_LEVEL && view.is_group(id);
         let partition = match view.partition_number(topic, number) {
-            Some(partition) if is_coordinated => partition,
+            Some(partition) if view.is_group(id) => partition,
             Some(_) | None => return command.await,
         };
         let forget = |has_moved| {
@@ -501,9 +499,6 @@ impl CursorFilter {
         {
             let detail = format!("no topic of '{}' has a partition {number}", found.id);
             return Err(ServiceError::NotFound(detail));
-        }
-        if view.level < GROUPS_LEVEL {
-            return Err(Refused::FeatureLevel { needed: GROUPS_LEVEL, current: view.level }.into());
         }
         Ok(())
     }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::load::ClientReport;
-use sprawl_core::level::CLIENT_ZONES_LEVEL;
 
 use crate::Service;
 
@@ -12,7 +11,7 @@ impl Service {
     /// Collects and submits one report. A lost report is not repeated.
     pub(super) async fn report_client_zones(self) {
         let view = self.view();
-        if view.level < CLIENT_ZONES_LEVEL || !view.spans_zones() {
+        if !view.spans_zones() {
             return;
         }
         let (rates, missing) = self.client_rates().await;

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::insight::series::Subject;
-use sprawl_core::level::GROUPS_LEVEL;
 use sprawl_server_formats::duration::wall_now;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -71,9 +70,7 @@ impl Service {
                 if let Ok(nodes) = self.ask_coordinator(Call::RecommendedNodes).await {
                     answered = Instant::now();
                     insight.recommended_nodes.store(nodes, Ordering::Relaxed);
-                    if self.view().level >= GROUPS_LEVEL
-                        && let Ok(hot) = self.ask_coordinator(Call::HotPartitions).await
-                    {
+                    if let Ok(hot) = self.ask_coordinator(Call::HotPartitions).await {
                         insight.hot.send_replace(Arc::new(hot));
                     }
                 } else if answered.elapsed() >= COPY_AGE_MAX {

@@ -38,9 +38,9 @@ pub(super) enum Call {
     EffectiveThresholds,
     /// Makes any node read its configuration file again. Returns `()`.
     ReloadThresholds,
-    /// Returns a `BTreeSet<PartitionId>`. Sent only from feature level 4.
+    /// Returns a `BTreeSet<PartitionId>`.
     HotPartitions,
-    /// Returns the list that any node offers, as `Option<Vec<u8>>`. Sent only from feature level 9.
+    /// Returns the list that any node offers, as `Option<Vec<u8>>`.
     Warnings(Scope),
 }
 

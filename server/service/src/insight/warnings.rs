@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use sprawl_core::ids::DiskId;
-use sprawl_core::level::KAFKA_4_LEVEL;
 use tokio::time::{Instant, timeout};
 
 use super::rpc::Call;
@@ -42,9 +41,6 @@ impl Service {
 
     /// Returns the list that a node offers, if it responds.
     pub async fn warnings_of(&self, node: DiskId, scope: Scope) -> Option<Vec<u8>> {
-        if node != self.identity().disk && self.view().level < KAFKA_4_LEVEL {
-            return None;
-        }
         let call = self.ask::<Option<Vec<u8>>>(node, Call::Warnings(scope));
         timeout(CALL_TIMEOUT, call).await.ok()?.ok()?
     }

@@ -23,7 +23,6 @@ use sprawl_core::broker::origin_headers::remove_redrive_headers;
 use sprawl_core::broker::request::Request;
 use sprawl_core::broker::routing::BATCH_ITEMS_MAX;
 use sprawl_core::ids::{MessageId, NUMBER_MAX, Offset, Priority, Sequence, Source, TopicName};
-use sprawl_core::level::LARGE_TABLES_LEVEL;
 use sprawl_core::mqtt_topic::message_expiry;
 use sprawl_server_formats::duration::{SPAN_MAX, parse_time};
 
@@ -142,11 +141,7 @@ impl Service {
         remove_redrive_headers(Some(&envelope.id), &mut envelope.headers);
 
         let expected = message.expected_offset.map(Offset::try_from).transpose();
-        // Below that level, an expired retained message would not replace the older one.
-        let expiry = match message_expiry(&envelope.headers) {
-            Some(expiry) if self.view().level >= LARGE_TABLES_LEVEL => Some(expiry),
-            Some(_) | None => None,
-        };
+        let expiry = message_expiry(&envelope.headers);
         let options = PublishOptions {
             ttl: message.ttl.into_iter().chain(expiry).min(),
             delay: message.delay,

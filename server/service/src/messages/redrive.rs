@@ -19,7 +19,7 @@ use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::access::Action;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{IdHash, MessageId, Offset, Source, SubscriptionId, TopicName};
-use sprawl_core::level::{QUEUES_LEVEL, SAFE_DEFAULTS_LEVEL};
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 use sprawl_core::tasks::connectors::connector_topic;
 use sprawl_server_formats::duration;
 
@@ -366,10 +366,6 @@ impl Service {
             ))
         };
         let recipient = if let Some(name) = header(&message, REDRIVEN_SUBSCRIPTION) {
-            if view.level < QUEUES_LEVEL {
-                let refused = Refused::FeatureLevel { needed: QUEUES_LEVEL, current: view.level };
-                return Err(refused.into());
-            }
             let id = name.parse::<SubscriptionId>().ok();
             let subscription = id.and_then(|id| view.subscriptions.get(&id));
             if !subscription.is_some_and(|it| it.matched.contains(topic)) {

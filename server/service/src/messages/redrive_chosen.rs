@@ -7,7 +7,6 @@ use sprawl_core::broker::redrive::Marks;
 use sprawl_core::broker::request::FetchFrom;
 use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
-use sprawl_core::level::KAFKA_4_LEVEL;
 
 use super::origin::peek;
 use super::redrive::{PageStart, REDRIVE_MAX, Recipients, RedriveOutcome};
@@ -45,9 +44,7 @@ impl Service {
             return Err(ServiceError::invalid("offsets", reason));
         }
         self.catch_up_view().await;
-        if self.view().level >= KAFKA_4_LEVEL {
-            self.sync_catalog().await?;
-        }
+        self.sync_catalog().await?;
         let offsets = BTreeSet::from_iter(offsets);
         let choice = self.choose(caller, topic, partition, &offsets, to).await?;
         let not_found = offsets.difference(&choice.offsets).copied().collect();

@@ -8,7 +8,6 @@ use sprawl_core::broker::redrive::{Claims, Marks, Period, Redrive, RedriveEffect
 use sprawl_core::broker::request::FetchFrom;
 use sprawl_core::cluster::metadata::{CatalogChange, View};
 use sprawl_core::ids::{IdHash, Offset, PartitionId, TopicName};
-use sprawl_core::level::QUEUES_LEVEL;
 
 use super::origin::peek;
 use super::redrive_search::CopySearch;
@@ -59,9 +58,6 @@ impl<'a> ClaimDriver<'a> {
         copies: &[PlannedCopy],
     ) -> Result<CopyPermit, ServiceError> {
         let view = self.service.view();
-        if view.level < QUEUES_LEVEL {
-            return Ok(CopyPermit::default());
-        }
         let Some((first, last)) = copies.first().zip(copies.last()) else {
             return Ok(CopyPermit::default());
         };

@@ -8,7 +8,6 @@ use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::metadata::{CatalogChange, WriteMode};
 use sprawl_core::error::{AppendError, Refused};
 use sprawl_core::ids::TopicName;
-use sprawl_core::level::KAFKA_4_LEVEL;
 
 use crate::{MESSAGES_MAX, Page, Service, ServiceError, response};
 
@@ -20,12 +19,6 @@ impl Service {
         page: &Page,
         records: &[&Record],
     ) -> Result<(), ServiceError> {
-        self.await_first_level().await;
-        let needed = KAFKA_4_LEVEL;
-        let current = self.view().level;
-        if current < needed {
-            return Err(Refused::FeatureLevel { needed, current }.into());
-        }
         self.sync_catalog().await?;
         let view = self.view();
         let partition = page.partition;

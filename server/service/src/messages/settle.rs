@@ -9,7 +9,6 @@ use sprawl_core::broker::request::{AckToken, ClientToken, Request, Settlement, T
 use sprawl_core::cluster::access::Action;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::SubscriptionId;
-use sprawl_core::level::QUEUES_LEVEL;
 
 use crate::authorization::Need;
 use crate::{Caller, Service, ServiceError, response};
@@ -141,9 +140,6 @@ impl Service {
     /// than its explanation, so it goes ahead even if this fails.
     async fn report_failure(&self, consumer: &SubscriptionId, tokens: &[AckToken], error: &str) {
         let view = self.view();
-        if view.level < QUEUES_LEVEL {
-            return;
-        }
         let mut by_partition = BTreeMap::<_, Vec<_>>::new();
         for token in tokens {
             by_partition.entry(token.partition).or_default().push((token.offset, token.attempt));

@@ -10,7 +10,6 @@ use futures_util::future::join_all;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::DiskId;
 use sprawl_core::insight::history::History;
-use sprawl_core::level::HISTORY_COPIES_LEVEL;
 use sprawl_core::time::WallTime;
 
 use super::state::{Monitor, blocking, lock};
@@ -99,11 +98,8 @@ pub(super) fn keepers_of(view: &View, disk: DiskId) -> Vec<DiskId> {
     others_after(view, disk).into_iter().take(KEEPERS).collect()
 }
 
-/// Returns the other nodes as a ring that starts after `disk`; none while any cannot copy.
+/// Returns the other nodes as a ring that starts after `disk`.
 fn others_after(view: &View, disk: DiskId) -> Vec<DiskId> {
-    if view.level < HISTORY_COPIES_LEVEL {
-        return Vec::new();
-    }
     let later = view.nodes.keys().filter(|other| **other > disk);
     later.chain(view.nodes.keys().filter(|other| **other < disk)).copied().collect()
 }

@@ -12,7 +12,6 @@ use sprawl_core::cluster::load::ClientRates;
 use sprawl_core::ids::{ChangeIndex, DiskId, PartitionId};
 use sprawl_core::insight::history::History;
 use sprawl_core::insight::series::{Resolution, SeriesKey};
-use sprawl_core::level::{GROUPS_LEVEL, KAFKA_4_LEVEL, SIZES_LEVEL, USAGE_LEVEL};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use sprawl_core::wire;
@@ -56,22 +55,21 @@ enum PeerQuery {
         since: WallTime,
     },
     Insight(Vec<u8>),
-    /// Returns the version of the node's view. Sent only from feature level 4.
+    /// Returns the version of the node's view.
     ViewVersion,
-    /// Sent only from feature level 9.
     Clients(ClientRequest),
-    /// Returns the node's usage. Sent only from feature level 9.
+    /// Returns the node's usage.
     Usage,
-    /// Returns the rates of the node's clients since the last such query. From feature level 9.
+    /// Returns the rates of the node's clients since the last such query.
     ClientRates,
-    /// Returns the bytes on disk of the node's largest replicas. From feature level 10.
+    /// Returns the bytes on disk of the node's largest replicas.
     ReplicaSizes,
-    /// Returns the latest steps of the node's history, or of a copy. From feature level 10.
+    /// Returns the latest steps of the node's history, or of a copy.
     Excerpt {
         of: DiskId,
         since: WallTime,
     },
-    /// Like `History`, for the copy of another node's history. From feature level 10.
+    /// Like `History`, for the copy of another node's history.
     CopiedHistory {
         of: DiskId,
         keys: Vec<SeriesKey>,
@@ -87,10 +85,9 @@ impl Service {
         ClusterSample { time: wall_now(), nodes, missing }
     }
 
-    /// Returns the usage of each node that responds. Older releases are not asked.
+    /// Returns the usage of each node that responds.
     pub(super) async fn cluster_usage(&self) -> BTreeMap<DiskId, NodeUsage> {
-        let only = (self.view().level < USAGE_LEVEL).then(|| self.identity().disk);
-        self.ask_nodes(only, |disk| self.usage_of(disk)).await.0
+        self.ask_nodes(None, |disk| self.usage_of(disk)).await.0
     }
 
     /// Returns the rates of every node's clients by partition, and the nodes that gave none.
@@ -101,9 +98,6 @@ impl Service {
     /// Returns the sizes of all replicas; `None` unless every live node reports its own.
     pub(crate) async fn replica_sizes(&self) -> Option<Vec<(PartitionId, u64)>> {
         let view = self.view();
-        if view.level < SIZES_LEVEL {
-            return None;
-        }
         let (sizes, missing) = self.ask_nodes(None, |disk| self.replica_sizes_of(disk)).await;
         if missing.iter().any(|disk| view.is_up(*disk)) {
             return None;
@@ -143,7 +137,7 @@ impl Service {
     /// A node runs one such query at a time, so that clients cannot crowd out the monitors' calls.
     pub(crate) async fn newest_view_version(&self) -> Option<ChangeIndex> {
         let view = self.view();
-        if view.level < GROUPS_LEVEL || view.nodes.values().any(|node| node.down.is_some()) {
+        if view.nodes.values().any(|node| node.down.is_some()) {
             return None;
         }
         let _turn = self.0.monitor.as_ref()?.version_query.lock().await;
@@ -254,7 +248,6 @@ impl Service {
     async fn clients_of(&self, disk: DiskId, request: ClientRequest) -> Option<ClientResponse> {
         match disk == self.identity().disk {
             true => self.own_clients(request).await,
-            false if self.view().level < KAFKA_4_LEVEL => None,
             false => self.call_monitor(disk, PeerQuery::Clients(request)).await,
         }
     }

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, future, stream};
-use sprawl_core::level::OWNERS_LEVEL;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{
     CLIENT_ID_BYTES_MAX, MqttSubscription, MqttTopic, PAGE_ITEMS_MAX, RETAINED_PARTITION,
@@ -230,7 +229,7 @@ impl Service {
         let Some(reply) = self.administer_sessions(request).await? else { return Ok(None) };
         let SessionReply::Session(summary, subscriptions) = reply else { return Err(bad_reply()) };
         let mut info = self.mqtt_session_info(*summary, &subscriptions);
-        if info.has_will && info.node.is_none() && self.view().level >= OWNERS_LEVEL {
+        if info.has_will && info.node.is_none() {
             let reply = self.administer_sessions(SessionRequest::ExplainWill(client_id.to_owned()));
             if let Some(SessionReply::WillPaused(reason)) = reply.await? {
                 info.will_paused = reason;

@@ -6,7 +6,6 @@ use std::fmt::Debug;
 use futures_util::future::try_join_all;
 use sprawl_core::broker::request::FetchFrom;
 use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
-use sprawl_core::level::MQTT_LEVEL;
 use sprawl_core::tasks::mqtt::{
     LogPosition, MqttTopic, PAGE_ITEMS_MAX, ReadRetained, SessionReply, SessionRequest,
     TopicFilter, sessions_topic,
@@ -65,8 +64,7 @@ impl Service {
     async fn await_sessions_topic(&self, mapped: &[TopicName]) -> Result<(), ServiceError> {
         let is_missing = || {
             let view = self.view();
-            view.level >= MQTT_LEVEL
-                && !view.topics.contains_key(&sessions_topic())
+            !view.topics.contains_key(&sessions_topic())
                 && mapped.iter().any(|topic| view.topics.contains_key(topic))
         };
         let deadline = Instant::now() + CHANGE_WAIT;

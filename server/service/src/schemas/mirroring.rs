@@ -7,12 +7,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::metadata::{CatalogChange, View};
-use sprawl_core::level::KAFKA_4_LEVEL;
-use sprawl_schemas::Metadata;
 
-use super::cache::parse;
 use super::error::RegistryError;
-use super::runner::Lane;
 use super::store::{Edit, Registry, StoredSchema};
 use super::subject::{Policy, Subject};
 use crate::{Caller, Service, ServiceError};
@@ -75,13 +71,6 @@ impl Service {
         source: &ExportedSchema,
     ) -> Result<(), ServiceError> {
         let ExportedSchema(schema, text) = source;
-        self.await_first_level().await;
-        if self.view().level < KAFKA_4_LEVEL {
-            let schema = schema.clone();
-            let text = text.clone();
-            self.with_registry(Lane::Requests, move |own, _| check_old_form(own, id, schema, text))
-                .await??;
-        }
         let schema = StoredSchema { text_bytes: text.len(), ..schema.clone() };
         self.edit_imported(|edit| match edit.registry.schema_entry(id) {
             None => edit.add_schema(id, &schema, text),
@@ -150,21 +139,6 @@ impl Service {
 /// Returns the number of schemas in a view.
 pub fn count_schemas(view: &View) -> u64 {
     Registry(view).state().map_or(0, |state| state.schemas)
-}
-
-/// Refuses a schema that nodes below feature level 9 cannot read.
-pub(super) fn check_old_form(
-    own: Registry<'_>,
-    id: u32,
-    schema: StoredSchema,
-    text: String,
-) -> Result<(), ServiceError> {
-    let parsed = || parse(own, schema.schema_type, &text, &schema.references).map_err(into_error);
-    if !matches!(Metadata::split(&text), Ok((None, _))) || parsed()?.0.has_extended_syntax(&text) {
-        let reason = format!("schema {id} needs feature level 9; finish upgrading this cluster");
-        return Err(into_error(RegistryError::NotPermitted(reason)));
-    }
-    Ok(())
 }
 
 fn with_digests(

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use sprawl_core::ids::IdHash;
-use sprawl_core::level::KAFKA_4_LEVEL;
 use sprawl_core::wire;
 use sprawl_schemas::{Metadata, REFERENCES_MAX, Schema, can_read};
 
@@ -175,11 +174,6 @@ pub(super) fn register(
         && let metadata @ Some(_) = registry.metadata(latest.id)?
     {
         candidate = Candidate::parse(registry, &NewSchema { metadata, ..new.clone() }, false)?;
-    }
-    if registry.0.level < KAFKA_4_LEVEL
-        && (!candidate.prefix.is_empty() || candidate.schema.has_extended_syntax(&new.text))
-    {
-        return refuse("cannot take this schema's metadata or syntax until every node is upgraded");
     }
     let next = subject.versions.last().map_or(1, |last| last.number + 1);
     let number = new.version.unwrap_or(next);

@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 
 use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
-use sprawl_core::error::Refused;
 use sprawl_core::ids::TopicName;
-use sprawl_core::level::STREAMS_LEVEL;
 
 use super::store::Registry;
 use super::subject::SubjectName;
@@ -31,12 +29,8 @@ pub(super) fn requirements(view: &View) -> BTreeMap<String, Vec<TopicName>> {
 }
 
 /// Checks that a topic can require `subject`, which need not exist yet.
-pub(crate) fn check_requirement(view: &View, subject: &str) -> Result<(), ServiceError> {
+pub(crate) fn check_requirement(subject: &str) -> Result<(), ServiceError> {
     subject.parse::<SubjectName>().map_err(|error| ServiceError::invalid("schema", error))?;
-    // An older node would store invalid messages.
-    if view.level < STREAMS_LEVEL {
-        return Err(Refused::FeatureLevel { needed: STREAMS_LEVEL, current: view.level }.into());
-    }
     Ok(())
 }
 

@@ -111,8 +111,7 @@ impl Service {
         if is_planted("schema-absence-unconfirmed") {
             return Ok(());
         }
-        // Asking the other nodes writes nothing, but needs all of them. A feature level without a
-        // registry proves nothing, because the cluster may have raised it since this view.
+        // Asking the other nodes writes nothing, but needs all of them.
         if self.catch_up_view().await {
             return Ok(());
         }

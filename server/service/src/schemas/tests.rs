@@ -8,10 +8,10 @@ use super::cache::{DecodeError, SchemaCache};
 use super::enforcement::{Rejection, Validator};
 use super::error::RegistryError;
 use super::registration::{self, NewReference, NewSchema, TEXT_BYTES_MAX};
-use super::store::{Edit, Registry, SchemaType, StoredSchema};
+use super::store::{Edit, Registry, SchemaType};
 use super::subject::VersionSelector::{self, Latest, Number};
 use super::subject::{Compatibility, Mode, Policy, Subject, SubjectName};
-use super::{deletion, mirroring, policy};
+use super::{deletion, policy};
 
 const ID: &str = r#"{"name":"id","type":"long"}"#;
 const NOTE: &str = r#"{"name":"note","type":"string"}"#;
@@ -263,17 +263,4 @@ fn full_registry_keeps_a_reserve_for_other_teams() {
     (0..200).for_each(|step| assert_eq!(add("red", step * 50..step * 50 + 50), Ok(())));
     assert_eq!(add("red", 10_000..10_001), Err(RegistryError::Full("10000 subjects".into())));
     assert_eq!(add("blue", 0..1), Ok(()));
-}
-
-#[test]
-fn copy_below_level_9_refuses_metadata_and_new_syntax() {
-    let needs_level = |schema_type, text: &str| {
-        let stored = StoredSchema { schema_type, references: Vec::new(), digest: 0, text_bytes: 0 };
-        let copy = mirroring::check_old_form(Registry(&View::default()), 7, stored, text.into());
-        copy.map_err(|error| error.to_string().contains("schema 7 needs feature level 9"))
-    };
-    assert_eq!(needs_level(SchemaType::Json, r#"{"pattern":"^a"}"#), Ok(()));
-    assert_eq!(needs_level(SchemaType::Json, r#"{"pattern":"^(?!a)"}"#), Err(true));
-    assert_eq!(needs_level(SchemaType::Avro, "\0{}\0\"int\""), Err(true));
-    assert_eq!(needs_level(SchemaType::Protobuf, r#"edition = "2023"; message M {}"#), Err(true));
 }

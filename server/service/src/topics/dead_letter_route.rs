@@ -5,7 +5,6 @@ use sprawl_core::cluster::dead_letter_route::DeadLetterRoute;
 use sprawl_core::cluster::metadata::{SettingUpdate, View};
 use sprawl_core::cluster::topic::dead_letters;
 use sprawl_core::ids::TopicName;
-use sprawl_core::level::OWNERS_LEVEL;
 
 use super::ConfigureMode;
 use crate::owners::ActorStatus;
@@ -55,7 +54,6 @@ impl Service {
         }
         self.authorize_dead_letter_target(caller, topic, target)?;
         let owner = self.owner_for(caller)?;
-        let owner = if view.level >= OWNERS_LEVEL { owner } else { None };
         let update = DeadLetterRoute::ownership(topic, target, owner.as_ref());
         Ok(Some(update).filter(|(key, owner)| owner.is_some() || view.settings.contains_key(key)))
     }

@@ -190,10 +190,10 @@ impl Service {
         change.keep_limits(&view, &patch);
         change.inherit(reset.inherited(&patch));
         self.include_dead_letters(caller, &mut change);
-        compression.iter().try_for_each(|name| change.compress(&view, name))?;
+        compression.iter().try_for_each(|name| change.compress(name))?;
         if let Some(subject) = subject {
             self.authorize_requirement(caller, subject.as_deref())?;
-            change.require_subject(&view, subject)?;
+            change.require_subject(subject)?;
         }
         self.within_topic_quota(caller, vec![name.clone()], self.change_topic(change)).await?;
         let view = self.view();

@@ -12,7 +12,6 @@ use sprawl_core::cluster::topic::{ConfigPatch, Resize, Routing, TopicConfig};
 use sprawl_core::error::{Refused, ResizeError};
 use sprawl_core::ids::TopicName;
 use sprawl_core::insight::partitions::AutoSplit;
-use sprawl_core::level::{GROUPS_LEVEL, PACKS_LEVEL};
 use sprawl_core::records::Compression;
 
 use super::dead_letter_retention::overtaken_targets;
@@ -87,9 +86,6 @@ impl TopicChange {
         if moves_keys && config.compaction && routing == Routing::Range {
             return refuse(ResizeError::Compacted(name));
         }
-        if auto_split.is_some() && view.level < GROUPS_LEVEL {
-            return Err(Refused::FeatureLevel { needed: GROUPS_LEVEL, current: view.level }.into());
-        }
         let auto_split = match auto_split == current {
             true => Vec::new(),
             false => AutoSplit::updates(auto_split, &name),
@@ -137,27 +133,19 @@ impl TopicChange {
     }
 
     /// Adds a change of the compression. `producer` stores batches as they arrive.
-    pub(crate) fn compress(&mut self, view: &View, name: &str) -> Result<(), ServiceError> {
+    pub(crate) fn compress(&mut self, name: &str) -> Result<(), ServiceError> {
         let compression = Compression::named(name);
         if compression.is_none() && name != "producer" {
             let known = "must be producer, uncompressed, gzip, snappy, lz4 or zstd";
             return Err(ServiceError::invalid("compression", known));
         }
-        if view.level >= PACKS_LEVEL {
-            self.compression = Some(compression_update(&self.name, compression));
-        } else if compression != view.compression(&self.name) {
-            return Err(Refused::FeatureLevel { needed: PACKS_LEVEL, current: view.level }.into());
-        }
+        self.compression = Some(compression_update(&self.name, compression));
         Ok(())
     }
 
     /// Adds a change of the subject that the topic requires.
-    pub(crate) fn require_subject(
-        &mut self,
-        view: &View,
-        subject: Option<String>,
-    ) -> Result<(), ServiceError> {
-        subject.iter().try_for_each(|subject| check_requirement(view, subject))?;
+    pub(crate) fn require_subject(&mut self, subject: Option<String>) -> Result<(), ServiceError> {
+        subject.iter().try_for_each(|subject| check_requirement(subject))?;
         self.subject = Some(subject);
         Ok(())
     }

@@ -13,7 +13,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit};
 use sprawl_core::broker::ShardOptions;
-use sprawl_core::level::BASE_LEVEL;
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_io::archive::Archive;
 use sprawl_io::archive::folder::Folder;
 use sprawl_io::archive::objects::{ObjectStore, S3Options};
@@ -466,12 +466,12 @@ fn entropy() -> anyhow::Result<[u8; 32]> {
 }
 
 /// Waits until the node serves its partitions, and its cluster has a feature level. A new cluster
-/// sets that just after it starts, and refuses most features until then.
+/// sets that just after it starts, and serves nothing until then (rule U3).
 async fn await_startup(node: &NodeHandle) {
     let ready = async {
         node.settled(STARTUP_WAIT_MAX).await;
         let mut view = node.view();
-        while view.level == BASE_LEVEL && view.cluster.is_some() {
+        while view.level < OLDEST_LEVEL && view.cluster.is_some() {
             view = node.view_after(view.version).await;
         }
     };

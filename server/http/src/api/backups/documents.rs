@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::backups::{self, OperationKind, Phase};
 use sprawl_server_backups::{ListedBackup, RestoreSources, Summary, TopicSummary};
 use sprawl_server_formats::duration::{Span, rfc3339};
-use sprawl_server_service::archive::backup::BackupReport;
 use utoipa::ToSchema;
 
 use crate::api::codec::schema::given;
@@ -13,8 +12,7 @@ use crate::api::codec::{integer, schema};
 /// The contents of a backup.
 #[derive(Default, Serialize, ToSchema)]
 pub(super) struct Backup {
-    /// Name of the backup. It is `null` until all nodes support named backups; the request has then
-    /// only brought the archive up to date.
+    /// Name of the backup.
     name: Option<String>,
     /// Id of the cluster that was backed up.
     cluster_id: String,
@@ -173,7 +171,7 @@ pub(super) struct RestoreAdvice {
 /// The recent operations.
 #[derive(Serialize, ToSchema)]
 pub(super) struct BackupOperationList {
-    /// Whether all nodes support named backups.
+    /// Always `true`.
     pub(super) supported: bool,
     /// The last 16 operations, oldest first.
     pub(super) operations: Vec<BackupOperation>,
@@ -284,33 +282,6 @@ impl From<Summary> for Backup {
             jobs,
             connectors,
             archived: summary.topics.into_iter().map(topic).collect(),
-        }
-    }
-}
-
-impl From<BackupReport> for Backup {
-    fn from(report: BackupReport) -> Self {
-        let topics = report.topics.into_iter().map(|(name, topic)| BackedUpTopic {
-            topic: name.to_string(),
-            messages: topic.messages,
-            bytes: topic.bytes,
-            end_offsets: topic.end_offsets,
-            ..BackedUpTopic::default()
-        });
-        let archived: Vec<_> = topics.collect();
-        Self {
-            cluster_id: report.cluster.to_string(),
-            time: rfc3339(report.time),
-            messages: archived.iter().map(|topic| topic.messages).sum(),
-            bytes: archived.iter().map(|topic| topic.bytes).sum(),
-            subscriptions: report.subscriptions as u64,
-            users: report.users as u64,
-            schemas: report.catalog.schemas,
-            functions: report.catalog.functions as u64,
-            jobs: report.catalog.jobs as u64,
-            connectors: report.catalog.connectors as u64,
-            archived,
-            ..Self::default()
         }
     }
 }

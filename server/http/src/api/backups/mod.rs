@@ -78,7 +78,7 @@ pub(super) async fn back_up(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let backup = backups.back_up(&caller).await?.map_or_else(Backup::from, Backup::from);
+    let backup = Backup::from(backups.back_up(&caller).await?);
     Ok(json(StatusCode::OK, &backup))
 }
 
@@ -276,9 +276,9 @@ pub(super) async fn list_backup_operations(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let (all, supported) = backups.list_operations(&caller).await?;
+    let all = backups.list_operations(&caller).await?;
     let operations = all.into_iter().map(Into::into).collect();
-    Ok(json(StatusCode::OK, &BackupOperationList { supported, operations }))
+    Ok(json(StatusCode::OK, &BackupOperationList { supported: true, operations }))
 }
 
 /// Lists the backup schedules.

@@ -8,7 +8,6 @@ use sprawl_core::cluster::access::{
     AccessEdit, AccessKey, AccessName, AccessPolicy, AccessRecord, Acl, AclSet, Operation,
     ResourceType, Selector,
 };
-use sprawl_core::level::KAFKA_4_LEVEL;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError};
 
@@ -36,7 +35,6 @@ impl Kafka {
     pub(crate) async fn create_acl(&self, caller: &Caller, acl: &Acl) -> Result<(), ServiceError> {
         self.service.authorize(caller, ALTER)?;
         validate(acl).map_err(invalid)?;
-        self.view_at_level(KAFKA_4_LEVEL).await?;
         let add = |policy: &AccessPolicy| edit(policy, acl, roles::remove(policy, acl).is_none());
         self.change_acl(caller, "CreateAcls", acl, add).await
     }

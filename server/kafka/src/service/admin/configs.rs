@@ -2,11 +2,10 @@
 
 use sprawl_core::cluster::access::Operation;
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{ClusterDefault, SettingUpdate, View};
+use sprawl_core::cluster::metadata::{ClusterDefault, SettingUpdate};
 use sprawl_core::cluster::topic::{ConfigPatch, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::TopicName;
-use sprawl_core::level::KAFKA_LEVEL;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::topics::topic_change::{TopicChange, incomplete};
 use sprawl_server_service::topics::topic_settings::PartitioningSettings;
@@ -159,7 +158,6 @@ impl Kafka {
         self.service.authorize(caller, Need::on_topic(Operation::AlterConfigs, name))?;
         check_not_internal(name)?;
         let view = self.service.view();
-        check_level(&view)?;
         let config = &find_topic(&view, name)?.config;
         let stored = Overrides::stored(&view, name);
         let defaults = view.defaults();
@@ -217,12 +215,4 @@ impl Kafka {
         let changed = self.service.change_topic(change).await;
         changed.map_err(|error| if has_begun { incomplete(&error) } else { error })
     }
-}
-
-/// Rejects a change while some nodes may not support Kafka clients.
-pub(super) fn check_level(view: &View) -> Result<(), Refused> {
-    if view.level < KAFKA_LEVEL {
-        return Err(Refused::FeatureLevel { needed: KAFKA_LEVEL, current: view.level });
-    }
-    Ok(())
 }

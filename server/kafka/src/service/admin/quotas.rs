@@ -6,9 +6,7 @@ use std::collections::BTreeMap;
 use sprawl_core::cluster::access::{
     AccessEdit, AccessKey, AccessName, AccessRecord, Operation, Quota, QuotaLimits,
 };
-use sprawl_core::error::Refused;
 use sprawl_core::ids::NUMBER_MAX;
-use sprawl_core::level::CLIENT_QUOTAS_LEVEL;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::quotas::kafka::{KafkaQuota, RATES};
 use sprawl_server_service::{Caller, ServiceError};
@@ -57,12 +55,6 @@ impl Kafka {
     ) -> Result<(), ServiceError> {
         let need = Need::on_cluster(Operation::AlterConfigs);
         self.service.authorize(caller, need)?;
-        // An earlier release would apply such a quota to all clients.
-        let current = self.service.view().level;
-        if entity.client.is_some() && current < CLIENT_QUOTAS_LEVEL {
-            let refused = Refused::FeatureLevel { needed: CLIENT_QUOTAS_LEVEL, current };
-            return Err(ServiceError::invalid("client-id", refused));
-        }
         let mut edits = BTreeMap::new();
         for (key, rate) in changes {
             let (name, edit) = plan(entity, key, rate)?;

@@ -12,11 +12,13 @@ use sprawl_server_service::audit::check_resizable;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::topics::topic_change::incomplete;
 use sprawl_server_service::topics::topic_settings::REPLICATION;
-use sprawl_server_service::topics::{check_not_internal, find_topic, is_reserved_for_kafka};
+use sprawl_server_service::topics::{
+    check_not_internal, check_not_reserved, find_topic, is_reserved_for_kafka,
+};
 use sprawl_server_service::{Caller, ServiceError};
 
 use super::catalog::{MIN_IN_SYNC, RETENTION_MS};
-use super::configs::{ConfigEntry, check_level};
+use super::configs::ConfigEntry;
 use super::error::AdminError;
 use super::overrides::{ConfigChange, Overrides};
 use crate::Kafka;
@@ -48,8 +50,8 @@ impl Kafka {
         validate_only: bool,
     ) -> Result<CreatedTopic, AdminError> {
         self.authorize_creation(caller, name)?;
-        self.check_new_name(caller, name).map_err(|error| AdminError::Name(error.to_string()))?;
-        check_level(&self.service.view())?;
+        check_not_reserved(caller.protocol, name)
+            .map_err(|error| AdminError::Name(error.to_string()))?;
         let exists = |view: &View| view.topics.contains_key(name);
         if exists(&*self.view_confirmed_if(exists).await?) {
             return Err(Refused::TopicExists(name.clone()).into());

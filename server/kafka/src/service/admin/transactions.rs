@@ -9,7 +9,6 @@ use sprawl_core::cluster::access::{Action, Operation, ResourceType};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::error::{AppendError, Refused};
 use sprawl_core::ids::{KafkaProducer, SubscriptionId, TopicName};
-use sprawl_core::level::KAFKA_4_LEVEL;
 use sprawl_core::tasks::transactions::{
     TRANSACTIONS_PARTITIONS, TransactionAction, TransactionRequest, TransactionSummary,
     transactions_topic,
@@ -143,7 +142,7 @@ impl Kafka {
         request: impl Fn() -> Request + Sync,
     ) -> Result<Vec<TransactionSummary>, ServiceError> {
         let exists = |view: &View| view.topics.contains_key(&transactions_topic());
-        if !exists(&*self.view_at_level(KAFKA_4_LEVEL).await?) {
+        if !exists(&self.service.view()) {
             self.service.catch_up_view().await;
             if !exists(&self.service.view()) {
                 return Ok(Vec::new());

@@ -7,7 +7,6 @@ use sprawl_core::cluster::access::{
     AccessEdit, AccessKey, AccessName, AccessPolicy, AccessRecord, ClusterAccess, Operation,
     PasswordVerifiers, Role, ScramVerifier, User,
 };
-use sprawl_core::level::KAFKA_4_LEVEL;
 use sprawl_server_service::auth::scram::Mechanism;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError};
@@ -46,7 +45,6 @@ impl Kafka {
         name: &AccessName,
         changes: &[(Mechanism, ScramVerifier)],
     ) -> Result<(), ServiceError> {
-        self.view_at_level(KAFKA_4_LEVEL).await?;
         let decide = |policy: &AccessPolicy| {
             let roles = BTreeSet::new();
             let password = NO_PASSWORD;

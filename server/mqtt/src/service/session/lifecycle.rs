@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::task::Poll;
 use std::time::Duration;
 
-use sprawl_core::level::OWNERS_LEVEL;
 use sprawl_core::tasks::mqtt::{
     CLIENT_ID_BYTES_MAX, Connect, Connected, ConnectionId, Opened, RETAINED_PARTITION,
     SessionError, SessionReply, SessionRequest, Will,
@@ -127,22 +126,13 @@ impl Mqtt {
         connect: Connect,
         registration: &mut Registration,
     ) -> Result<ResumedSession, SessionFailure> {
-        let needs_owner = connect.will.is_some() && self.service.view().level >= OWNERS_LEVEL;
-        let owner = match self.service.owner_for(caller)? {
-            Some(owner) if needs_owner => Some(Box::new(owner)),
-            Some(_) | None => None,
-        };
+        let owner =
+            self.service.owner_for(caller)?.filter(|_| connect.will.is_some()).map(Box::new);
         let sessions_max = self.state.limits.sessions_max.div_ceil(RETAINED_PARTITION);
         let mut retries = Retries::new();
         let reply = loop {
             let connect = Box::new(connect.clone());
-            let request = match owner.clone() {
-                owner if self.has_large_tables() => {
-                    SessionRequest::Open { connect, owner, sessions_max }
-                }
-                Some(owner) => SessionRequest::ConnectAs(connect, owner),
-                None => SessionRequest::Connect(connect),
-            };
+            let request = SessionRequest::Open { connect, owner: owner.clone(), sessions_max };
             match self.service.call_session_task(&request).await {
                 Ok(SessionReply::Refused(error @ SessionError::Lagging)) => {
                     retries.wait(ServiceError::Unavailable(error.to_string())).await?;
@@ -161,10 +151,6 @@ impl Mqtt {
             SessionReply::Opened(opened) => {
                 let Opened { connected, progress, starts, has_queued, .. } = *opened;
                 Ok(ResumedSession { connected, progress, starts, has_queued })
-            }
-            SessionReply::Connected(connected) => {
-                let has_queued = connected.session_present;
-                Ok(ResumedSession { connected, progress: None, starts: Vec::new(), has_queued })
             }
             _ => Err(unexpected_reply().into()),
         }

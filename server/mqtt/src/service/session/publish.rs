@@ -75,13 +75,7 @@ impl Mqtt {
         let caller = self.acting(caller, client, Action::Publish, message.topic.as_str())?;
         let Draft { envelope, payload } = message.to_draft(id);
         let deletes_retained = message.retain && payload.is_empty();
-        // Below level 9, the table would miss an expired message, and keep the older one.
-        let ttl = match message.expiry_secs {
-            Some(secs) if !message.retain || self.has_large_tables() => {
-                Some(Duration::from_secs(secs.into()))
-            }
-            Some(_) | None => None,
-        };
+        let ttl = message.expiry_secs.map(|secs| Duration::from_secs(secs.into()));
         let message = NewMessage {
             ttl,
             topic: self.settings().topic_of(&message.topic).to_string(),

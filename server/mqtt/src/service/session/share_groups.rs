@@ -67,9 +67,6 @@ impl SessionContext {
         filter: &TopicFilter,
         topics: &[TopicName],
     ) -> Result<Vec<LogPosition>, ServiceError> {
-        if !self.mqtt.has_large_tables() {
-            return Ok(Vec::new());
-        }
         // These come first, so that they precede the SUBACK of any member that is not found.
         let ends = self.mqtt.log_ends(topics).await?;
         let find = async |partition| {
