@@ -281,7 +281,8 @@ fn change() -> impl Strategy<Value = Change> {
         1 => (subscription(), patterns).prop_map(|(id, topics)| {
             let from = StartFrom::Latest;
             let at = WallTime(1);
-            Change::Subscribe { id, topics, from, delivery: Box::default(), at, group: None, creatable: None }
+            let delivery = Box::default();
+            Change::Subscribe { id, topics, from, delivery, at, group: None, creatable: None }
         }),
         1 => subscription().prop_map(|id| {
             let created = ChangeIndex(0);

@@ -392,7 +392,7 @@ fn change() -> impl Strategy<Value = Change> {
         }]
     });
     let adjustment = (prop::collection::vec(addition, 0..3), disks());
-    let changes = adjustment.prop_map(|(added, removed)| {
+    let isr_changes = adjustment.prop_map(|(added, removed)| {
         let partition = PARTITION;
         let epoch = Epoch(0);
         let version = 0;
@@ -414,7 +414,7 @@ fn change() -> impl Strategy<Value = Change> {
             .prop_map(|(nodes, changes)| Change::Fail { nodes, at: WallTime(1), changes }),
         1 => boots().prop_map(|nodes| Change::Revive { nodes }),
         3 => changes.prop_map(|changes| Change::ChangePartitions { changes }),
-        4 => changes.prop_map(|changes| {
+        4 => isr_changes.prop_map(|changes| {
             Change::ChangeIsr { by: (DiskId(0), Boot(0)), changes }
         }),
     ]
