@@ -331,7 +331,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         let length = usize::try_from(declared).ok().filter(|length| *length <= bytes_max);
         let length = length.ok_or(Closed::FrameSize(declared, bytes_max))?;
         count(&self.kafka.service.kafka_statistics().received_bytes, length + 4);
-        if length > self.kafka.request_bytes_max() {
+        if length > self.kafka.sizes.request_bytes_max() {
             let read = timeout(limits.body_wait_max, Box::pin(self.read_oversized(length)));
             return read.await.map_err(|_| Closed::Ended)?;
         }
@@ -351,11 +351,11 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
         let head = RequestHead { key, version, correlation_id: 0, client_id: String::new() };
         let api = head.supported().map(|api| api.key);
         if api.is_some() {
-            let reason = self.kafka.describe_oversized(length);
+            let reason = self.kafka.sizes.describe_oversized(length);
             self.kafka.service.report_kafka_too_large(self.permit.address, &reason);
         }
         if api != Some(ApiKey::Produce) {
-            return Err(Closed::FrameSize(length as i32, self.kafka.request_bytes_max()));
+            return Err(Closed::FrameSize(length as i32, self.kafka.sizes.request_bytes_max()));
         }
         let unread = length.saturating_sub(2 * size_of::<i16>());
         let frame = codec::read_without_records(&mut self.input, version, unread).await?;
@@ -371,7 +371,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
     ) -> Result<(Bytes, FrameCharge), Closed> {
         let wait_max = self.kafka.service.limits().body_wait_max;
         // One of the largest requests may take a whole budget, so the others have their own.
-        let budget = match self.kafka.is_large_request(length) {
+        let budget = match self.kafka.sizes.is_large_request(length) {
             true => self.kafka.service.large_request_budget(),
             false => self.kafka.service.frame_budget(),
         };

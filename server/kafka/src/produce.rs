@@ -220,7 +220,7 @@ impl Submitter<'_> {
         })?;
         target.check_size(batch.len())?;
         self.check_node_limits(&target, batch.len())?;
-        let is_large = self.ctx.kafka.is_large_request(self.request_bytes);
+        let is_large = self.ctx.kafka.sizes.is_large_request(self.request_bytes);
         // A slice would keep the whole frame in memory after it has left its budget.
         let batch = if is_large { Bytes::copy_from_slice(&batch) } else { batch };
         self.wasted += 1;
@@ -253,19 +253,19 @@ impl Submitter<'_> {
     }
 
     fn check_node_limits(&self, target: &ProduceTarget, bytes: usize) -> Result<(), Rejection> {
-        let kafka = self.ctx.kafka;
-        if self.request_bytes > kafka.request_bytes_max() {
+        let sizes = &self.ctx.kafka.sizes;
+        if self.request_bytes > sizes.request_bytes_max() {
             // The connection has reported the request, and has discarded its records.
-            let reason = kafka.describe_oversized(self.request_bytes);
+            let reason = sizes.describe_oversized(self.request_bytes);
             return Err(Rejection::new(ResponseError::MessageTooLarge, &reason));
         }
-        let limit = kafka.batch_bytes_max(target.bytes_max);
+        let limit = sizes.batch_bytes_max(target.bytes_max);
         if bytes <= limit {
             return Ok(());
         }
         let remedy = if bytes > PAYLOAD_BYTES_MAX {
             "send smaller ones"
-        } else if bytes > kafka.batch_room() {
+        } else if bytes > sizes.batch_room() {
             "raise --memory-limit, which also caps max.message.bytes"
         } else {
             "raise the topic's max.message.bytes"
@@ -292,12 +292,12 @@ impl Submitter<'_> {
     fn decode(&mut self, target: &ProduceTarget, batch: Bytes) -> Result<NewRecords, Rejection> {
         let kafka = self.ctx.kafka;
         let sent_bytes = batch.len();
-        let limit = kafka.expanded_bytes_max(target.bytes_max, sent_bytes);
+        let limit = kafka.sizes.expanded_bytes_max(target.bytes_max, sent_bytes);
         let opened = open_batch(batch, limit).map_err(|error| {
             self.has_bomb |= error == BatchError::DecompressedTooLarge;
             match error.response_error() {
                 ResponseError::MessageTooLarge if error == BatchError::DecompressedTooLarge => {
-                    self.too_large(target, &kafka.describe_overexpanded(limit))
+                    self.too_large(target, &kafka.sizes.describe_overexpanded(limit))
                 }
                 ResponseError::MessageTooLarge => self.too_large(target, &error.to_string()),
                 code => Rejection::new(code, &error),
@@ -305,7 +305,7 @@ impl Submitter<'_> {
         })?;
         let records = kafka.new_records(target, opened, sent_bytes, self.acks == -1);
         let footprint = records.footprint();
-        if footprint > kafka.footprint_max() {
+        if footprint > kafka.sizes.footprint_max() {
             let reason = format!("a decoded batch takes {footprint} bytes; raise --memory-limit");
             return Err(self.too_large(target, &reason));
         }

@@ -69,6 +69,12 @@ impl From<ServiceError> for MembershipError {
 }
 
 impl Kafka {
+    /// Shows in health that `what` of a group exceed their limit.
+    pub(super) fn report_group_limit(&self, group: &SubscriptionId, what: &str) {
+        let reason = format!("{what} exceed their limit; divide its topics among several groups");
+        self.service.report_kafka_too_large(format!("group {group}"), &reason);
+    }
+
     /// Returns the broker to which clients send the requests for a group, if there is one.
     pub(crate) fn group_coordinator(
         &self,

@@ -28,14 +28,14 @@ use sprawl_server_service::Service;
 use sprawl_server_service::cluster::kafka_address::DEFAULT_LISTENER;
 
 use crate::Authentication;
+use sizes::SizeLimits;
 
 /// The Kafka operations of one node. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Kafka {
     pub(crate) service: Service,
     state: Arc<KafkaState>,
-    /// The value of `--kafka-max-request-size`.
-    request_limit: Option<usize>,
+    pub(crate) sizes: SizeLimits,
     /// The name of the listener on which requests arrive.
     listener: Arc<str>,
     pub(crate) authentication: Arc<Authentication>,
@@ -66,12 +66,18 @@ impl Kafka {
             ..KafkaState::default()
         });
         Self {
+            sizes: SizeLimits::new(service.limits(), None),
             service,
             state,
-            request_limit: None,
             listener: DEFAULT_LISTENER.into(),
             authentication: Arc::default(),
         }
+    }
+
+    /// Replaces the default limit on the size of a request.
+    #[must_use]
+    pub fn with_request_limit(self, request_limit: Option<usize>) -> Self {
+        Self { sizes: SizeLimits::new(self.service.limits(), request_limit), ..self }
     }
 
     /// Returns the same operations for the clients of another listener.

@@ -1,10 +1,8 @@
 //! The size limits of requests and batches. All are lower on a node with little memory.
 
 use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
-use sprawl_core::ids::SubscriptionId;
 use sprawl_server_service::Service;
-
-use crate::Kafka;
+use sprawl_server_service::settings::Limits;
 
 /// Clients fill requests up to this default of Kafka, and do not ask the broker for its limit.
 const REQUEST_BYTES_DEFAULT: usize = 100 << 20;
@@ -15,17 +13,27 @@ const EXPANDED_BYTES_MIN: usize = 32 << 20;
 /// The factor by which a larger batch may expand. Kafka's default of 1 MiB then fills an entry.
 const EXPANSION_MAX: usize = 64;
 
-impl Kafka {
-    /// Replaces the default limit on the size of a request.
-    #[must_use]
-    pub fn with_request_limit(self, request_limit: Option<usize>) -> Self {
-        Self { request_limit, ..self }
+/// The size limits of one node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SizeLimits {
+    /// The value of `--kafka-max-request-size`.
+    request_limit: Option<usize>,
+    /// The maximum size of one HTTP body.
+    body_bytes_max: usize,
+    /// The maximum size of all buffered requests.
+    bodies_bytes_max: usize,
+}
+
+impl SizeLimits {
+    pub(super) fn new(limits: &Limits, request_limit: Option<usize>) -> Self {
+        let Limits { body_bytes_max, bodies_bytes_max, .. } = *limits;
+        Self { request_limit, body_bytes_max, bodies_bytes_max }
     }
 
     /// Returns the maximum size of a request.
     pub(crate) fn request_bytes_max(&self) -> usize {
         let wanted = self.request_limit.unwrap_or(REQUEST_BYTES_DEFAULT);
-        wanted.min(self.service.limits().bodies_bytes_max)
+        wanted.min(self.bodies_bytes_max)
     }
 
     /// Explains that a request exceeds [`request_bytes_max`](Self::request_bytes_max).
@@ -50,12 +58,6 @@ impl Kafka {
         format!("a batch has more than {limit} bytes after decompression; {remedy}")
     }
 
-    /// Shows in health that `what` of a group exceed their limit.
-    pub(super) fn report_group_limit(&self, group: &SubscriptionId, what: &str) {
-        let reason = format!("{what} exceed their limit; divide its topics among several groups");
-        self.service.report_kafka_too_large(format!("group {group}"), &reason);
-    }
-
     /// Returns whether a request counts towards the budget of large ones.
     pub(crate) fn is_large_request(&self, bytes: usize) -> bool {
         bytes > BATCH_BYTES_DEFAULT.min(self.batch_room())
@@ -64,7 +66,7 @@ impl Kafka {
     /// Returns the maximum size of a batch in a topic with this `max.message.bytes`.
     pub(crate) fn batch_bytes_max(&self, of_topic: Option<u32>) -> usize {
         // Deployments of earlier releases have raised this limit with that of HTTP.
-        let default = BATCH_BYTES_DEFAULT.max(self.service.limits().body_bytes_max);
+        let default = BATCH_BYTES_DEFAULT.max(self.body_bytes_max);
         of_topic.map_or(default, |bytes| bytes as usize).min(self.batch_room())
     }
 
@@ -79,13 +81,13 @@ impl Kafka {
     /// Returns the memory that a decoded batch may take. With many small records, that is several
     /// times its size, and could exceed even an idle client's quota.
     pub(crate) fn footprint_max(&self) -> usize {
-        self.service.limits().bodies_bytes_max - self.batch_room()
+        self.bodies_bytes_max - self.batch_room()
     }
 
     /// Returns the size up to which a batch and its request both fit in an idle client's quota of
     /// buffered bytes. A larger one would wait for ever.
     pub(crate) fn batch_room(&self) -> usize {
-        let room = PAYLOAD_BYTES_MAX.min(self.service.limits().bodies_bytes_max / 3);
+        let room = PAYLOAD_BYTES_MAX.min(self.bodies_bytes_max / 3);
         // A large `--body-max-size` can raise the quota beyond the memory limit.
         room.min(Service::memory_for_one_body())
     }

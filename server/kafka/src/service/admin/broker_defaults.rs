@@ -52,7 +52,7 @@ impl Kafka {
     ) -> String {
         match (setting, setting.of_topic(topic)) {
             (ClusterDefault::MessageBytesMax, Some(bytes)) => {
-                self.effective_batch_limit(bytes.to_string())
+                self.sizes.effective_batch_limit(bytes.to_string())
             }
             (_, Some(value)) => value.to_string(),
             (ClusterDefault::GroupExpiry, None) => match view.defaults().get(setting) {
@@ -60,7 +60,7 @@ impl Kafka {
                 None => i32::MAX.to_string(),
             },
             (ClusterDefault::MinInSync, None) => view.min_in_sync_wanted(topic).to_string(),
-            (ClusterDefault::MessageBytesMax, None) => self.batch_bytes_max(None).to_string(),
+            (ClusterDefault::MessageBytesMax, None) => self.sizes.batch_bytes_max(None).to_string(),
             (_, None) => "-1".to_owned(),
         }
     }

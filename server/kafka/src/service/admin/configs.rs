@@ -82,8 +82,11 @@ impl Kafka {
                 }
                 (None, None) => (definition.default.to_owned(), ConfigSource::Default),
             };
-            let value =
-                if name == MAX_MESSAGE_BYTES { self.effective_batch_limit(value) } else { value };
+            let value = if name == MAX_MESSAGE_BYTES {
+                self.sizes.effective_batch_limit(value)
+            } else {
+                value
+            };
             ConfigEntry {
                 name: definition.name,
                 value,
@@ -135,7 +138,7 @@ impl Kafka {
             entry("log.cleanup.policy", "delete".to_owned(), Default),
             entry("log.message.timestamp.type", "CreateTime".to_owned(), Default),
             entry("max.connections", self.service.limits().connections_max.to_string(), Node),
-            entry("socket.request.max.bytes", self.request_bytes_max().to_string(), Node),
+            entry("socket.request.max.bytes", self.sizes.request_bytes_max().to_string(), Node),
             entry(
                 "transaction.max.timeout.ms",
                 self.transaction_timeout_max().as_millis().to_string(),
