@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::Partition;
+use super::partition_log::PartitionLog;
 use crate::broker::context::{Context, READS_MAX, ReadPurpose};
 use crate::broker::expansions::{KeptPacks, PageRequest};
 use crate::broker::log::{CacheRead, Record, Segment};
@@ -73,25 +74,27 @@ impl AccessHistory {
     pub(super) fn has_kept(&self, keep: Duration, to: WallTime) -> bool {
         self.hot_until(keep) > plus(to, keep)
     }
+
+    /// Records that a fetch or pull has read these messages.
+    pub(super) fn record(&mut self, records: &[Record], ctx: &Context<'_>) {
+        let Some(first) = records.first() else { return };
+        let now = ctx.cluster_time;
+        self.read_at = Some(now);
+        let archive = ctx.resources.options.archive;
+        if archive.is_some_and(|options| plus(first.header().time, options.keep / 2) <= now) {
+            self.old_read_at = Some(now);
+        }
+    }
 }
 
 impl Partition {
-    /// Records that a fetch or pull has read these messages.
-    pub(super) fn record_access(&mut self, records: &[Record], ctx: &Context<'_>) {
-        let Some(first) = records.first() else { return };
-        let now = ctx.cluster_time;
-        self.access.read_at = Some(now);
-        let archive = ctx.resources.options.archive;
-        if archive.is_some_and(|options| plus(first.header().time, options.keep / 2) <= now) {
-            self.access.old_read_at = Some(now);
-        }
-    }
-
     /// Whether the cache should evict other partitions' entries first.
     pub(crate) fn is_being_read(&self, now: WallTime) -> bool {
         self.access.read_at.is_some_and(|at| now < plus(at, CACHE_PREFERENCE))
     }
+}
 
+impl PartitionLog {
     /// The version of the log for which read-ahead buffers are valid.
     pub(crate) fn log_version(&self) -> LogVersion {
         let state = &self.replica.state;

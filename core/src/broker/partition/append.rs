@@ -14,7 +14,9 @@
 use bytes::Bytes;
 
 use super::Partition;
-use super::redrive::{check_period, take_target};
+use super::partition_log::PartitionLog;
+use super::redrive::{check_period, pass_other_keys, take_target};
+use super::transfer::check_slot;
 use crate::broker::command::{AppendBatch, Appended, CommandResponse};
 use crate::broker::context::Context;
 use crate::broker::log::{
@@ -53,7 +55,7 @@ impl Partition {
         match self.accept_batch(reply, batch, options, ctx) {
             Ok(()) => {}
             Err(refused) if may_be_stale(&refused) => {
-                self.respond_fenced(reply, Response::Refused(refused), ctx);
+                self.fenced.respond(reply, Response::Refused(refused), &self.log, ctx);
             }
             Err(refused) => ctx.refuse(reply, refused),
         }
@@ -67,9 +69,9 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) -> Result<(), Refused> {
         let BatchOptions { awaits_commit, is_size_checked, resumes, rejection, pack } = options;
-        self.check_leading()?;
+        self.log.check_leading()?;
         let AppendBatch { source, mut messages, writer, mut expected_offset, leader_epoch } = batch;
-        if leader_epoch.is_some_and(|epoch| epoch != self.replica.epoch()) {
+        if leader_epoch.is_some_and(|epoch| epoch != self.log.replica.epoch()) {
             return Err(Refused::Append(AppendError::LeaderEpochChanged));
         }
 
@@ -78,12 +80,12 @@ impl Partition {
         let ids: Vec<_> = messages.iter().map(|one| one.id.as_ref().map(MessageId::hash)).collect();
         if source == Source::NODE
             && let ([message], [Some(id)]) = (&messages[..], &ids[..])
-            && let Some(filter) = self.slot_filter(&ctx.resources.view)
+            && let Some(filter) = self.transfers.slot_filter(&ctx.resources.view, &self.log)
         {
             // A dead letter is routed like a publish, so its retry follows a key range move.
             let slot = message.key.as_deref().map_or(*id, IdHash::of).slot();
-            self.check_slot(&filter, message.key.as_deref(), slot, &ctx.resources.view)?;
-            if let Some(original) = self.replica.state.dedup.find_inherited(*id) {
+            check_slot(&filter, message.key.as_deref(), slot, &ctx.resources.view, &self.log)?;
+            if let Some(original) = self.log.replica.state.dedup.find_inherited(*id) {
                 let appended = Appended { first: original.offset, duplicate: true };
                 ctx.respond(reply, Response::Command(CommandResponse::Appended(appended).into()));
                 return Ok(());
@@ -92,12 +94,12 @@ impl Partition {
 
         // The search for an original comes first. The retry of a stored batch must succeed even if
         // a new batch would now be rejected.
-        let original = match self.find_original(writer.as_ref(), &messages, &ids) {
+        let original = match self.log.find_original(writer.as_ref(), &messages, &ids) {
             Err(Refused::Append(AppendError::UnknownWriter)) if resumes => Ok(None),
             found => found,
         };
         if let Ok(Some(last)) = original {
-            self.await_duplicate(reply, last, Some(count.into()), ctx);
+            self.log.await_duplicate(reply, last, Some(count.into()), ctx);
             return Ok(());
         }
         if let Some(refused) = rejection {
@@ -111,7 +113,7 @@ impl Partition {
             && let [ExtendedMessage { key: Some(key), headers, .. }] = &mut messages[..]
             && let Some(target) = take_target(headers)
         {
-            self.pass_other_keys(&target.unwrap_or_default(), key, expected)?;
+            pass_other_keys(&target.unwrap_or_default(), key, expected, &self.log)?;
         }
         let sizes = messages.iter().map(|one| one.payload.as_ref().map_or(0, Bytes::len));
         let options = PublishOptions { expected: expected_offset, ..PublishOptions::default() };
@@ -129,26 +131,35 @@ impl Partition {
         // The messages of a pack expire together, and the state tracks a copy by its entry.
         let may_pack = !is_copy && messages.iter().all(|one| one.ttl(writer.as_ref()).is_none());
         let mut messages = messages.into_iter().zip(ids).collect();
-        let ttl = self.view.config.ttl;
+        let ttl = self.log.view.config.ttl;
         let pack = match pack {
-            None if may_pack => Packing::of(&ctx.resources.view, &self.view).take(&mut messages),
+            None if may_pack => {
+                Packing::of(&ctx.resources.view, &self.log.view).take(&mut messages)
+            }
             pack => pack,
         };
         let records = match pack {
-            Some(pack) => vec![self.replica.append_pack(pack, writer, ttl, ctx.cluster_time)],
-            None => self.replica.append_batch(messages, writer, ttl, ctx.cluster_time),
+            Some(pack) => vec![self.log.replica.append_pack(pack, writer, ttl, ctx.cluster_time)],
+            None => self.log.replica.append_batch(messages, writer, ttl, ctx.cluster_time),
         };
-        self.uncounted.push(&records, count.into(), bytes);
+        self.log.uncounted.push(&records, count.into(), bytes);
 
         if awaits_commit {
-            self.await_offset(reply, Offset(self.replica.log_end().0 - 1), count.into(), ctx);
+            self.log.await_offset(
+                reply,
+                Offset(self.log.replica.log_end().0 - 1),
+                count.into(),
+                ctx,
+            );
         } else {
-            self.await_commit(reply, &records, ctx);
+            self.log.await_commit(reply, &records, ctx);
         }
-        self.write(records, ctx);
+        self.log.write(records, ctx);
         Ok(())
     }
+}
 
+impl PartitionLog {
     /// Looks for an earlier copy of a batch: by its writer if it has one, and otherwise by its ids
     /// (rule A6). Returns the offset of the copy's last message.
     fn find_original(

@@ -25,7 +25,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Partition;
-use super::access::plus;
+use super::access::{AccessHistory, plus};
+use super::archive_compaction::{archive_age_max, lag_end, moves_horizon};
+use super::partition_log::PartitionLog;
+use super::restore_copy::{needs_copies, next_copies};
 use crate::backoff::Backoff;
 use crate::broker::command::BackupTarget;
 use crate::broker::context::Context;
@@ -182,6 +185,340 @@ impl ArchiveState {
             self.waiting_since.get_or_insert(delta.time);
         }
     }
+
+    /// Finds the oldest unarchived message, when a leader starts serving or a segment is recorded.
+    pub(super) fn update_unarchived(&mut self, log: &PartitionLog) {
+        let state = &log.replica.state;
+        let next = log.replica.next_archived();
+        let is_behind = state.archive.end().max(state.start) < state.end
+            || is_planted("control-records-uploaded");
+        self.waiting_since = if is_behind { state.time_index.time_at(next) } else { None };
+    }
+
+    /// Whether the uploaded state is missing or lists other segments than the current ones.
+    fn needs_state_upload(&self, log: &PartitionLog, ctx: &Context<'_>) -> bool {
+        let version = log.replica.state.archive.version();
+        let is_uploaded = self.uploaded_state.is_some_and(|uploaded| {
+            let is_newest = uploaded.version == version || is_planted("state-kept-once");
+            is_newest && uploaded.store == ctx.resources.view.store
+        });
+        version > 0 && !is_uploaded
+            || self.needs_outcome_upload(log)
+            || self.needs_backup_state(log, ctx)
+    }
+
+    /// Whether a transaction has ended since the last upload of the state, and no message waits
+    /// whose segment would cause another. A restore would abort it in all partitions (rule O15).
+    fn needs_outcome_upload(&self, log: &PartitionLog) -> bool {
+        let state = &log.replica.state;
+        let uploaded = self.uploaded_state.map(|uploaded| uploaded.origin.index);
+        state.transactions.last_outcome() > uploaded && log.archived_end() >= state.end
+    }
+
+    /// Schedules the next check for archive work. Cheap enough to call after every input.
+    pub(super) fn plan(&mut self, log: &PartitionLog, access: &AccessHistory, ctx: &Context<'_>) {
+        self.check_at = None;
+        if pending_restore(log).is_some() {
+            let is_free = self.in_flight.is_none();
+            self.check_at = is_free.then_some(self.others.not_before);
+            return;
+        }
+        if log.view.topic.is_internal() {
+            return;
+        }
+        let Some(options) = ctx.resources.options.archive else { return };
+        let ArchiveState { in_flight, waiting_since, last_record, upload_slots, .. } = *self;
+        let not_before = self.others.not_before;
+        if in_flight.is_some() || !log.replica.serving() || log.replica.commit() < last_record {
+            return;
+        }
+        let archive = &log.replica.state.archive;
+        let when = |at| ctx.resources.clock.when(at);
+        let put_at = waiting_since.map(|since| {
+            let (age, is_urgent) = upload_age(&options, log, ctx);
+            when(plus(since, age)).max(upload_slots[usize::from(is_urgent)].unwrap_or_default())
+        });
+        let released_at = if log.replica.state.survivors.has_blocks() {
+            Some(ctx.now.since_start)
+        } else {
+            archive.oldest_local().map(|to| when(access.eviction_due_at(to, options, log, ctx)))
+        };
+        if released_at.is_none_or(|at| at > ctx.now.since_start) {
+            self.releases.problem = None;
+        }
+        let released_at = released_at.map(|at| at.max(self.releases.not_before));
+        let copies_at = needs_copies(log, ctx).then_some(self.copies.not_before);
+        if copies_at.is_none() {
+            self.copies.problem = None;
+        }
+        let by_time = [
+            put_at,
+            copies_at,
+            released_at,
+            archive.oldest_retired().map(|since| when(plus(since, options.linger))),
+            self.compact_by.filter(|at| *at > ctx.now.since_start),
+        ];
+        let by_time = by_time.into_iter().flatten().min();
+        let is_due = self.fills_a_segment(&options, log) || self.needs_state_upload(log, ctx);
+        let compacts_at =
+            self.changed_compaction_inputs(log, ctx).map(|_| self.compactions.not_before);
+        if compacts_at.is_none() {
+            self.compactions.problem = None;
+        }
+        if compacts_at.is_some() && log.view.config.compaction {
+            self.compaction_due_since.get_or_insert(ctx.now.since_start);
+        } else {
+            self.compaction_due_since = None;
+        }
+        let by_time = by_time.into_iter().chain(compacts_at).chain(lag_end(log, ctx)).min();
+        let check_at = if is_due { Some(not_before) } else { by_time };
+        self.check_at = check_at.map(|at| at.max(not_before));
+    }
+
+    /// Whether the unarchived entries fill a segment, or a backup ends it early. Control records
+    /// alone never do, because each upload appends one.
+    fn fills_a_segment(&self, options: &ArchiveOptions, log: &PartitionLog) -> bool {
+        let waits = log.replica.state.archive.waiting_bytes() >= options.segment_bytes;
+        waits && self.waiting_since.is_some() || self.needs_backup_segment(log)
+    }
+
+    /// Whether to upload a segment: it is full, or it is old and its upload slot has come.
+    fn is_segment_due(
+        &mut self,
+        options: &ArchiveOptions,
+        log: &PartitionLog,
+        ctx: &mut Context<'_>,
+    ) -> bool {
+        let (age, is_urgent) = upload_age(options, log, ctx);
+        let is_old = self.waiting_since.is_some_and(|since| plus(since, age) <= ctx.cluster_time);
+        if !is_old || self.fills_a_segment(options, log) {
+            return self.fills_a_segment(options, log);
+        }
+        let now = ctx.now.since_start;
+        let slot = &mut self.upload_slots[usize::from(is_urgent)];
+        *slot.get_or_insert_with(|| {
+            ctx.resources.reserve_upload_slot(is_urgent, now, age / PARTIAL_UPLOADS_MAX)
+        }) <= now
+    }
+
+    /// Starts the next archive operation that is due.
+    pub(super) fn start_due_operation(
+        &mut self,
+        log: &PartitionLog,
+        access: &AccessHistory,
+        ctx: &mut Context<'_>,
+    ) {
+        let now = ctx.now.since_start;
+        let options = ctx.resources.options.archive;
+        let cluster = ctx.resources.view.cluster;
+        let Some(cluster) = cluster else { return };
+        if self.check_at.is_none_or(|at| at > now) {
+            return;
+        }
+        if let Some(origin) = pending_restore(log) {
+            let work = ArchiveWork::Restore { origin };
+            return self.start_operation(cluster, Operation::Restore(origin), work, log, ctx);
+        }
+        let Some(options) = options else { return };
+        if !log.replica.serving() {
+            return;
+        }
+        if let Some((operation, work)) = self.verification(options, log, access, ctx) {
+            self.start_operation(cluster, operation, work, log, ctx);
+        } else if self.needs_state_upload(log, ctx)
+            && Arc::strong_count(&ctx.resources.state_uploads) > STATE_UPLOADS_MAX
+        {
+            let wait = if self.needs_backup_state(log, ctx) {
+                BACKUP_POLL_INTERVAL
+            } else {
+                POLL_INTERVAL
+            };
+            self.others.not_before = now + wait;
+        } else if let Some((operation, work)) = self.next_operation(&options, cluster, log, ctx) {
+            self.upload_permit =
+                self.needs_state_upload(log, ctx).then(|| ctx.resources.state_uploads.clone());
+            self.start_operation(cluster, operation, work, log, ctx);
+        } else {
+            if self.compactions.not_before <= now {
+                self.on_nothing_to_compact(log, access, ctx);
+            }
+            self.others.not_before = now + POLL_INTERVAL;
+        }
+        self.plan(log, access, ctx);
+    }
+
+    /// The operation that verifies the segments that are due for local eviction, if there are any.
+    /// The survivors of local compaction are uploaded and verified in one operation (rule K6).
+    fn verification(
+        &self,
+        options: ArchiveOptions,
+        log: &PartitionLog,
+        access: &AccessHistory,
+        ctx: &Context<'_>,
+    ) -> Option<(Operation, ArchiveWork)> {
+        let until = minus(ctx.cluster_time, access.local_retention(options, log, ctx));
+        let is_allowed = self.releases.not_before <= ctx.now.since_start;
+        let state = &log.replica.state;
+        let epoch = log.replica.epoch();
+        let segments = state.archive.evictable(until.max(log.damaged_until().unwrap_or_default()));
+        let survivors = state.next_survivor_segment(epoch, options.segment_bytes);
+        let survivors =
+            if survivors.is_some() && state.archive.can_add_segment() { survivors } else { None };
+        let is_due = !segments.is_empty() && !access.is_eviction_delayed(options, log, ctx);
+        if !is_allowed || (survivors.is_none() && !is_due) {
+            return None;
+        }
+        let boot = |disk: &DiskId| {
+            let node = ctx.resources.view.nodes.get(disk).filter(|node| node.down.is_none())?;
+            Some((*disk, node.boot))
+        };
+        let runs = log.view.replicas.iter().filter_map(boot).collect();
+        let work = match survivors {
+            Some((blocks, bounds)) => ArchiveWork::PutSurvivors { blocks, bounds, runs },
+            None => ArchiveWork::Confirm { epoch, begins: log.replica.begins(), segments, runs },
+        };
+        Some((Operation::Verify(ctx.resources.view.store), work))
+    }
+
+    fn start_operation(
+        &mut self,
+        cluster: ClusterId,
+        in_flight: Operation,
+        work: ArchiveWork,
+        log: &PartitionLog,
+        ctx: &mut Context<'_>,
+    ) {
+        let partition = log.view.id;
+        let mut number = ctx.next_archive_id();
+        if moves_horizon(&work, log) {
+            number |= MOVES_HORIZON;
+        }
+        self.in_flight = Some((number, in_flight));
+        self.check_at = None;
+        ctx.effects.push(ShardEffect::Archive { partition, number, cluster, work });
+    }
+
+    fn next_operation(
+        &mut self,
+        options: &ArchiveOptions,
+        cluster: ClusterId,
+        log: &PartitionLog,
+        ctx: &mut Context<'_>,
+    ) -> Option<(Operation, ArchiveWork)> {
+        let has_survivors = log.replica.state.survivors.has_blocks();
+        let is_segment_due = !has_survivors && self.is_segment_due(options, log, ctx);
+        let archive = &log.replica.state.archive;
+        let epoch = log.replica.epoch();
+        if self.needs_state_upload(log, ctx) {
+            let home = RemotePartition { cluster, partition: log.view.id };
+            let origin = Origin { home, epoch, index: log.replica.commit() };
+            let state = log.replica.state.checkpoint(log.view.id).bytes;
+            let store = ctx.resources.view.store;
+            let end = log.archived_end();
+            let uploaded = UploadedState { version: archive.version(), origin, store, end };
+            let before = self.uploaded_state.filter(|before| before.store == store);
+            let before = before.map(|before| before.origin);
+            return Some((
+                Operation::UploadState(uploaded),
+                ArchiveWork::Keep { origin, state, before },
+            ));
+        }
+        let may_put = is_segment_due && archive.can_add_segment();
+        let may_copy = self.copies.not_before <= ctx.now.since_start;
+        let copies = if may_copy { next_copies(log, ctx) } else { None };
+        if (may_put || copies.is_some()) && !self.is_swept {
+            let all = !is_planted("sweeps-what-is-named");
+            let named = if all { archive.referenced() } else { Vec::new() };
+            return Some((Operation::Sweep, ArchiveWork::Sweep { epoch, named }));
+        }
+        if may_put {
+            let first = log.replica.next_archived();
+            let below = log.replica.commit().next();
+            let epoch = match archive.segments().next_back() {
+                Some(older) if is_planted("older-epoch-named") => older.epoch,
+                Some(_) | None => epoch,
+            };
+            let put = ArchiveWork::Put { epoch, first, below, bytes_max: options.segment_bytes };
+            return Some((Operation::Put, put));
+        }
+        if is_segment_due {
+            self.others.problem = Some(ArchiveError::TooManySegments.to_string());
+        }
+        let until = minus(ctx.cluster_time, options.linger);
+        let segments = archive.retired(until);
+        if !segments.is_empty() {
+            return Some((Operation::Remove(until), ArchiveWork::Remove { segments }));
+        }
+        if let Some(work) = copies {
+            return Some((Operation::Copy, work));
+        }
+        if self.compactions.not_before > ctx.now.since_start {
+            return None;
+        }
+        let work = self.next_compaction(options, log, ctx)?;
+        if work.is_large_compaction() {
+            // It waits here, and not in the driver, so that the partition's uploads go on.
+            if Arc::strong_count(&ctx.resources.large_compactions) > 1 {
+                self.compactions.not_before = ctx.now.since_start + POLL_INTERVAL;
+                return None;
+            }
+            self.compaction_permit = Some(ctx.resources.large_compactions.clone());
+        }
+        if log.view.config.compaction {
+            self.compaction_due_since.get_or_insert(ctx.now.since_start);
+        }
+        Some((Operation::Compact { by_key: log.view.config.compaction }, work))
+    }
+
+    /// Implements the bug `sweeps-before-start`: deletes unreferenced objects before the last entry
+    /// of the previous leader epoch is committed.
+    pub(super) fn sweep_early(&mut self, log: &PartitionLog, ctx: &mut Context<'_>) {
+        let epoch = log.replica.epoch();
+        let named = log.replica.state.archive.referenced();
+        if let Some(cluster) = ctx.resources.view.cluster
+            && log.replica.leading()
+            && self.in_flight.is_none()
+            && ctx.resources.options.archive.is_some()
+            && !log.replica.serving()
+        {
+            let work = ArchiveWork::Sweep { epoch, named };
+            self.start_operation(cluster, Operation::Sweep, work, log, ctx);
+        }
+    }
+
+    /// Deletes the partition's objects after its topic was deleted.
+    pub(super) fn delete_objects(&mut self, log: &PartitionLog, ctx: &mut Context<'_>) {
+        let partition = log.view.id;
+        let has_objects = log.replica.state.archive.version() > 0 || self.in_flight.is_some();
+        if let Some(cluster) = ctx.resources.view.cluster
+            && ctx.resources.options.archive.is_some()
+            && log.replica.serving()
+            && has_objects
+            && !ctx.resources.view.spares(partition)
+        {
+            let number = ctx.next_archive_id();
+            ctx.effects.push(ShardEffect::Archive {
+                partition,
+                number,
+                cluster,
+                work: ArchiveWork::Abandon,
+            });
+        }
+    }
+
+    pub(super) fn status(&self, log: &PartitionLog) -> ArchiveStatus {
+        let ArchiveState { others, releases, copies, compactions, .. } = self;
+        let problem =
+            [others, releases, copies, compactions].iter().find_map(|one| one.problem.clone());
+        let state = &log.replica.state;
+        let superseded = log.replica.state.removed_locally();
+        if !log.replica.serving() {
+            return ArchiveStatus { problem, superseded, ..ArchiveStatus::default() };
+        }
+        let held: TierUsage = state.archive.usage(state.start);
+        let superseded = superseded + state.archive.superseded(state.start);
+        ArchiveStatus { held, superseded, waiting_bytes: state.archive.waiting_bytes(), problem }
+    }
 }
 
 /// The problem to report for a replica's node that has no marker in the object store.
@@ -196,296 +533,15 @@ pub(super) fn minus(time: WallTime, duration: Duration) -> WallTime {
 }
 
 impl Partition {
-    /// Finds the oldest unarchived message, when a leader starts serving or a segment is recorded.
-    pub(super) fn update_unarchived(&mut self) {
-        let state = &self.replica.state;
-        let next = self.replica.next_archived();
-        let is_behind = state.archive.end().max(state.start) < state.end
-            || is_planted("control-records-uploaded");
-        self.archiving.waiting_since =
-            if is_behind { state.time_index.time_at(next) } else { None };
-    }
-
-    /// The age at which a partial segment is uploaded, and whether the upload is urgent. When a
-    /// replica's disk is full, the upload is urgent and the age much shorter.
-    fn upload_age(&self, options: &ArchiveOptions, ctx: &Context<'_>) -> (Duration, bool) {
-        match self.needs_space(ctx) {
-            true => (options.segment_age / PARTIAL_UPLOADS_MAX, true),
-            false => {
-                (self.archive_age_max(ctx).unwrap_or(Duration::MAX).min(options.segment_age), false)
-            }
-        }
-    }
-
-    /// The archived state to restore the partition from, if this node leads and has yet to load it.
-    fn pending_restore(&self) -> Option<Origin> {
-        let leads = self.view.led_by() == Some(self.replication.me().0);
-        let archived = self.view.origin.filter(|origin| !origin.is_in_backup());
-        if leads && needs_restore(&self.view, &self.replica) { archived } else { None }
-    }
-
-    /// Whether the uploaded state is missing or lists other segments than the current ones.
-    fn needs_state_upload(&self, ctx: &Context<'_>) -> bool {
-        let version = self.replica.state.archive.version();
-        let is_uploaded = self.archiving.uploaded_state.is_some_and(|uploaded| {
-            let is_newest = uploaded.version == version || is_planted("state-kept-once");
-            is_newest && uploaded.store == ctx.resources.view.store
-        });
-        version > 0 && !is_uploaded || self.needs_outcome_upload() || self.needs_backup_state(ctx)
-    }
-
-    /// Whether a transaction has ended since the last upload of the state, and no message waits
-    /// whose segment would cause another. A restore would abort it in all partitions (rule O15).
-    fn needs_outcome_upload(&self) -> bool {
-        let state = &self.replica.state;
-        let uploaded = self.archiving.uploaded_state.map(|uploaded| uploaded.origin.index);
-        state.transactions.last_outcome() > uploaded && self.archived_end() >= state.end
-    }
-
-    /// Schedules the next check for archive work. Cheap enough to call after every input.
+    /// Schedules the next check for archive work, after a change of the disk or the object store.
     pub(in crate::broker) fn plan_archiving(&mut self, ctx: &Context<'_>) {
-        self.archiving.check_at = None;
-        if self.pending_restore().is_some() {
-            let is_free = self.archiving.in_flight.is_none();
-            self.archiving.check_at = is_free.then_some(self.archiving.others.not_before);
-            return;
-        }
-        if self.view.topic.is_internal() {
-            return;
-        }
-        let Some(options) = ctx.resources.options.archive else { return };
-        let ArchiveState { in_flight, waiting_since, last_record, upload_slots, .. } =
-            self.archiving;
-        let not_before = self.archiving.others.not_before;
-        if in_flight.is_some() || !self.replica.serving() || self.replica.commit() < last_record {
-            return;
-        }
-        let archive = &self.replica.state.archive;
-        let when = |at| ctx.resources.clock.when(at);
-        let put_at = waiting_since.map(|since| {
-            let (age, is_urgent) = self.upload_age(&options, ctx);
-            when(plus(since, age)).max(upload_slots[usize::from(is_urgent)].unwrap_or_default())
-        });
-        let released_at = if self.replica.state.survivors.has_blocks() {
-            Some(ctx.now.since_start)
-        } else {
-            archive.oldest_local().map(|to| when(self.eviction_time(to, options, ctx)))
-        };
-        if released_at.is_none_or(|at| at > ctx.now.since_start) {
-            self.archiving.releases.problem = None;
-        }
-        let released_at = released_at.map(|at| at.max(self.archiving.releases.not_before));
-        let copies_at = self.needs_copies(ctx).then_some(self.archiving.copies.not_before);
-        if copies_at.is_none() {
-            self.archiving.copies.problem = None;
-        }
-        let by_time = [
-            put_at,
-            copies_at,
-            released_at,
-            archive.oldest_retired().map(|since| when(plus(since, options.linger))),
-            self.archiving.compact_by.filter(|at| *at > ctx.now.since_start),
-        ];
-        let by_time = by_time.into_iter().flatten().min();
-        let is_due = self.fills_a_segment(&options) || self.needs_state_upload(ctx);
-        let compacts_at =
-            self.changed_compaction_inputs(ctx).map(|_| self.archiving.compactions.not_before);
-        if compacts_at.is_none() {
-            self.archiving.compactions.problem = None;
-        }
-        if compacts_at.is_some() && self.view.config.compaction {
-            self.archiving.compaction_due_since.get_or_insert(ctx.now.since_start);
-        } else {
-            self.archiving.compaction_due_since = None;
-        }
-        let by_time = by_time.into_iter().chain(compacts_at).chain(self.lag_end(ctx)).min();
-        let check_at = if is_due { Some(not_before) } else { by_time };
-        self.archiving.check_at = check_at.map(|at| at.max(not_before));
-    }
-
-    /// Whether the unarchived entries fill a segment, or a backup ends it early. Control records
-    /// alone never do, because each upload appends one.
-    fn fills_a_segment(&self, options: &ArchiveOptions) -> bool {
-        let waits = self.replica.state.archive.waiting_bytes() >= options.segment_bytes;
-        waits && self.archiving.waiting_since.is_some() || self.needs_backup_segment()
-    }
-
-    /// Whether to upload a segment: it is full, or it is old and its upload slot has come.
-    fn is_segment_due(&mut self, options: &ArchiveOptions, ctx: &mut Context<'_>) -> bool {
-        let (age, is_urgent) = self.upload_age(options, ctx);
-        let is_old =
-            self.archiving.waiting_since.is_some_and(|since| plus(since, age) <= ctx.cluster_time);
-        if !is_old || self.fills_a_segment(options) {
-            return self.fills_a_segment(options);
-        }
-        let now = ctx.now.since_start;
-        let slot = &mut self.archiving.upload_slots[usize::from(is_urgent)];
-        *slot.get_or_insert_with(|| {
-            ctx.resources.reserve_upload_slot(is_urgent, now, age / PARTIAL_UPLOADS_MAX)
-        }) <= now
-    }
-
-    /// Starts the next archive operation that is due.
-    pub(super) fn archive(&mut self, ctx: &mut Context<'_>) {
-        let now = ctx.now.since_start;
-        let options = ctx.resources.options.archive;
-        let cluster = ctx.resources.view.cluster;
-        let Some(cluster) = cluster else { return };
-        if self.archiving.check_at.is_none_or(|at| at > now) {
-            return;
-        }
-        if let Some(origin) = self.pending_restore() {
-            let work = ArchiveWork::Restore { origin };
-            return self.start_operation(cluster, Operation::Restore(origin), work, ctx);
-        }
-        let Some(options) = options else { return };
-        if !self.replica.serving() {
-            return;
-        }
-        if let Some((operation, work)) = self.verification(options, ctx) {
-            self.start_operation(cluster, operation, work, ctx);
-        } else if self.needs_state_upload(ctx)
-            && Arc::strong_count(&ctx.resources.state_uploads) > STATE_UPLOADS_MAX
-        {
-            let wait =
-                if self.needs_backup_state(ctx) { BACKUP_POLL_INTERVAL } else { POLL_INTERVAL };
-            self.archiving.others.not_before = now + wait;
-        } else if let Some((operation, work)) = self.next_operation(&options, cluster, ctx) {
-            self.archiving.upload_permit =
-                self.needs_state_upload(ctx).then(|| ctx.resources.state_uploads.clone());
-            self.start_operation(cluster, operation, work, ctx);
-        } else {
-            if self.archiving.compactions.not_before <= now {
-                self.on_nothing_to_compact(ctx);
-            }
-            self.archiving.others.not_before = now + POLL_INTERVAL;
-        }
-        self.plan_archiving(ctx);
-    }
-
-    /// The operation that verifies the segments that are due for local eviction, if there are any.
-    /// The survivors of local compaction are uploaded and verified in one operation (rule K6).
-    fn verification(
-        &self,
-        options: ArchiveOptions,
-        ctx: &Context<'_>,
-    ) -> Option<(Operation, ArchiveWork)> {
-        let until = minus(ctx.cluster_time, self.local_retention(options, ctx));
-        let is_allowed = self.archiving.releases.not_before <= ctx.now.since_start;
-        let state = &self.replica.state;
-        let epoch = self.replica.epoch();
-        let segments = state.archive.evictable(until.max(self.damaged_until().unwrap_or_default()));
-        let survivors = state.next_survivor_segment(epoch, options.segment_bytes);
-        let survivors =
-            if survivors.is_some() && state.archive.can_add_segment() { survivors } else { None };
-        let is_due = !segments.is_empty() && !self.is_eviction_delayed(options, ctx);
-        if !is_allowed || (survivors.is_none() && !is_due) {
-            return None;
-        }
-        let boot = |disk: &DiskId| {
-            let node = ctx.resources.view.nodes.get(disk).filter(|node| node.down.is_none())?;
-            Some((*disk, node.boot))
-        };
-        let runs = self.view.replicas.iter().filter_map(boot).collect();
-        let work = match survivors {
-            Some((blocks, bounds)) => ArchiveWork::PutSurvivors { blocks, bounds, runs },
-            None => ArchiveWork::Confirm { epoch, begins: self.replica.begins(), segments, runs },
-        };
-        Some((Operation::Verify(ctx.resources.view.store), work))
-    }
-
-    fn start_operation(
-        &mut self,
-        cluster: ClusterId,
-        in_flight: Operation,
-        work: ArchiveWork,
-        ctx: &mut Context<'_>,
-    ) {
-        let partition = self.view.id;
-        let mut number = ctx.next_archive_id();
-        if self.moves_horizon(&work) {
-            number |= MOVES_HORIZON;
-        }
-        self.archiving.in_flight = Some((number, in_flight));
-        self.archiving.check_at = None;
-        ctx.effects.push(ShardEffect::Archive { partition, number, cluster, work });
+        self.archiving.plan(&self.log, &self.access, ctx);
     }
 
     fn append_archive_record(&mut self, record: ControlRecord, ctx: &mut Context<'_>) {
-        rare_branch("manifest-changed", Some(self.view.id));
-        self.write_control_records(vec![record], ctx);
-        self.archiving.last_record = self.replica.last();
-    }
-
-    fn next_operation(
-        &mut self,
-        options: &ArchiveOptions,
-        cluster: ClusterId,
-        ctx: &mut Context<'_>,
-    ) -> Option<(Operation, ArchiveWork)> {
-        let has_survivors = self.replica.state.survivors.has_blocks();
-        let is_segment_due = !has_survivors && self.is_segment_due(options, ctx);
-        let archive = &self.replica.state.archive;
-        let epoch = self.replica.epoch();
-        if self.needs_state_upload(ctx) {
-            let home = RemotePartition { cluster, partition: self.view.id };
-            let origin = Origin { home, epoch, index: self.replica.commit() };
-            let state = self.replica.state.checkpoint(self.view.id).bytes;
-            let store = ctx.resources.view.store;
-            let end = self.archived_end();
-            let uploaded = UploadedState { version: archive.version(), origin, store, end };
-            let before = self.archiving.uploaded_state.filter(|before| before.store == store);
-            let before = before.map(|before| before.origin);
-            return Some((
-                Operation::UploadState(uploaded),
-                ArchiveWork::Keep { origin, state, before },
-            ));
-        }
-        let may_put = is_segment_due && archive.can_add_segment();
-        let may_copy = self.archiving.copies.not_before <= ctx.now.since_start;
-        let copies = if may_copy { self.next_copies(ctx) } else { None };
-        if (may_put || copies.is_some()) && !self.archiving.is_swept {
-            let all = !is_planted("sweeps-what-is-named");
-            let named = if all { archive.referenced() } else { Vec::new() };
-            return Some((Operation::Sweep, ArchiveWork::Sweep { epoch, named }));
-        }
-        if may_put {
-            let first = self.replica.next_archived();
-            let below = self.replica.commit().next();
-            let epoch = match archive.segments().next_back() {
-                Some(older) if is_planted("older-epoch-named") => older.epoch,
-                Some(_) | None => epoch,
-            };
-            let put = ArchiveWork::Put { epoch, first, below, bytes_max: options.segment_bytes };
-            return Some((Operation::Put, put));
-        }
-        if is_segment_due {
-            self.archiving.others.problem = Some(ArchiveError::TooManySegments.to_string());
-        }
-        let until = minus(ctx.cluster_time, options.linger);
-        let segments = archive.retired(until);
-        if !segments.is_empty() {
-            return Some((Operation::Remove(until), ArchiveWork::Remove { segments }));
-        }
-        if let Some(work) = copies {
-            return Some((Operation::Copy, work));
-        }
-        if self.archiving.compactions.not_before > ctx.now.since_start {
-            return None;
-        }
-        let work = self.next_compaction(options, ctx)?;
-        if work.is_large_compaction() {
-            // It waits here, and not in the driver, so that the partition's uploads go on.
-            if Arc::strong_count(&ctx.resources.large_compactions) > 1 {
-                self.archiving.compactions.not_before = ctx.now.since_start + POLL_INTERVAL;
-                return None;
-            }
-            self.archiving.compaction_permit = Some(ctx.resources.large_compactions.clone());
-        }
-        if self.view.config.compaction {
-            self.archiving.compaction_due_since.get_or_insert(ctx.now.since_start);
-        }
-        Some((Operation::Compact { by_key: self.view.config.compaction }, work))
+        rare_branch("manifest-changed", Some(self.log.view.id));
+        self.log.write_control_records(vec![record], ctx);
+        self.archiving.last_record = self.log.replica.last();
     }
 
     /// Handles the result of an object store operation. A failed one is retried after a backoff.
@@ -519,7 +575,7 @@ impl Partition {
         if is_unseen && backoff.delay <= MARKER_GRACE {
             backoff.problem = None;
         }
-        self.plan_archiving(ctx);
+        self.archiving.plan(&self.log, &self.access, ctx);
     }
 
     /// Replaces locally compacted blocks with the segment that now holds them (rule K6).
@@ -541,16 +597,16 @@ impl Partition {
                     slot.take_if(|at| *at <= ctx.now.since_start);
                 }
                 if is_planted("released-when-put") {
-                    self.replica.state.archive.start_after(&segment);
+                    self.log.replica.state.archive.start_after(&segment);
                 }
                 self.append_archive_record(ControlRecord::Archived { segment }, ctx);
             }
             // An entry that was trimmed while the upload was queued is not corrupt.
             (Operation::Put, ArchiveDone::Unread(failure))
-                if self.replica.missing(failure.index).is_none() => {}
+                if self.log.replica.missing(failure.index).is_none() => {}
             (Operation::Put | Operation::Verify(_), ArchiveDone::Unread(failure)) => {
                 let problem = ArchiveError::Unreadable(failure.clone());
-                if self.replica.missing(failure.index).is_some() {
+                if self.log.replica.missing(failure.index).is_some() {
                     self.on_read_failure(failure, ctx);
                 }
                 return Err(problem);
@@ -559,9 +615,15 @@ impl Partition {
                 self.archiving.compact_by = None;
                 self.archiving.compaction_due_since = None;
                 match ctx.resources.view.cluster {
-                    Some(cluster) if by_key && !self.view.config.compaction => {
+                    Some(cluster) if by_key && !self.log.view.config.compaction => {
                         let work = ArchiveWork::Remove { segments };
-                        self.start_operation(cluster, Operation::Discard, work, ctx);
+                        self.archiving.start_operation(
+                            cluster,
+                            Operation::Discard,
+                            work,
+                            &self.log,
+                            ctx,
+                        );
                     }
                     _ => self.append_archive_record(ControlRecord::Compacted { segments }, ctx),
                 }
@@ -589,7 +651,7 @@ impl Partition {
                 return Err(missing_marker(disk, ctx));
             }
             (Operation::Verify(_), ArchiveDone::Compacted(segments))
-                if !self.replica.state.archive.has_room_for(segments.len()) =>
+                if !self.log.replica.state.archive.has_room_for(segments.len()) =>
             {
                 return Err(ArchiveError::TooManySegments);
             }
@@ -599,12 +661,12 @@ impl Partition {
             }
             (Operation::Verify(_), ArchiveDone::Put(put)) => self.on_survivors_put(*put, ctx),
             (Operation::Verify(_), ArchiveDone::Seen(below)) => {
-                self.count_eviction(ctx);
+                self.access.count_eviction(&self.log, ctx);
                 self.append_archive_record(ControlRecord::Released { below }, ctx);
             }
             (Operation::Remove(until), ArchiveDone::Done) => {
-                if self.view.config.compaction
-                    && self.replica.state.archive.is_compaction_limited_by_retired()
+                if self.log.view.config.compaction
+                    && self.log.replica.state.archive.is_compaction_limited_by_retired()
                 {
                     // The last check had no room for the oldest segments, so it is repeated.
                     self.archiving.compacted = None;
@@ -626,7 +688,7 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) -> Result<(), ArchiveError> {
         // Another node may have led meanwhile and sent the state to this one.
-        if self.pending_restore() != Some(*origin) {
+        if pending_restore(&self.log) != Some(*origin) {
             return Ok(());
         }
         let mut result = Ok(());
@@ -634,64 +696,26 @@ impl Partition {
             result = replication.restore(origin, state, repl_ctx);
         });
         result.map_err(|error| ArchiveError::Restore { object: origin.name(), error })?;
-        self.update_role(self.replication.me().0, ctx);
+        self.update_role(self.log.replication.me().0, ctx);
         self.ensure_cursors(ctx);
         Ok(())
     }
+}
 
-    /// Implements the bug `sweeps-before-start`: deletes unreferenced objects before the last entry
-    /// of the previous leader epoch is committed.
-    pub(super) fn sweep_early(&mut self, ctx: &mut Context<'_>) {
-        let epoch = self.replica.epoch();
-        let named = self.replica.state.archive.referenced();
-        if let Some(cluster) = ctx.resources.view.cluster
-            && self.replica.leading()
-            && self.archiving.in_flight.is_none()
-            && ctx.resources.options.archive.is_some()
-            && !self.replica.serving()
-        {
-            let work = ArchiveWork::Sweep { epoch, named };
-            self.start_operation(cluster, Operation::Sweep, work, ctx);
+/// The age at which a partial segment is uploaded, and whether the upload is urgent. When a
+/// replica's disk is full, the upload is urgent and the age much shorter.
+fn upload_age(options: &ArchiveOptions, log: &PartitionLog, ctx: &Context<'_>) -> (Duration, bool) {
+    match log.needs_space(ctx) {
+        true => (options.segment_age / PARTIAL_UPLOADS_MAX, true),
+        false => {
+            (archive_age_max(log, ctx).unwrap_or(Duration::MAX).min(options.segment_age), false)
         }
     }
+}
 
-    /// Resets the archiving state on loss of leadership. The next leader resumes from the log.
-    pub(super) fn stop_archiving(&mut self) {
-        self.archiving = ArchiveState::default();
-    }
-
-    /// Deletes the partition's objects after its topic was deleted.
-    pub(super) fn abandon_archive(&mut self, ctx: &mut Context<'_>) {
-        let partition = self.view.id;
-        let has_objects =
-            self.replica.state.archive.version() > 0 || self.archiving.in_flight.is_some();
-        if let Some(cluster) = ctx.resources.view.cluster
-            && ctx.resources.options.archive.is_some()
-            && self.replica.serving()
-            && has_objects
-            && !ctx.resources.view.spares(partition)
-        {
-            let number = ctx.next_archive_id();
-            ctx.effects.push(ShardEffect::Archive {
-                partition,
-                number,
-                cluster,
-                work: ArchiveWork::Abandon,
-            });
-        }
-    }
-
-    pub(super) fn archive_status(&self) -> ArchiveStatus {
-        let ArchiveState { others, releases, copies, compactions, .. } = &self.archiving;
-        let problem =
-            [others, releases, copies, compactions].iter().find_map(|one| one.problem.clone());
-        let state = &self.replica.state;
-        let superseded = self.replica.state.removed_locally();
-        if !self.replica.serving() {
-            return ArchiveStatus { problem, superseded, ..ArchiveStatus::default() };
-        }
-        let held: TierUsage = state.archive.usage(state.start);
-        let superseded = superseded + state.archive.superseded(state.start);
-        ArchiveStatus { held, superseded, waiting_bytes: state.archive.waiting_bytes(), problem }
-    }
+/// The archived state to restore the partition from, if this node leads and has yet to load it.
+fn pending_restore(log: &PartitionLog) -> Option<Origin> {
+    let leads = log.view.led_by() == Some(log.replication.me().0);
+    let archived = log.view.origin.filter(|origin| !origin.is_in_backup());
+    if leads && needs_restore(&log.view, &log.replica) { archived } else { None }
 }

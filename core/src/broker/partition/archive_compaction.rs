@@ -20,9 +20,10 @@
 
 use std::time::Duration;
 
-use super::Partition;
-use super::access::plus;
-use super::archive::{CompactionInputs, minus};
+use super::access::{AccessHistory, plus};
+use super::archive::{ArchiveState, CompactionInputs, minus};
+use super::compaction_hold::compaction_holds;
+use super::partition_log::PartitionLog;
 use crate::broker::context::Context;
 use crate::broker::event::ArchiveWork;
 use crate::broker::log::{CompactionOptions, Segment};
@@ -53,180 +54,194 @@ impl ArchiveWork {
     }
 }
 
-impl Partition {
+impl ArchiveState {
     /// The compaction inputs, if they changed since the last check that found nothing to compact.
-    pub(super) fn changed_compaction_inputs(&self, ctx: &Context<'_>) -> Option<CompactionInputs> {
-        let state = &self.replica.state;
-        let by_key = self.view.config.compaction;
+    pub(super) fn changed_compaction_inputs(
+        &self,
+        log: &PartitionLog,
+        ctx: &Context<'_>,
+    ) -> Option<CompactionInputs> {
+        let state = &log.replica.state;
+        let by_key = log.view.config.compaction;
         // Compaction waits for the transactions in the evicted segments (rule Y6).
         let local_start = state.archive.local_start().filter(|it| {
             it.offset <= state.stable_end() || is_planted("archive-compacts-open-transactions")
         })?;
-        let below = self
-            .first_held(ctx)
+        let below = first_held(log, ctx)
             .map_or(local_start.first, |(first, _)| first.min(local_start.first));
         let inputs = Some((state.archive.version(), below, by_key));
-        if inputs != self.archiving.compacted || self.is_compaction_overdue(ctx) {
-            inputs
-        } else {
-            None
-        }
+        if inputs != self.compacted || self.is_compaction_overdue(ctx) { inputs } else { None }
     }
 
     fn is_compaction_overdue(&self, ctx: &Context<'_>) -> bool {
-        self.archiving.compact_by.is_some_and(|at| at <= ctx.now.since_start)
+        self.compact_by.is_some_and(|at| at <= ctx.now.since_start)
     }
 
     /// Records that a check found nothing to compact. New segments that are too few to be worth a
     /// compaction get a deadline.
-    pub(super) fn on_nothing_to_compact(&mut self, ctx: &Context<'_>) {
-        let Some(inputs) = self.changed_compaction_inputs(ctx) else { return };
-        let is_first_check = self.archiving.compacted.replace(inputs).is_none();
+    pub(super) fn on_nothing_to_compact(
+        &mut self,
+        log: &PartitionLog,
+        access: &AccessHistory,
+        ctx: &Context<'_>,
+    ) {
+        let Some(inputs) = self.changed_compaction_inputs(log, ctx) else { return };
+        let is_first_check = self.compacted.replace(inputs).is_none();
         let (_, below, by_key) = inputs;
-        let waiting = if by_key { self.compactable(below, true, ctx) } else { None };
+        let waiting = if by_key { compactable(below, true, log, ctx) } else { None };
         let Some(waiting) = waiting else {
-            self.archiving.compact_by = None;
+            self.compact_by = None;
             return;
         };
-        let mut delay = self.archive_age_max(ctx).unwrap_or(DELAY_MAX).min(DELAY_MAX);
+        let mut delay = archive_age_max(log, ctx).unwrap_or(DELAY_MAX).min(DELAY_MAX);
         if is_first_check {
             // Otherwise each new leader would start the wait again.
-            delay = delay.saturating_sub(self.time_uncompacted(&waiting, ctx));
+            delay = delay.saturating_sub(time_uncompacted(&waiting, log, access, ctx));
         }
-        self.archiving.compact_by.get_or_insert(ctx.now.since_start + delay);
-    }
-
-    /// The time since the oldest new one of these segments was due for eviction.
-    fn time_uncompacted(&self, segments: &[Segment], ctx: &Context<'_>) -> Duration {
-        let Some(options) = ctx.resources.options.archive else { return Duration::ZERO };
-        let oldest_new = segments.iter().find(|one| !one.is_compacted_with(&segments[0]));
-        let age = oldest_new.map_or(0, |segment| ctx.cluster_time.0.saturating_sub(segment.to.0));
-        Duration::from_millis(age).saturating_sub(self.local_retention(options, ctx))
-    }
-
-    /// The segments below entry `below` to compact by key, if that is due.
-    fn compactable(
-        &self,
-        below: EntryIndex,
-        is_eager: bool,
-        ctx: &Context<'_>,
-    ) -> Option<Vec<Segment>> {
-        // An older replica would look for the result among the objects of the restore's source.
-        let with_inherited = ctx.resources.view.level >= AGEING_LEVEL;
-        let bytes_max = self.lasting_bytes(below, ctx);
-        self.replica.state.archive.compactable(below, bytes_max, is_eager, with_inherited)
-    }
-
-    /// The most bytes to compact by key, counted back from entry `below`.
-    ///
-    /// A compaction is discarded if retention removes one of its segments meanwhile. That of a
-    /// large table takes long, so it leaves out what is in the last tenth of its retention.
-    fn lasting_bytes(&self, below: EntryIndex, ctx: &Context<'_>) -> u64 {
-        let config = &self.view.config;
-        let oldest = config.retention.map(|age| minus(ctx.cluster_time, age - age / 10));
-        let segments = self.replica.state.archive.segments();
-        let lasting = segments.filter(|segment| segment.last < below && Some(segment.to) > oldest);
-        let mut bytes: u64 = lasting.map(|segment| segment.log_bytes).sum();
-        if let Some(max) = config.retention_bytes {
-            bytes = bytes.min((max - max / 10).saturating_sub(self.replica.local_bytes()));
-        }
-        bytes.max(SMALL_TABLE_BYTES)
-    }
-
-    /// The time at which another segment becomes old enough for compaction.
-    pub(super) fn lag_end(&self, ctx: &Context<'_>) -> Option<Time> {
-        self.first_held(ctx).map(|(_, until)| ctx.resources.clock.when(until))
+        self.compact_by.get_or_insert(ctx.now.since_start + delay);
     }
 
     /// The next compaction, if any.
     pub(super) fn next_compaction(
         &self,
         options: &ArchiveOptions,
+        log: &PartitionLog,
         ctx: &Context<'_>,
     ) -> Option<ArchiveWork> {
-        let (_, below, by_key) = self.changed_compaction_inputs(ctx)?;
-        let archive = &self.replica.state.archive;
+        let (_, below, by_key) = self.changed_compaction_inputs(log, ctx)?;
+        let archive = &log.replica.state.archive;
         let now = ctx.cluster_time;
         let segments = if by_key {
-            let bytes_max = self.lasting_bytes(below, ctx);
+            let bytes_max = lasting_bytes(below, log, ctx);
             // A maximum lag must not make a large table be rewritten for every new segment.
             let has_short_lag =
-                self.archive_age_max(ctx).is_some() && bytes_max <= SMALL_TABLE_BYTES;
-            self.compactable(below, has_short_lag || self.is_compaction_overdue(ctx), ctx)
+                archive_age_max(log, ctx).is_some() && bytes_max <= SMALL_TABLE_BYTES;
+            compactable(below, has_short_lag || self.is_compaction_overdue(ctx), log, ctx)
         } else {
-            archive.mergeable(self.replica.state.start, below, options.segment_bytes)
+            archive.mergeable(log.replica.state.start, below, options.segment_bytes)
         };
         let segments = segments.or_else(|| archive.smallest_pair(below, options.segment_bytes))?;
         let includes_oldest = archive.begins_with(segments.first()?);
-        let forgets = if includes_oldest { self.tombstone_cutoff(options, ctx) } else { None };
+        let forgets = if includes_oldest { tombstone_cutoff(options, log, ctx) } else { None };
         let rules = CompactionOptions { by_key, end: segments.last()?.end, now, forgets };
         // Do not produce more segments than the input has, even if they were written with a larger
         // segment size.
         let bytes: u64 = segments.iter().map(|one| one.log_bytes).sum();
         let bytes_max = options.segment_bytes.max(bytes / segments.len() as u64);
-        Some(self.archive_compaction(segments, rules, bytes_max))
+        Some(archive_compaction(segments, rules, bytes_max, log))
     }
+}
 
-    /// The horizon's cutoff, once readers have had the tombstone retention to see the tombstones
-    /// before it. The default retention is `options.keep`.
-    fn tombstone_cutoff(&self, options: &ArchiveOptions, ctx: &Context<'_>) -> Option<WallTime> {
-        let retention = ctx.resources.view.tombstone_retention(&self.view.topic, options.keep);
-        // The horizon has the log's time, which in a mirror is that of the last copied message.
-        let until = minus(self.replica.state.time.min(ctx.cluster_time), retention);
-        if is_planted("tombstone-removed-with-value") {
-            return Some(until);
-        }
-        let horizon = self.replica.state.archive_horizon?;
-        (horizon.since <= until).then_some(horizon.cutoff)
-    }
+/// The time since the oldest new one of these segments was due for eviction.
+fn time_uncompacted(
+    segments: &[Segment],
+    log: &PartitionLog,
+    access: &AccessHistory,
+    ctx: &Context<'_>,
+) -> Duration {
+    let Some(options) = ctx.resources.options.archive else { return Duration::ZERO };
+    let oldest_new = segments.iter().find(|one| !one.is_compacted_with(&segments[0]));
+    let age = oldest_new.map_or(0, |segment| ctx.cluster_time.0.saturating_sub(segment.to.0));
+    Duration::from_millis(age).saturating_sub(access.local_retention(options, log, ctx))
+}
 
-    /// Whether this work is a compaction whose end becomes the tombstone horizon.
-    pub(super) fn moves_horizon(&self, work: &ArchiveWork) -> bool {
-        let ArchiveWork::Compact { segments, options, .. } = work else { return false };
-        let Some(last) = segments.last() else { return false };
-        let state = &self.replica.state;
-        // A horizon stays until its tombstones are removed. Otherwise that of a table that is
-        // compacted often would never get old enough.
-        let may_move = state.archive_horizon.is_none()
-            || options.forgets.is_some_and(|cutoff| cutoff < last.to);
-        options.by_key && state.archive.begins_with(&segments[0]) && may_move
-    }
+/// The segments below entry `below` to compact by key, if that is due.
+fn compactable(
+    below: EntryIndex,
+    is_eager: bool,
+    log: &PartitionLog,
+    ctx: &Context<'_>,
+) -> Option<Vec<Segment>> {
+    // An older replica would look for the result among the objects of the restore's source.
+    let with_inherited = ctx.resources.view.level >= AGEING_LEVEL;
+    let bytes_max = lasting_bytes(below, log, ctx);
+    log.replica.state.archive.compactable(below, bytes_max, is_eager, with_inherited)
+}
 
-    /// The longest wait for an upload, and for the eviction after it, under the topic's maximum
-    /// compaction lag. Only evicted segments are compacted.
-    pub(super) fn archive_age_max(&self, ctx: &Context<'_>) -> Option<Duration> {
-        if !self.view.config.compaction {
-            return None;
-        }
-        let max_lag = ctx.resources.view.compaction_lag_max(&self.view.topic)?;
-        Some(max_lag / 2)
+/// The most bytes to compact by key, counted back from entry `below`.
+///
+/// A compaction is discarded if retention removes one of its segments meanwhile. That of a
+/// large table takes long, so it leaves out what is in the last tenth of its retention.
+fn lasting_bytes(below: EntryIndex, log: &PartitionLog, ctx: &Context<'_>) -> u64 {
+    let config = &log.view.config;
+    let oldest = config.retention.map(|age| minus(ctx.cluster_time, age - age / 10));
+    let segments = log.replica.state.archive.segments();
+    let lasting = segments.filter(|segment| segment.last < below && Some(segment.to) > oldest);
+    let mut bytes: u64 = lasting.map(|segment| segment.log_bytes).sum();
+    if let Some(max) = config.retention_bytes {
+        bytes = bytes.min((max - max / 10).saturating_sub(log.replica.local_bytes()));
     }
+    bytes.max(SMALL_TABLE_BYTES)
+}
 
-    /// The first entry of the first segment that compaction must leave out, and until when.
-    fn first_held(&self, ctx: &Context<'_>) -> Option<(EntryIndex, WallTime)> {
-        if !self.view.config.compaction {
-            return None;
-        }
-        let held = self.compaction_holds(ctx).filter_map(|hold| {
-            let segment = self.replica.state.archive.first_after(hold.after)?;
-            Some((segment.first, plus(segment.to, hold.age_max)))
-        });
-        held.min()
-    }
+/// The time at which another segment becomes old enough for compaction.
+pub(super) fn lag_end(log: &PartitionLog, ctx: &Context<'_>) -> Option<Time> {
+    first_held(log, ctx).map(|(_, until)| ctx.resources.clock.when(until))
+}
 
-    /// Builds the compaction of archived segments, which must know their aborted messages.
-    fn archive_compaction(
-        &self,
-        segments: Vec<Segment>,
-        options: CompactionOptions,
-        bytes_max: u64,
-    ) -> ArchiveWork {
-        let epoch = self.replica.epoch();
-        let first = segments.first().map(|first| first.start);
-        let aborted = self.replica.state.transactions.aborted();
-        let aborted = aborted.overlapping(first.unwrap_or_default(), options.end);
-        let archive = &self.replica.state.archive;
-        let sources: Vec<_> = segments.iter().map_while(|one| archive.home(one)).collect();
-        ArchiveWork::Compact { epoch, segments, sources, aborted, options, bytes_max }
+/// The horizon's cutoff, once readers have had the tombstone retention to see the tombstones
+/// before it. The default retention is `options.keep`.
+fn tombstone_cutoff(
+    options: &ArchiveOptions,
+    log: &PartitionLog,
+    ctx: &Context<'_>,
+) -> Option<WallTime> {
+    let retention = ctx.resources.view.tombstone_retention(&log.view.topic, options.keep);
+    // The horizon has the log's time, which in a mirror is that of the last copied message.
+    let until = minus(log.replica.state.time.min(ctx.cluster_time), retention);
+    if is_planted("tombstone-removed-with-value") {
+        return Some(until);
     }
+    let horizon = log.replica.state.archive_horizon?;
+    (horizon.since <= until).then_some(horizon.cutoff)
+}
+
+/// Whether this work is a compaction whose end becomes the tombstone horizon.
+pub(super) fn moves_horizon(work: &ArchiveWork, log: &PartitionLog) -> bool {
+    let ArchiveWork::Compact { segments, options, .. } = work else { return false };
+    let Some(last) = segments.last() else { return false };
+    let state = &log.replica.state;
+    // A horizon stays until its tombstones are removed. Otherwise that of a table that is
+    // compacted often would never get old enough.
+    let may_move =
+        state.archive_horizon.is_none() || options.forgets.is_some_and(|cutoff| cutoff < last.to);
+    options.by_key && state.archive.begins_with(&segments[0]) && may_move
+}
+
+/// The longest wait for an upload, and for the eviction after it, under the topic's maximum
+/// compaction lag. Only evicted segments are compacted.
+pub(super) fn archive_age_max(log: &PartitionLog, ctx: &Context<'_>) -> Option<Duration> {
+    if !log.view.config.compaction {
+        return None;
+    }
+    let max_lag = ctx.resources.view.compaction_lag_max(&log.view.topic)?;
+    Some(max_lag / 2)
+}
+
+/// The first entry of the first segment that compaction must leave out, and until when.
+fn first_held(log: &PartitionLog, ctx: &Context<'_>) -> Option<(EntryIndex, WallTime)> {
+    if !log.view.config.compaction {
+        return None;
+    }
+    let held = compaction_holds(log, ctx).filter_map(|hold| {
+        let segment = log.replica.state.archive.first_after(hold.after)?;
+        Some((segment.first, plus(segment.to, hold.age_max)))
+    });
+    held.min()
+}
+
+/// Builds the compaction of archived segments, which must know their aborted messages.
+fn archive_compaction(
+    segments: Vec<Segment>,
+    options: CompactionOptions,
+    bytes_max: u64,
+    log: &PartitionLog,
+) -> ArchiveWork {
+    let epoch = log.replica.epoch();
+    let first = segments.first().map(|first| first.start);
+    let aborted = log.replica.state.transactions.aborted();
+    let aborted = aborted.overlapping(first.unwrap_or_default(), options.end);
+    let archive = &log.replica.state.archive;
+    let sources: Vec<_> = segments.iter().map_while(|one| archive.home(one)).collect();
+    ArchiveWork::Compact { epoch, segments, sources, aborted, options, bytes_max }
 }

@@ -11,6 +11,8 @@
 //! because the checkpoint is otherwise uploaded only when the segments change.
 
 use super::Partition;
+use super::archive::ArchiveState;
+use super::partition_log::PartitionLog;
 use crate::broker::command::{BackupCommand, BackupProgress, BackupTarget, CommandResponse};
 use crate::broker::context::Context;
 use crate::broker::request::{ReplyTo, Response};
@@ -25,17 +27,17 @@ impl Partition {
         command: BackupCommand,
         ctx: &mut Context<'_>,
     ) {
-        if !self.replica.serving() {
-            return ctx.refuse(reply, self.not_serving());
+        if !self.log.replica.serving() {
+            return ctx.refuse(reply, self.log.not_serving());
         }
         if command == BackupCommand::Start {
             let progress = self.deliveries.flush_now();
-            self.write_control_records(progress, ctx);
+            self.log.write_control_records(progress, ctx);
             // An earlier failure says nothing about the store now.
             self.archiving.others = Default::default();
         }
-        let index = self.replica.last();
-        let end = self.replica.log_end();
+        let index = self.log.replica.last();
+        let end = self.log.replica.log_end();
         let target = match command {
             BackupCommand::Start => BackupTarget { index, end },
             // A restart of the only replica may have lost entries that were not committed.
@@ -43,43 +45,41 @@ impl Partition {
                 BackupTarget { index: old.index.min(index), end: old.end.min(end) }
             }
         };
-        if !self.is_backed_up(target, ctx) {
+        if !self.archiving.is_backed_up(target, ctx) {
             let other = self.archiving.backup.unwrap_or_default();
             let index = target.index.max(other.index);
             let end = target.end.max(other.end);
             self.archiving.backup = Some(BackupTarget { index, end });
         }
-        self.plan_archiving(ctx);
-        let progress = CommandResponse::Backup(self.backup_progress(target, ctx));
+        self.archiving.plan(&self.log, &self.access, ctx);
+        let progress =
+            CommandResponse::Backup(self.archiving.backup_progress(target, &self.log, ctx));
         let response = Response::Command(Box::new(progress));
         match command {
-            BackupCommand::Start => self.respond_fenced(reply, response, ctx),
+            BackupCommand::Start => self.fenced.respond(reply, response, &self.log, ctx),
             BackupCommand::Continue(_) => ctx.respond(reply, response),
         }
     }
+}
 
-    /// The offset below which all retained messages are in segments.
-    pub(super) fn archived_end(&self) -> Offset {
-        self.replica.state.archive.end().max(self.replica.state.start)
-    }
-
+impl ArchiveState {
     /// Whether a backup waits for a segment.
-    pub(super) fn needs_backup_segment(&self) -> bool {
-        self.committed_backup().is_some_and(|target| self.archived_end() < target.end)
+    pub(super) fn needs_backup_segment(&self, log: &PartitionLog) -> bool {
+        self.committed_backup(log).is_some_and(|target| log.archived_end() < target.end)
     }
 
     /// Whether a backup has all of its segments, and waits for a checkpoint.
-    pub(super) fn needs_backup_state(&self, ctx: &Context<'_>) -> bool {
-        let target = self.committed_backup().filter(|target| target.end <= self.archived_end());
+    pub(super) fn needs_backup_state(&self, log: &PartitionLog, ctx: &Context<'_>) -> bool {
+        let target = self.committed_backup(log).filter(|target| target.end <= log.archived_end());
         target.is_some_and(|target| !self.is_backed_up(target, ctx))
     }
 
-    fn committed_backup(&self) -> Option<BackupTarget> {
-        self.archiving.backup.filter(|target| target.index <= self.replica.commit())
+    fn committed_backup(&self, log: &PartitionLog) -> Option<BackupTarget> {
+        self.backup.filter(|target| target.index <= log.replica.commit())
     }
 
     fn is_backed_up(&self, target: BackupTarget, ctx: &Context<'_>) -> bool {
-        let is_covered = self.archiving.uploaded_state.is_some_and(|uploaded| {
+        let is_covered = self.uploaded_state.is_some_and(|uploaded| {
             uploaded.store == ctx.resources.view.store
                 && uploaded.origin.index >= target.index
                 && uploaded.end >= target.end
@@ -88,18 +88,30 @@ impl Partition {
         is_covered || target.end == Offset(0)
     }
 
-    fn backup_progress(&self, target: BackupTarget, ctx: &Context<'_>) -> BackupProgress {
-        let status = self.archive_status();
+    fn backup_progress(
+        &self,
+        target: BackupTarget,
+        log: &PartitionLog,
+        ctx: &Context<'_>,
+    ) -> BackupProgress {
+        let status = self.status(log);
         let is_complete = self.is_backed_up(target, ctx);
         let problem = match ctx.resources.options.archive {
             None => Some(NO_STORE.to_owned()),
             Some(_) if is_complete => status.problem,
             // Survivors of local compaction are uploaded by the operation that verifies (rule K6).
-            Some(_) if self.replica.state.survivors.has_blocks() => status.problem,
-            Some(_) => self.archiving.others.problem.clone(),
+            Some(_) if log.replica.state.survivors.has_blocks() => status.problem,
+            Some(_) => self.others.problem.clone(),
         };
         let messages = status.held.messages;
         let bytes = status.held.bytes;
         BackupProgress { target, is_complete, messages, bytes, problem }
+    }
+}
+
+impl PartitionLog {
+    /// The offset below which all retained messages are in segments.
+    pub(super) fn archived_end(&self) -> Offset {
+        self.replica.state.archive.end().max(self.replica.state.start)
     }
 }

@@ -21,10 +21,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
-use super::Partition;
+use super::partition_log::PartitionLog;
 use crate::backoff::Backoff;
 use crate::broker::command::{RangeCommand, RangeResponse};
 use crate::broker::context::Context;
+use crate::broker::delivery::Deliveries;
 use crate::broker::log::{Barrier, Cession, UNPASSED_BARRIERS_MAX};
 use crate::ids::{ChangeIndex, Offset, RequestId, SubscriptionId};
 use crate::small_limits::Limit;
@@ -113,53 +114,58 @@ impl Barriers {
     fn waits_at(&self, id: &SubscriptionId) -> Option<u64> {
         self.subscriptions.get(id)?.waits_at
     }
-}
 
-impl Partition {
     /// Stops a subscription at the first barrier that its new or reset cursor has not passed.
-    pub(super) fn reset_barriers(&mut self, id: &SubscriptionId, ctx: &Context<'_>) {
-        if self.replica.state.ranges.is_empty() {
+    pub(super) fn reset(
+        &mut self,
+        id: &SubscriptionId,
+        log: &PartitionLog,
+        deliveries: &mut Deliveries,
+        ctx: &Context<'_>,
+    ) {
+        if log.replica.state.ranges.is_empty() {
             return;
         }
-        self.barriers.skipped.remove(id);
-        self.stop_at_barrier(id, 0, ctx.now.since_start);
+        self.skipped.remove(id);
+        self.stop_at_barrier(id, 0, ctx.now.since_start, log, deliveries);
     }
 
     /// Stops the subscriptions that have passed all earlier barriers at a new one.
-    pub(super) fn on_barrier_committed(&mut self, cession: &Cession, ctx: &Context<'_>) {
-        let state = &self.replica.state;
+    pub(super) fn on_barrier_committed(
+        &mut self,
+        cession: &Cession,
+        log: &PartitionLog,
+        deliveries: &mut Deliveries,
+        ctx: &Context<'_>,
+    ) {
+        let state = &log.replica.state;
         let barrier = state.ranges.barriers_from(0).find(|barrier| barrier.cession == *cession);
         let Some(number) = barrier.map(|barrier| barrier.number) else { return };
-        let is_free = |id: &&SubscriptionId| self.barriers.waits_at(id).is_none();
+        let is_free = |id: &&SubscriptionId| self.waits_at(id).is_none();
         for id in state.cursors.keys().filter(is_free).cloned().collect::<Vec<_>>() {
-            self.stop_at_barrier(&id, number, ctx.now.since_start);
+            self.stop_at_barrier(&id, number, ctx.now.since_start, log, deliveries);
         }
     }
 
     /// Whether every subscription is far enough for the partition to receive another range.
-    pub(super) fn has_room_for_barrier(&self) -> bool {
-        let oldest = self.barriers.polls.keys().next();
-        let unpassed = |number: &u64| self.replica.state.ranges.barriers_from(*number).len();
+    pub(super) fn has_room_for_barrier(&self, log: &PartitionLog) -> bool {
+        let oldest = self.polls.keys().next();
+        let unpassed = |number: &u64| log.replica.state.ranges.barriers_from(*number).len();
         oldest.map_or(0, unpassed) < UNPASSED_BARRIERS_MAX
     }
 
-    /// Whether a barrier has a donor with this number or a higher one. A barrier that restored
-    /// metadata predates does not count, because no view will show its move.
-    pub(super) fn has_donor_from(&self, first: u32, ctx: &Context<'_>) -> bool {
-        let view = &ctx.resources.view;
-        let topic = &self.view.topic;
-        let mut donors = self.replica.state.ranges.barriers_from(0).map(|one| one.cession.donor);
-        donors.any(|donor| donor >= first && view.partition_number(topic, donor).is_some())
-            && view.has_moved_ranges(topic)
-    }
-
     /// Sends the polls that are due.
-    pub(super) fn poll_donors(&mut self, ctx: &mut Context<'_>) {
+    pub(super) fn poll_donors(
+        &mut self,
+        log: &PartitionLog,
+        deliveries: &mut Deliveries,
+        ctx: &mut Context<'_>,
+    ) {
         let now = ctx.now.since_start;
-        let polls = self.barriers.polls.iter();
+        let polls = self.polls.iter();
         let due = polls.filter(|(_, poll)| poll.call.is_none() && poll.at <= now);
         for number in due.map(|(number, _)| *number).collect::<Vec<_>>() {
-            self.poll_donor(number, ctx);
+            self.poll_donor(number, log, deliveries, ctx);
         }
     }
 
@@ -168,10 +174,12 @@ impl Partition {
         &mut self,
         call: RequestId,
         response: Option<&RangeResponse>,
+        log: &PartitionLog,
+        deliveries: &mut Deliveries,
         ctx: &mut Context<'_>,
     ) {
         let now = ctx.now.since_start;
-        let answered = self.barriers.polls.iter_mut().find_map(|(number, poll)| {
+        let answered = self.polls.iter_mut().find_map(|(number, poll)| {
             let (_, asked) = poll.call.take_if(|(id, _)| *id == call)?;
             Some((*number, poll, asked))
         });
@@ -180,7 +188,7 @@ impl Partition {
         poll.at = now + if poll.resume_after.is_some() { POLL_BACKOFF_MIN } else { poll.backoff };
         if let Some(RangeResponse::Passed(passed)) = response {
             for id in passed.iter().filter(|id| asked.contains(id)) {
-                self.stop_at_barrier(id, number.saturating_add(1), now);
+                self.stop_at_barrier(id, number.saturating_add(1), now, log, deliveries);
             }
         }
     }
@@ -190,62 +198,75 @@ impl Partition {
         &mut self,
         cession: Cession,
         subscriptions: Vec<(SubscriptionId, ChangeIndex)>,
+        log: &PartitionLog,
+        deliveries: &Deliveries,
     ) -> Vec<SubscriptionId> {
         // In a restored log the cession may be missing, and later barriers may precede its offset.
         // Waiting only for lower stamps excludes cycles even then (rule V8).
         let is_earlier =
             |one: &&Barrier| one.cession.stamp < cession.stamp && one.offset <= cession.offset;
-        let state = &self.replica.state;
+        let state = &log.replica.state;
         let later = state.ranges.barriers_from(0).find(|one| !is_earlier(one)).copied();
         let target = cession.offset.min(later.map_or(state.end, |later| later.offset));
         let mut budget = Limit::BarrierSkips.get(SKIPPED_MAX);
         let passed = subscriptions.into_iter().filter(|(id, created)| {
             let is_later = |number| later.is_some_and(|later| number >= later.number);
-            self.deliveries.served(id).is_some_and(|served| served.created == *created)
-                && self.barriers.waits_at(id).is_none_or(is_later)
-                && self.has_consumed(id, target, &mut budget)
+            deliveries.served(id).is_some_and(|served| served.created == *created)
+                && self.waits_at(id).is_none_or(is_later)
+                && self.has_consumed(id, target, &mut budget, log, deliveries)
         });
         passed.map(|(id, _)| id).collect()
     }
 
     /// Whether the committed cursor covers every message below `target` that is due.
-    fn has_consumed(&mut self, id: &SubscriptionId, target: Offset, budget: &mut usize) -> bool {
-        let Some(cursor) = self.replica.state.cursors.get(id) else { return false };
-        let from = self.barriers.skipped.get(id).copied().unwrap_or_default();
+    fn has_consumed(
+        &mut self,
+        id: &SubscriptionId,
+        target: Offset,
+        budget: &mut usize,
+        log: &PartitionLog,
+        deliveries: &Deliveries,
+    ) -> bool {
+        let Some(cursor) = log.replica.state.cursors.get(id) else { return false };
+        let from = self.skipped.get(id).copied().unwrap_or_default();
         let mut next = cursor.first_unacked(from);
         let before = *budget;
-        while next < target
-            && *budget > 0
-            && self.deliveries.delayed_from(next).next() == Some(next)
-        {
+        while next < target && *budget > 0 && deliveries.delayed_from(next).next() == Some(next) {
             next = cursor.first_unacked(next.next());
             *budget -= 1;
         }
         if *budget < before {
-            self.barriers.skipped.insert(id.clone(), next);
+            self.skipped.insert(id.clone(), next);
         }
         next >= target
     }
 
     /// Limits a subscription to the first barrier from number `first` on that its cursor is not
     /// beyond, and schedules a poll of that barrier's donor.
-    fn stop_at_barrier(&mut self, id: &SubscriptionId, first: u64, now: Time) {
-        let not_before = self.barriers.take(id).map_or(now, |known| known.not_before.max(now));
-        let state = &self.replica.state;
+    fn stop_at_barrier(
+        &mut self,
+        id: &SubscriptionId,
+        first: u64,
+        now: Time,
+        log: &PartitionLog,
+        deliveries: &mut Deliveries,
+    ) {
+        let not_before = self.take(id).map_or(now, |known| known.not_before.max(now));
+        let state = &log.replica.state;
         let Some(cursor) = state.cursors.get(id) else { return };
-        if self.deliveries.served(id).is_none() {
+        if deliveries.served(id).is_none() {
             return;
         }
         let mut barriers = state.ranges.barriers_from(first);
         let barrier = barriers.find(|barrier| barrier.offset >= cursor.floor());
         let barrier = if is_planted("barrier-ignored") { None } else { barrier };
-        self.deliveries.set_limit(id, barrier.map(|barrier| barrier.offset));
+        deliveries.set_limit(id, barrier.map(|barrier| barrier.offset));
         let waits_at = barrier.map(|barrier| barrier.number);
         let progress = BarrierProgress { created: cursor.created(), waits_at, not_before };
-        self.barriers.subscriptions.insert(id.clone(), progress);
+        self.subscriptions.insert(id.clone(), progress);
         if let Some(number) = waits_at {
             let new = || Poll { at: not_before, ..Poll::default() };
-            let poll = self.barriers.polls.entry(number).or_insert_with(new);
+            let poll = self.polls.entry(number).or_insert_with(new);
             poll.waiting.insert(id.clone());
             poll.at = poll.at.min(not_before);
             poll.backoff = Duration::ZERO;
@@ -253,14 +274,19 @@ impl Partition {
     }
 
     /// Asks the donor of one barrier about the next of the subscriptions that wait there.
-    fn poll_donor(&mut self, number: u64, ctx: &mut Context<'_>) {
+    fn poll_donor(
+        &mut self,
+        number: u64,
+        log: &PartitionLog,
+        deliveries: &mut Deliveries,
+        ctx: &mut Context<'_>,
+    ) {
         let now = ctx.now.since_start;
-        let state = &self.replica.state;
-        let Some(poll) = self.barriers.polls.get_mut(&number) else { return };
+        let state = &log.replica.state;
+        let Some(poll) = self.polls.get_mut(&number) else { return };
         // Retention may have removed the barrier, and restored metadata may predate its donor.
         let barrier = state.ranges.barriers_from(number).next().copied().filter(|barrier| {
-            let donor =
-                ctx.resources.view.partition_number(&self.view.topic, barrier.cession.donor);
+            let donor = ctx.resources.view.partition_number(&log.view.topic, barrier.cession.donor);
             barrier.number == number && donor.is_some()
         });
         let after = poll.resume_after.take().map_or(Bound::Unbounded, Bound::Excluded);
@@ -275,7 +301,7 @@ impl Partition {
             let floor = state.cursors.get(&id).map(|cursor| cursor.floor());
             let is_held =
                 barrier.zip(floor).is_some_and(|(barrier, floor)| floor <= barrier.offset);
-            let progress = if is_held { self.barriers.subscriptions.get(&id) } else { None };
+            let progress = if is_held { self.subscriptions.get(&id) } else { None };
             match progress {
                 Some(progress) if progress.not_before > now => {}
                 Some(progress) => asked.push((id, progress.created)),
@@ -287,9 +313,21 @@ impl Partition {
         {
             let ids = asked.iter().map(|(id, _)| id.clone()).collect();
             let command = RangeCommand::Passed(cession, asked);
-            let call = ctx.resources.range_calls.push(&self.view, cession.donor, command, now);
+            let call = ctx.resources.range_calls.push(&log.view, cession.donor, command, now);
             poll.call = Some((call, ids));
         }
-        beyond.iter().for_each(|id| self.stop_at_barrier(id, number.saturating_add(1), now));
+        beyond.iter().for_each(|id| {
+            self.stop_at_barrier(id, number.saturating_add(1), now, log, deliveries)
+        });
     }
+}
+
+/// Whether a barrier has a donor with this number or a higher one. A barrier that restored
+/// metadata predates does not count, because no view will show its move.
+pub(super) fn has_donor_from(first: u32, log: &PartitionLog, ctx: &Context<'_>) -> bool {
+    let view = &ctx.resources.view;
+    let topic = &log.view.topic;
+    let mut donors = log.replica.state.ranges.barriers_from(0).map(|one| one.cession.donor);
+    donors.any(|donor| donor >= first && view.partition_number(topic, donor).is_some())
+        && view.has_moved_ranges(topic)
 }

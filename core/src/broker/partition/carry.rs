@@ -4,6 +4,8 @@
 use std::collections::VecDeque;
 
 use super::Partition;
+use super::partition_log::PartitionLog;
+use super::retention::Retention;
 use crate::broker::context::{Context, ReadPurpose};
 use crate::broker::log::{Body, CARRIED_BYTES_MAX, CacheRead, CarriedMessage, Record};
 use crate::ids::Offset;
@@ -42,85 +44,23 @@ impl CarryState {
     pub(super) fn is_reading(&self) -> bool {
         self.trim.is_some()
     }
-}
-
-impl Partition {
-    /// Starts a trim of the log below `below` that carries the `delayed` messages along.
-    pub(super) fn start_carrying(
-        &mut self,
-        below: Offset,
-        mut delayed: VecDeque<Offset>,
-        ctx: &mut Context<'_>,
-    ) {
-        let free_bytes = Limit::CarriedTotalBytes
-            .get(CARRIED_BYTES_MAX)
-            .saturating_sub(self.replica.state.carried.bytes());
-        let is_blocked = |(at, bytes)| delayed.front() == Some(&at) && bytes > free_bytes;
-        let is_blocked = self.carrying.blocked.is_some_and(is_blocked);
-        ctx.counters().retention_blocked += u64::from(is_blocked);
-        if is_planted("delayed-not-carried") {
-            delayed.clear();
-        }
-        let trim = PendingTrim {
-            below,
-            unread: delayed,
-            messages: Vec::new(),
-            bytes: 0,
-            superseded: Vec::new(),
-        };
-        self.carrying.trim = Some(trim);
-        if is_blocked { self.finish_carrying(ctx) } else { self.continue_carrying(ctx) }
-    }
-
-    /// Reads the next delayed messages, or appends the trim when there are no more.
-    pub(super) fn continue_carrying(&mut self, ctx: &mut Context<'_>) {
-        while let Some(trim) = &mut self.carrying.trim {
-            // A purge may have removed some meanwhile.
-            let start = self.replica.state.start;
-            while trim.unread.pop_front_if(|offset| *offset < start).is_some() {}
-            let bytes_max = Limit::CarriedBytes.get(TRIM_BYTES_MAX);
-            if trim.bytes >= bytes_max {
-                return self.finish_carrying(ctx);
-            }
-            let Some(&from) = trim.unread.front() else {
-                return self.finish_carrying(ctx);
-            };
-            let offsets = trim
-                .unread
-                .iter()
-                .zip(from.0..)
-                .take(Limit::CarryReadMessages.get(READ_MESSAGES_MAX));
-            let count = offsets.take_while(|(offset, next)| offset.0 == *next).count();
-            match self.replica.read(from, count, bytes_max) {
-                CacheRead::Hit(records) => self.collect_carried(&records, ctx),
-                CacheRead::Miss => return self.read(from, count, ReadPurpose::Carry(from), ctx),
-            }
-        }
-    }
-
-    /// Handles the end of a read that began at `from`. `records` is empty if the read failed.
-    pub(super) fn on_carry_read(
-        &mut self,
-        from: Offset,
-        records: &[Record],
-        ctx: &mut Context<'_>,
-    ) {
-        if self.awaits_carry_read(from) {
-            self.collect_carried(records, ctx);
-            self.continue_carrying(ctx);
-        }
-    }
 
     /// Whether the pending trim waits for the read that began at `from`. False for a leftover read
     /// from an earlier leader epoch.
     pub(super) fn awaits_carry_read(&self, from: Offset) -> bool {
-        self.carrying.trim.as_ref().is_some_and(|trim| trim.unread.front() == Some(&from))
+        self.trim.as_ref().is_some_and(|trim| trim.unread.front() == Some(&from))
     }
 
     /// Copies the delayed messages in `records` into the pending trim. Finishes the trim early if
     /// one cannot be read or does not fit.
-    fn collect_carried(&mut self, records: &[Record], ctx: &mut Context<'_>) {
-        let Some(trim) = &mut self.carrying.trim else { return };
+    fn collect_carried(
+        &mut self,
+        records: &[Record],
+        log: &mut PartitionLog,
+        retention: &mut Retention,
+        ctx: &mut Context<'_>,
+    ) {
+        let Some(trim) = &mut self.trim else { return };
         let before = trim.unread.len();
         let mut is_stuck = false;
         for record in records {
@@ -138,10 +78,10 @@ impl Partition {
             };
             let message = CarriedMessage::new(header, draft);
             let bytes = message.bytes();
-            if self.replica.state.carried.bytes() + trim.bytes + bytes
+            if log.replica.state.carried.bytes() + trim.bytes + bytes
                 > Limit::CarriedTotalBytes.get(CARRIED_BYTES_MAX)
             {
-                self.carrying.blocked = Some((header.offset, bytes));
+                self.blocked = Some((header.offset, bytes));
                 is_stuck = true;
                 break;
             }
@@ -150,14 +90,93 @@ impl Partition {
             trim.unread.pop_front();
         }
         if is_stuck || trim.unread.len() == before {
-            self.finish_carrying(ctx);
+            self.finish_carrying(log, retention, ctx);
         }
     }
 
     /// Appends the trim. It stops at the first delayed message that was not copied.
-    fn finish_carrying(&mut self, ctx: &mut Context<'_>) {
-        let Some(trim) = self.carrying.trim.take() else { return };
+    fn finish_carrying(
+        &mut self,
+        log: &mut PartitionLog,
+        retention: &mut Retention,
+        ctx: &mut Context<'_>,
+    ) {
+        let Some(trim) = self.trim.take() else { return };
         let below = trim.unread.front().copied().unwrap_or(trim.below);
-        self.append_carrying_trim(below, trim.messages, trim.superseded, ctx);
+        retention.append_carrying_trim(below, trim.messages, trim.superseded, log, ctx);
+    }
+}
+
+impl Partition {
+    /// Starts a trim of the log below `below` that carries the `delayed` messages along.
+    pub(super) fn start_carrying(
+        &mut self,
+        below: Offset,
+        mut delayed: VecDeque<Offset>,
+        ctx: &mut Context<'_>,
+    ) {
+        let free_bytes = Limit::CarriedTotalBytes
+            .get(CARRIED_BYTES_MAX)
+            .saturating_sub(self.log.replica.state.carried.bytes());
+        let is_blocked = |(at, bytes)| delayed.front() == Some(&at) && bytes > free_bytes;
+        let is_blocked = self.carrying.blocked.is_some_and(is_blocked);
+        ctx.counters().retention_blocked += u64::from(is_blocked);
+        if is_planted("delayed-not-carried") {
+            delayed.clear();
+        }
+        let trim = PendingTrim {
+            below,
+            unread: delayed,
+            messages: Vec::new(),
+            bytes: 0,
+            superseded: Vec::new(),
+        };
+        self.carrying.trim = Some(trim);
+        if is_blocked {
+            self.carrying.finish_carrying(&mut self.log, &mut self.retention, ctx)
+        } else {
+            self.continue_carrying(ctx)
+        }
+    }
+
+    /// Reads the next delayed messages, or appends the trim when there are no more.
+    pub(super) fn continue_carrying(&mut self, ctx: &mut Context<'_>) {
+        while let Some(trim) = &mut self.carrying.trim {
+            // A purge may have removed some meanwhile.
+            let start = self.log.replica.state.start;
+            while trim.unread.pop_front_if(|offset| *offset < start).is_some() {}
+            let bytes_max = Limit::CarriedBytes.get(TRIM_BYTES_MAX);
+            if trim.bytes >= bytes_max {
+                return self.carrying.finish_carrying(&mut self.log, &mut self.retention, ctx);
+            }
+            let Some(&from) = trim.unread.front() else {
+                return self.carrying.finish_carrying(&mut self.log, &mut self.retention, ctx);
+            };
+            let offsets = trim
+                .unread
+                .iter()
+                .zip(from.0..)
+                .take(Limit::CarryReadMessages.get(READ_MESSAGES_MAX));
+            let count = offsets.take_while(|(offset, next)| offset.0 == *next).count();
+            match self.log.replica.read(from, count, bytes_max) {
+                CacheRead::Hit(records) => {
+                    self.carrying.collect_carried(&records, &mut self.log, &mut self.retention, ctx)
+                }
+                CacheRead::Miss => return self.read(from, count, ReadPurpose::Carry(from), ctx),
+            }
+        }
+    }
+
+    /// Handles the end of a read that began at `from`. `records` is empty if the read failed.
+    pub(super) fn on_carry_read(
+        &mut self,
+        from: Offset,
+        records: &[Record],
+        ctx: &mut Context<'_>,
+    ) {
+        if self.carrying.awaits_carry_read(from) {
+            self.carrying.collect_carried(records, &mut self.log, &mut self.retention, ctx);
+            self.continue_carrying(ctx);
+        }
     }
 }

@@ -39,6 +39,9 @@ use std::time::Duration;
 
 use super::Partition;
 use super::archive::minus;
+use super::compaction_hold::compaction_holds;
+use super::handover::HandoverState;
+use super::partition_log::PartitionLog;
 use crate::broker::command::{CommandResponse, CompactCommand};
 use crate::broker::context::{Context, ReadPurpose};
 use crate::broker::log::{
@@ -149,79 +152,59 @@ impl LocalCompaction {
         });
         queue.iter().find_map(Weak::upgrade).is_some_and(|first| Arc::ptr_eq(&first, ticket))
     }
-}
-
-impl Partition {
-    /// Whether this replica leads a partition that is compacted in its own log (rule K1).
-    fn compacts_locally(&self, ctx: &Context<'_>) -> bool {
-        ctx.resources.view.compacts_locally(&self.view)
-            // The metadata records a new store only after a node has started with it.
-            && (ctx.resources.options.archive.is_none() || self.view.topic.is_internal())
-            && self.replica.serving()
-            && self.replica.state.archive.segments().next().is_none()
-    }
-
-    /// Handles a client's request to compact now, or to report on that request.
-    pub(in crate::broker) fn compact(
-        &mut self,
-        reply: ReplyTo,
-        command: CompactCommand,
-        ctx: &mut Context<'_>,
-    ) {
-        if !self.replica.serving() {
-            return ctx.refuse(reply, self.not_serving());
-        }
-        if command == CompactCommand::Start {
-            self.compaction.requested = Some(self.replica.state.end);
-            self.continue_compaction(ctx);
-        }
-        let LocalCompaction { requested, completes_at, .. } = self.compaction;
-        let is_pending = requested.is_some() || self.replica.commit() < completes_at;
-        ctx.respond(reply, Response::Command(Box::new(CommandResponse::Compacting(is_pending))));
-    }
 
     /// Takes the next step of local compaction, if one is due. Cheap enough to call after every
     /// input.
-    pub(super) fn continue_compaction(&mut self, ctx: &mut Context<'_>) {
-        if !self.compacts_locally(ctx) || self.view.frozen || self.handover.is_some() {
-            self.compaction = LocalCompaction::default();
+    pub(super) fn advance(
+        &mut self,
+        log: &mut PartitionLog,
+        handover: &HandoverState,
+        ctx: &mut Context<'_>,
+    ) {
+        if !compacts_locally(log, ctx) || log.view.frozen || handover.is_active() {
+            *self = LocalCompaction::default();
             return;
         }
-        if !ctx.may_append_to(&self.view.topic) {
+        if !ctx.may_append_to(&log.view.topic) {
             let check_at = Some(ctx.now.since_start + DELAY_MIN);
-            self.compaction = LocalCompaction { check_at, ..LocalCompaction::default() };
+            *self = LocalCompaction { check_at, ..LocalCompaction::default() };
             return;
         }
-        let commit = self.replica.commit();
-        while self.compaction.uncommitted.pop_front_if(|(at, _)| *at <= commit).is_some() {}
-        self.compaction.check_at = None;
-        match self.compaction.phase {
-            Phase::Idle => self.begin_round_if_due(ctx),
-            Phase::Begun(end, at) => self.start_round(end, at, ctx),
-            Phase::Running(_) => self.read_page(ctx),
-            Phase::Committing(last) if last <= commit => self.end_round(ctx),
+        let commit = log.replica.commit();
+        while self.uncommitted.pop_front_if(|(at, _)| *at <= commit).is_some() {}
+        self.check_at = None;
+        match self.phase {
+            Phase::Idle => self.begin_round_if_due(log, ctx),
+            Phase::Begun(end, at) => self.start_round(end, at, log, handover, ctx),
+            Phase::Running(_) => self.read_page(log, handover, ctx),
+            Phase::Committing(last) if last <= commit => self.end_round(log, ctx),
             Phase::Committing(_) => {}
         }
     }
 
     /// The time at which the next round is due. The wait grows with the ratio of survivors to `new`
     /// bytes, which limits how often a large table is rewritten (rule K5).
-    fn round_due_at(&mut self, new: u64, delay_max: Duration, now: Time) -> Option<Time> {
-        let state = &self.replica.state;
-        let compaction = &mut self.compaction;
+    fn round_due_at(
+        &mut self,
+        new: u64,
+        delay_max: Duration,
+        now: Time,
+        log: &PartitionLog,
+    ) -> Option<Time> {
+        let state = &log.replica.state;
         let old = state.survivors.bytes();
         if state.start == state.end || old >= SURVIVOR_BYTES_MAX {
-            compaction.requested = None;
-            compaction.waiting_since = None;
+            self.requested = None;
+            self.waiting_since = None;
             return None;
         }
-        if compaction.requested.is_some() {
+        if self.requested.is_some() {
             return Some(now);
         }
-        let factor = if compaction.is_growing { GROWTH_FACTOR } else { 1 };
+        let factor = if self.is_growing { GROWTH_FACTOR } else { 1 };
         let old = factor * old;
         if new >= old && Limit::UncompactedBytes.is_reached(new, UNCOMPACTED_BYTES_MIN) {
-            return Some(compaction.not_before);
+            return Some(self.not_before);
         }
         if state.survivors.end_offset() == state.end {
             return None;
@@ -233,145 +216,137 @@ impl Partition {
             .clamp(Limit::CompactionDelayMs.interval(DELAY_MIN), DELAY_MAX);
         let delay =
             if is_planted("small-table-waits-long") { DELAY_MAX } else { delay.min(delay_max) };
-        Some((*compaction.waiting_since.get_or_insert(now) + delay).max(compaction.not_before))
-    }
-
-    /// Whether Kafka would still have all uncompacted messages in its active segment, which it
-    /// never compacts (rule K7).
-    fn is_in_active_segment(&self, ctx: &Context<'_>) -> bool {
-        let limits = ctx.resources.view.active_segment_limits(&self.view.topic);
-        let Some((age_max, mut bytes_max)) = limits else { return false };
-        if let Some(retained) = self.view.config.retention_bytes {
-            // Superseded values must not push live keys over the topic's size limit.
-            bytes_max = bytes_max.min(retained / 4);
-        }
-        let state = &self.replica.state;
-        let first = state.start.max(state.survivors.end_offset());
-        let cutoff = minus(ctx.cluster_time, age_max);
-        first < state.end
-            && state.time_index.bytes() < bytes_max
-            && state.time_index.time_of(first).is_some_and(|appended| appended > cutoff)
+        Some((*self.waiting_since.get_or_insert(now) + delay).max(self.not_before))
     }
 
     /// Whether this leader has begun no round, and a message has waited longer than `DELAY_MAX`.
-    fn is_first_round_overdue(&self, lag: Duration, ctx: &Context<'_>) -> bool {
-        if self.compaction.has_begun {
+    fn is_first_round_overdue(&self, lag: Duration, log: &PartitionLog, ctx: &Context<'_>) -> bool {
+        if self.has_begun {
             return false;
         }
-        let state = &self.replica.state;
+        let state = &log.replica.state;
         let first = state.start.max(state.survivors.end_offset());
         let cutoff = minus(ctx.cluster_time, lag + DELAY_MAX);
         state.time_index.time_of(first).is_some_and(|appended| appended < cutoff)
     }
 
-    fn begin_round_if_due(&mut self, ctx: &mut Context<'_>) {
-        let state = &self.replica.state;
+    fn begin_round_if_due(&mut self, log: &mut PartitionLog, ctx: &mut Context<'_>) {
+        let state = &log.replica.state;
         let now = ctx.now.since_start;
-        let lag = ctx.resources.view.compaction_lag(&self.view.topic);
-        let held_after = self.compaction_holds(ctx).map(|hold| hold.after).min();
+        let lag = ctx.resources.view.compaction_lag(&log.view.topic);
+        let held_after = compaction_holds(log, ctx).map(|hold| hold.after).min();
         let aged = held_after.map(|after| state.uncompacted_until(after));
         if aged == Some(None) {
             let has_newer = state.start.max(state.survivors.end_offset()) < state.end;
-            self.compaction.check_at = has_newer.then(|| now + DELAY_MIN);
-            self.compaction.requested = None;
+            self.check_at = has_newer.then(|| now + DELAY_MIN);
+            self.requested = None;
             return;
         }
         let (aged_end, aged_bytes) = aged.flatten().unzip();
         let new = aged_bytes.unwrap_or(state.time_index.bytes());
-        let lag_max = ctx.resources.view.compaction_lag_max(&self.view.topic);
+        let lag_max = ctx.resources.view.compaction_lag_max(&log.view.topic);
         let mut delay_max =
             lag_max.map_or(DELAY_MAX, |max| max.saturating_sub(lag.unwrap_or_default()));
-        if self.is_first_round_overdue(lag.unwrap_or_default(), ctx) {
+        if self.is_first_round_overdue(lag.unwrap_or_default(), log, ctx) {
             // Otherwise each new leader would start the wait again.
             delay_max = delay_max.min(DELAY_MIN);
         }
-        self.compaction.check_at = self.round_due_at(new, delay_max, now);
-        if self.compaction.check_at.take_if(|at| *at <= now).is_none() {
+        self.check_at = self.round_due_at(new, delay_max, now, log);
+        if self.check_at.take_if(|at| *at <= now).is_none() {
             return;
         }
         // A round needs free space, so it cannot wait until the disk is full.
-        let is_urgent = self.compaction.requested.is_some()
-            || ctx.resources.is_nearly_full
-            || self.needs_space(ctx);
-        if !is_urgent && self.is_in_active_segment(ctx) {
-            self.compaction.check_at = Some(now + DELAY_MIN);
+        let is_urgent =
+            self.requested.is_some() || ctx.resources.is_nearly_full || log.needs_space(ctx);
+        if !is_urgent && is_in_active_segment(log, ctx) {
+            self.check_at = Some(now + DELAY_MIN);
             return;
         }
         let begin = ControlRecord::Compaction(Box::new(CompactionRecord::Begin));
-        self.write_control_records(vec![begin], ctx);
-        let replica = &self.replica;
+        log.write_control_records(vec![begin], ctx);
+        let replica = &log.replica;
         let first = replica.last();
         let offset = replica.log_end();
         let time = replica.time();
         let end = aged_end.unwrap_or(LocalLogStart { first, offset, time });
-        self.compaction.phase = Phase::Begun(end, now + READER_GRACE);
-        self.compaction.waiting_since = None;
-        self.compaction.has_begun = true;
+        self.phase = Phase::Begun(end, now + READER_GRACE);
+        self.waiting_since = None;
+        self.has_begun = true;
     }
 
     /// Starts the round that ends at `end`, once its `Begin` is committed, the time `at` has come
     /// and the shard has room for it.
-    fn start_round(&mut self, end: LocalLogStart, at: Time, ctx: &mut Context<'_>) {
-        let state = &self.replica.state;
+    fn start_round(
+        &mut self,
+        end: LocalLogStart,
+        at: Time,
+        log: &mut PartitionLog,
+        handover: &HandoverState,
+        ctx: &mut Context<'_>,
+    ) {
+        let state = &log.replica.state;
         let now = ctx.now.since_start;
         // The commit of a marker brings the round back here (rule Y6).
         if state.applied < end.first || state.stable_end() < end.offset {
             return;
         }
-        if now < at && self.compaction.requested.is_none() {
-            self.compaction.check_at = Some(at);
+        if now < at && self.requested.is_none() {
+            self.check_at = Some(at);
             return;
         }
         let is_large = state.survivors.bytes() + state.time_index.bytes()
             > Limit::LargeRoundBytes.get(SMALL_ROUND_BYTES);
-        let has_turn =
-            !is_large || self.compaction.has_turn(&mut ctx.resources.waiting_large_rounds);
+        let has_turn = !is_large || self.has_turn(&mut ctx.resources.waiting_large_rounds);
         let permits = &ctx.resources.compaction_rounds[usize::from(is_large)];
         if !has_turn || Arc::strong_count(permits) > ROUNDS_MAX[usize::from(is_large)] {
-            self.compaction.check_at = Some(now + POLL_INTERVAL);
+            self.check_at = Some(now + POLL_INTERVAL);
             return;
         }
-        self.compaction.ticket = None;
-        let retention = if self.view.topic.is_internal() {
+        self.ticket = None;
+        let retention = if log.view.topic.is_internal() {
             INTERNAL_TOMBSTONE_RETENTION
         } else {
-            ctx.resources.view.tombstone_retention(&self.view.topic, TOMBSTONE_RETENTION)
+            ctx.resources.view.tombstone_retention(&log.view.topic, TOMBSTONE_RETENTION)
         };
         // A wrong clock may have left a later time in the log (rule T6).
         let round = CompactionRound::new(state, end, end.time.min(ctx.cluster_time), retention);
         let running = RunningRound { round, reading: None, _permit: permits.clone() };
-        self.compaction.phase = Phase::Running(Box::new(running));
-        self.read_page(ctx);
+        self.phase = Phase::Running(Box::new(running));
+        self.read_page(log, handover, ctx);
     }
 
     /// Starts the round's next read. Every page takes a disk read, and so an input of its own.
-    fn read_page(&mut self, ctx: &mut Context<'_>) {
-        let Phase::Running(running) = &mut self.compaction.phase else { return };
-        let uncommitted = &self.compaction.uncommitted;
+    fn read_page(
+        &mut self,
+        log: &mut PartitionLog,
+        handover: &HandoverState,
+        ctx: &mut Context<'_>,
+    ) {
+        let Phase::Running(running) = &mut self.phase else { return };
+        let uncommitted = &self.uncommitted;
         if running.reading.is_some()
             || Limit::UncommittedBlocks.is_reached(uncommitted.len(), UNCOMMITTED_BLOCKS_MAX)
         {
             return;
         }
-        let Some((from, limits)) = running.round.next_page(self.replica.state.start) else {
+        let Some((from, limits)) = running.round.next_page(log.replica.state.start) else {
             ctx.counters().compaction.removed += running.round.removed;
-            self.compaction.is_growing = running.round.has_found_growth();
-            let last = uncommitted.back().map_or(self.replica.commit(), |(at, _)| *at);
-            self.compaction.phase = Phase::Committing(last);
-            return self.continue_compaction(ctx);
+            self.is_growing = running.round.has_found_growth();
+            let last = uncommitted.back().map_or(log.replica.commit(), |(at, _)| *at);
+            self.phase = Phase::Committing(last);
+            return self.advance(log, handover, ctx);
         };
         running.reading = Some(from);
         let (count_max, bytes_max) = limits;
-        if self.start_read(from, count_max, bytes_max, ReadPurpose::Compaction(from), ctx).is_err()
-        {
+        if log.start_read(from, count_max, bytes_max, ReadPurpose::Compaction(from), ctx).is_err() {
             self.take_compaction_read(from);
-            self.compaction.check_at = Some(ctx.now.since_start + POLL_INTERVAL);
+            self.check_at = Some(ctx.now.since_start + POLL_INTERVAL);
         }
     }
 
     /// Marks the read that began at `from` as ended. Returns `false` if no round waits for it.
     pub(super) fn take_compaction_read(&mut self, from: Offset) -> bool {
-        let Phase::Running(running) = &mut self.compaction.phase else { return false };
+        let Phase::Running(running) = &mut self.phase else { return false };
         running.reading.take_if(|reading| *reading == from).is_some()
     }
 
@@ -380,56 +355,94 @@ impl Partition {
         &mut self,
         from: Offset,
         page: Option<&[Record]>,
+        log: &mut PartitionLog,
+        handover: &HandoverState,
         ctx: &mut Context<'_>,
     ) {
         let is_awaited = self.take_compaction_read(from);
-        let time = self.control_time(ctx);
-        let (Phase::Running(running), true) = (&mut self.compaction.phase, is_awaited) else {
+        let time = log.control_time(ctx);
+        let (Phase::Running(running), true) = (&mut self.phase, is_awaited) else {
             return;
         };
-        match page.map(|page| running.round.on_page(self.view.id, page, &self.replica.state)) {
+        match page.map(|page| running.round.on_page(log.view.id, page, &log.replica.state)) {
             Some(Ok(blocks)) => {
                 // Survivors of packs would otherwise grow past the topic's size limit (rule A9).
                 let view = &ctx.resources.view;
-                let compresses = Packing::of(view, &self.view).is_on()
-                    || view.level >= PACKS_LEVEL && self.replica.state.create_times.is_some();
-                let append = |block| self.replica.append_block(block, compresses, time);
+                let compresses = Packing::of(view, &log.view).is_on()
+                    || view.level >= PACKS_LEVEL && log.replica.state.create_times.is_some();
+                let append = |block| log.replica.append_block(block, compresses, time);
                 let records: Vec<Record> = blocks.into_iter().map(append).collect();
                 let sizes = records.iter().map(|record| (record.header().index, record.len()));
-                self.compaction.uncommitted.extend(sizes);
+                self.uncommitted.extend(sizes);
                 if !records.is_empty() {
-                    self.write(records, ctx);
+                    log.write(records, ctx);
                 }
             }
             Some(Err(_)) | None => {
                 ctx.counters().compaction.failures += 1;
                 let not_before = ctx.now.since_start + FAILURE_BACKOFF;
-                self.compaction =
+                *self =
                     LocalCompaction { not_before, has_begun: true, ..LocalCompaction::default() };
             }
         }
-        self.continue_compaction(ctx);
+        self.advance(log, handover, ctx);
     }
 
-    fn end_round(&mut self, ctx: &mut Context<'_>) {
-        rare_branch("compaction-ended", Some(self.view.id));
+    fn end_round(&mut self, log: &mut PartitionLog, ctx: &mut Context<'_>) {
+        rare_branch("compaction-ended", Some(log.view.id));
         ctx.counters().compaction.rounds += 1;
-        self.compaction.phase = Phase::Idle;
-        let compacted = self.replica.state.survivors.end_offset();
-        if self.compaction.requested.take_if(|below| *below <= compacted).is_some() {
+        self.phase = Phase::Idle;
+        let compacted = log.replica.state.survivors.end_offset();
+        if self.requested.take_if(|below| *below <= compacted).is_some() {
             // Writes become durable in order. So once this entry is committed, the checkpoint that
             // deletes the compacted entries is durable too.
-            self.write_control_records(vec![ControlRecord::NO_OP], ctx);
-            self.compaction.completes_at = self.replica.last();
+            log.write_control_records(vec![ControlRecord::NO_OP], ctx);
+            self.completes_at = log.replica.last();
         }
-        self.begin_round_if_due(ctx);
+        self.begin_round_if_due(log, ctx);
+    }
+
+    /// The first offset to retain, if the survivors must shrink for the log to fit in `bytes_max`.
+    /// During a round, sizes are too high and nothing is trimmed.
+    pub(super) fn keep_survivors_from(
+        &self,
+        bytes_max: Option<u64>,
+        log: &PartitionLog,
+    ) -> Option<Offset> {
+        let state = &log.replica.state;
+        let room = bytes_max?.saturating_sub(state.time_index.charged_bytes());
+        let is_exact = matches!(self.phase, Phase::Idle | Phase::Begun(..));
+        if is_exact { state.survivors.keep_from(room, state.end) } else { None }
+    }
+}
+
+impl Partition {
+    /// Handles a client's request to compact now, or to report on that request.
+    pub(in crate::broker) fn compact(
+        &mut self,
+        reply: ReplyTo,
+        command: CompactCommand,
+        ctx: &mut Context<'_>,
+    ) {
+        if !self.log.replica.serving() {
+            return ctx.refuse(reply, self.log.not_serving());
+        }
+        if command == CompactCommand::Start {
+            self.compaction.requested = Some(self.log.replica.state.end);
+            self.compaction.advance(&mut self.log, &self.handover, ctx);
+        }
+        let LocalCompaction { requested, completes_at, .. } = self.compaction;
+        let is_pending = requested.is_some() || self.log.replica.commit() < completes_at;
+        ctx.respond(reply, Response::Command(Box::new(CommandResponse::Compacting(is_pending))));
     }
 
     pub(super) fn on_compaction_committed(&mut self, ctx: &mut Context<'_>) {
-        self.drop_superseded(ctx);
-        self.update_unarchived();
+        self.log.drop_superseded(ctx);
+        self.archiving.update_unarchived(&self.log);
     }
+}
 
+impl PartitionLog {
     /// Evicts cached entries that compaction of the log or the archive may have superseded,
     /// including compactions under another leader.
     pub(super) fn drop_superseded(&mut self, ctx: &mut Context<'_>) {
@@ -440,15 +453,32 @@ impl Partition {
             ctx.resources.budget.cached -= bytes;
         }
     }
+}
 
-    /// The first offset to retain, if the survivors must shrink for the log to fit in `bytes_max`.
-    /// During a round, sizes are too high and nothing is trimmed.
-    pub(super) fn keep_survivors_from(&self, bytes_max: Option<u64>) -> Option<Offset> {
-        let state = &self.replica.state;
-        let room = bytes_max?.saturating_sub(state.time_index.charged_bytes());
-        let is_exact = matches!(self.compaction.phase, Phase::Idle | Phase::Begun(..));
-        if is_exact { state.survivors.keep_from(room, state.end) } else { None }
+/// Whether this replica leads a partition that is compacted in its own log (rule K1).
+fn compacts_locally(log: &PartitionLog, ctx: &Context<'_>) -> bool {
+    ctx.resources.view.compacts_locally(&log.view)
+        // The metadata records a new store only after a node has started with it.
+        && (ctx.resources.options.archive.is_none() || log.view.topic.is_internal())
+        && log.replica.serving()
+        && log.replica.state.archive.segments().next().is_none()
+}
+
+/// Whether Kafka would still have all uncompacted messages in its active segment, which it
+/// never compacts (rule K7).
+fn is_in_active_segment(log: &PartitionLog, ctx: &Context<'_>) -> bool {
+    let limits = ctx.resources.view.active_segment_limits(&log.view.topic);
+    let Some((age_max, mut bytes_max)) = limits else { return false };
+    if let Some(retained) = log.view.config.retention_bytes {
+        // Superseded values must not push live keys over the topic's size limit.
+        bytes_max = bytes_max.min(retained / 4);
     }
+    let state = &log.replica.state;
+    let first = state.start.max(state.survivors.end_offset());
+    let cutoff = minus(ctx.cluster_time, age_max);
+    first < state.end
+        && state.time_index.bytes() < bytes_max
+        && state.time_index.time_of(first).is_some_and(|appended| appended > cutoff)
 }
 
 #[cfg(test)]

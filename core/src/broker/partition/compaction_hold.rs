@@ -12,8 +12,9 @@
 
 use std::time::Duration;
 
-use super::Partition;
 use super::archive::minus;
+use super::committed_offset::has_no_position;
+use super::partition_log::PartitionLog;
 use crate::broker::context::Context;
 use crate::ids::Offset;
 use crate::small_limits::Limit;
@@ -32,54 +33,52 @@ pub(super) struct CompactionHold {
     pub(super) age_max: Duration,
 }
 
-impl Partition {
-    /// The holds of the topic's lag (rule K7) and of its consumers (rule K8).
-    pub(super) fn compaction_holds(
-        &self,
-        ctx: &Context<'_>,
-    ) -> impl Iterator<Item = CompactionHold> + use<> {
-        let lag = ctx.resources.view.compaction_lag(&self.view.topic);
-        let by_lag =
-            lag.map(|lag| CompactionHold { after: minus(ctx.cluster_time, lag), age_max: lag });
-        by_lag.into_iter().chain(self.hold_for_consumers(ctx))
+/// The holds of the topic's lag (rule K7) and of its consumers (rule K8).
+pub(super) fn compaction_holds(
+    log: &PartitionLog,
+    ctx: &Context<'_>,
+) -> impl Iterator<Item = CompactionHold> + use<> {
+    let lag = ctx.resources.view.compaction_lag(&log.view.topic);
+    let by_lag =
+        lag.map(|lag| CompactionHold { after: minus(ctx.cluster_time, lag), age_max: lag });
+    by_lag.into_iter().chain(hold_for_consumers(log, ctx))
+}
+
+fn hold_for_consumers(log: &PartitionLog, ctx: &Context<'_>) -> Option<CompactionHold> {
+    let unread = first_unacknowledged(log, ctx)?;
+    // A round needs free space, so it cannot wait until the disk is full.
+    let lacks_room = ctx.resources.is_nearly_full || log.needs_space(ctx);
+    if lacks_room || is_planted("compaction-overtakes-cursors") {
+        return None;
     }
 
-    fn hold_for_consumers(&self, ctx: &Context<'_>) -> Option<CompactionHold> {
-        let unread = self.first_unacknowledged(ctx)?;
-        // A round needs free space, so it cannot wait until the disk is full.
-        let lacks_room = ctx.resources.is_nearly_full || self.needs_space(ctx);
-        if lacks_room || is_planted("compaction-overtakes-cursors") {
-            return None;
-        }
-
-        let mut age_max = Limit::CompactionWaitMs.interval(WAIT_MAX);
-        if let Some(lag_max) = ctx.resources.view.compaction_lag_max(&self.view.topic) {
-            age_max = age_max.min(lag_max);
-        }
-        let index = &self.replica.state.time_index;
-        let before_unread = minus(index.time_of(unread)?, Duration::from_millis(1));
-        // The wait counts from a restore, like retention (rule O16).
-        let restored_at = self.retention.restored_at;
-        if minus(ctx.cluster_time, age_max) < restored_at {
-            age_max += Duration::from_millis(restored_at.0.saturating_sub(before_unread.0));
-        }
-        let after = before_unread.max(minus(ctx.cluster_time, age_max));
-        if let Some(retained) = self.view.config.retention_bytes
-            && index.bytes_after(after) > retained / 4
-        {
-            return None;
-        }
-        Some(CompactionHold { after, age_max })
+    let mut age_max = Limit::CompactionWaitMs.interval(WAIT_MAX);
+    if let Some(lag_max) = ctx.resources.view.compaction_lag_max(&log.view.topic) {
+        age_max = age_max.min(lag_max);
     }
-
-    /// The first message that some consumer has yet to acknowledge. It may be uncommitted.
-    fn first_unacknowledged(&self, ctx: &Context<'_>) -> Option<Offset> {
-        let mut first = self.replica.log_end();
-        for (id, cursor) in &self.replica.state.cursors {
-            if cursor.floor() < first && !self.has_no_position(id, &ctx.resources.view) {
-                first = cursor.floor();
-            }
-        }
-        (first < self.replica.log_end()).then_some(first)
+    let index = &log.replica.state.time_index;
+    let before_unread = minus(index.time_of(unread)?, Duration::from_millis(1));
+    // The wait counts from a restore, like retention (rule O16).
+    let restored_at = log.restored_at;
+    if minus(ctx.cluster_time, age_max) < restored_at {
+        age_max += Duration::from_millis(restored_at.0.saturating_sub(before_unread.0));
     }
+    let after = before_unread.max(minus(ctx.cluster_time, age_max));
+    if let Some(retained) = log.view.config.retention_bytes
+        && index.bytes_after(after) > retained / 4
+    {
+        return None;
+    }
+    Some(CompactionHold { after, age_max })
+}
+
+/// The first message that some consumer has yet to acknowledge. It may be uncommitted.
+fn first_unacknowledged(log: &PartitionLog, ctx: &Context<'_>) -> Option<Offset> {
+    let mut first = log.replica.log_end();
+    for (id, cursor) in &log.replica.state.cursors {
+        if cursor.floor() < first && !has_no_position(id, &ctx.resources.view, log) {
+            first = cursor.floor();
+        }
+    }
+    (first < log.replica.log_end()).then_some(first)
 }

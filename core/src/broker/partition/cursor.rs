@@ -16,9 +16,12 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::Partition;
-use super::position::OldestTimes;
+use super::committed_offset::{differs_for_kafka, record_offset, respond_with_offset};
+use super::partition_log::PartitionLog;
+use super::position::{OldestTimes, respond_with_acks};
 use crate::broker::command::{CursorAction, CursorCommand, CursorTarget, Handoff};
 use crate::broker::context::Context;
+use crate::broker::delivery::Deliveries;
 use crate::broker::log::{Assignment, ControlRecord, CursorChange, CursorChangeKind, RangeSet};
 use crate::broker::request::{ReplyTo, Response};
 use crate::cluster::metadata::WriteMode;
@@ -35,9 +38,8 @@ const CURSOR_COMMANDS_MAX: usize = 4_096;
 /// The leader's cursor commands in progress, and the settle requests that await their commit.
 #[derive(Debug, Default)]
 pub(super) struct CursorRequests {
-    /// Commands that wait for their cursor to be created or changed, each with its deadline, and
-    /// with the token of the mirror that sent it.
-    queued: VecDeque<(Time, ReplyTo, CursorCommand, Option<u64>)>,
+    /// Commands that wait for their cursor to be created or changed.
+    queued: VecDeque<QueuedCommand>,
     decided: VecDeque<DecidedCommand>,
     /// The last entry that a decided command waits for. It may not be appended yet.
     awaited: EntryIndex,
@@ -46,6 +48,16 @@ pub(super) struct CursorRequests {
     /// Whether the response to the current settle request must wait for the commit of its entries.
     pub(super) settlement_needs_commit: bool,
     pub(super) oldest: OldestTimes,
+}
+
+/// A command that has not been applied to its cursor yet.
+#[derive(Debug)]
+struct QueuedCommand {
+    deadline: Time,
+    reply: ReplyTo,
+    command: CursorCommand,
+    /// The sender's token, if the sender is a mirror.
+    mirror: Option<u64>,
 }
 
 /// A command whose response waits for the commit of an entry.
@@ -72,8 +84,8 @@ impl DecidedCommand {
 impl CursorRequests {
     /// Ends the requests whose deadline is at or before `now`.
     fn expire(&mut self, now: Time, ctx: &mut Context<'_>) {
-        while let Some((_, reply, ..)) = self.queued.pop_front_if(|(until, ..)| *until <= now) {
-            ctx.refuse(reply, Refused::NotReady);
+        while let Some(queued) = self.queued.pop_front_if(|one| one.deadline <= now) {
+            ctx.refuse(queued.reply, Refused::NotReady);
         }
         while let Some(decided) = self.decided.pop_front_if(|one| one.deadline <= now) {
             decided.abandon(ctx);
@@ -92,6 +104,135 @@ impl CursorRequests {
     fn len(&self) -> usize {
         self.queued.len() + self.decided.len()
     }
+
+    /// Starts the commands whose cursor has become available, and responds to committed ones.
+    pub(super) fn advance(
+        &mut self,
+        log: &mut PartitionLog,
+        deliveries: &mut Deliveries,
+        ctx: &mut Context<'_>,
+    ) {
+        // Responses go first, because they report the cursor before any later change.
+        self.complete(log, deliveries, ctx);
+        if !self.queued.is_empty() {
+            for queued in std::mem::take(&mut self.queued) {
+                self.start(queued, log, deliveries, ctx);
+            }
+            self.complete(log, deliveries, ctx);
+        }
+    }
+
+    /// Ends overdue requests, completes drains, and appends the entry that responses wait for.
+    pub(super) fn on_timer(
+        &mut self,
+        log: &mut PartitionLog,
+        deliveries: &mut Deliveries,
+        ctx: &mut Context<'_>,
+    ) {
+        self.expire(ctx.now.since_start, ctx);
+        while ctx.may_record()
+            && let Some(id) = deliveries.next_drained().cloned()
+        {
+            let current = assignment_of(&id, deliveries);
+            let granted = Assignment { owner: current.target, ..current };
+            start_epoch(&id, CursorChangeKind::Assign(granted), log, deliveries, ctx);
+        }
+        if !log.replica.leading() {
+            self.abandon(ctx);
+        } else if self.awaited > log.replica.last() {
+            log.write_control_records(vec![ControlRecord::NO_OP], ctx);
+        }
+    }
+
+    /// The next time at which `on_timer` has work to do.
+    pub(super) fn wakeup(
+        &self,
+        now: Time,
+        may_write: bool,
+        log: &PartitionLog,
+        deliveries: &Deliveries,
+    ) -> Option<Time> {
+        let CursorRequests { queued, decided, awaited, settlements, .. } = self;
+        if *awaited > log.replica.last() || may_write && deliveries.next_drained().is_some() {
+            return Some(now);
+        }
+        let deadlines = [
+            queued.front().map(|one| one.deadline),
+            decided.front().map(|one| one.deadline),
+            settlements.front().map(|&(_, deadline, _)| deadline),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Defers the response to a settle request until its entries are committed, if it has a
+    /// member's nack (rule N12) or comes from a share group (rule Q18). Returns whether it did.
+    pub(super) fn hold_until_committed(
+        &mut self,
+        request: RequestId,
+        log: &PartitionLog,
+        ctx: &Context<'_>,
+    ) -> bool {
+        let needs_commit = std::mem::take(&mut self.settlement_needs_commit);
+        let last = log.replica.last();
+        if !needs_commit || last <= log.replica.commit() {
+            return false;
+        }
+        let deadline = ctx.now.since_start + CURSOR_WAIT;
+        self.settlements.push_back((last, deadline, request));
+        true
+    }
+
+    fn complete(&mut self, log: &PartitionLog, deliveries: &Deliveries, ctx: &mut Context<'_>) {
+        let commit = log.replica.commit();
+        while let Some(done) = self.decided.pop_front_if(|one| one.index <= commit) {
+            match done.outcome {
+                Ok(_) if done.command.action.is_of_kafka() => {
+                    respond_with_offset(done.reply, &done.command, log, ctx);
+                }
+                Ok(_) if done.command.action == CursorAction::ReadAcks => {
+                    respond_with_acks(done.reply, &done.command, log, deliveries, ctx);
+                }
+                Ok(_) => {
+                    self.respond_with_position(done.reply, &done.command, log, deliveries, ctx)
+                }
+                Err(refused) => ctx.refuse(done.reply, refused),
+            }
+        }
+        let settlements = &mut self.settlements;
+        while let Some((.., request)) = settlements.pop_front_if(|(index, ..)| *index <= commit) {
+            ctx.resources.settlements.push_back((request, true));
+        }
+    }
+
+    fn start(
+        &mut self,
+        queued: QueuedCommand,
+        log: &mut PartitionLog,
+        deliveries: &mut Deliveries,
+        ctx: &mut Context<'_>,
+    ) {
+        if let Err(refused) = check_cursor_command(&queued.command, queued.mirror, log, ctx) {
+            return ctx.refuse(queued.reply, refused);
+        }
+        if deliveries.settled_cursor(&queued.command.subscription).is_none() {
+            return self.queued.push_back(queued);
+        }
+        let QueuedCommand { reply, command, mirror, .. } = queued;
+        // Without other replicas, no other node can have taken over. A repeated assignment is
+        // already committed, so the coordinator's polls write nothing. Nor do those of a monitor.
+        let is_poll = matches!(command.action, CursorAction::Assign { .. } | CursorAction::Report);
+        let last = log.replica.last();
+        let needs_fence = log.view.replicas.len() > 1 && !is_poll;
+        let fence = if needs_fence { last.next() } else { last };
+        let outcome = decide(&command, mirror, log, deliveries, ctx);
+        if ctx.may_record() && deliveries.has_unwritten_acks(&command.subscription) {
+            write_acks(log, deliveries, ctx);
+        }
+        let index = fence.max(log.replica.last());
+        let deadline = ctx.now.since_start + CURSOR_WAIT;
+        self.awaited = self.awaited.max(index);
+        self.decided.push_back(DecidedCommand { index, deadline, reply, command, outcome });
+    }
 }
 
 impl Partition {
@@ -109,53 +250,14 @@ impl Partition {
             let why = "4096 offset requests are in progress in this partition; retry later";
             return ctx.refuse(reply, Refused::Overloaded(why));
         }
-        self.start_cursor_command(ctx.now.since_start + CURSOR_WAIT, reply, command, mirror, ctx);
-        self.complete_cursor_requests(ctx);
-    }
-
-    /// Starts the commands whose cursor has become available, and responds to committed ones.
-    pub(super) fn advance_cursor_requests(&mut self, ctx: &mut Context<'_>) {
-        // Responses go first, because they report the cursor before any later change.
-        self.complete_cursor_requests(ctx);
-        if !self.cursor_requests.queued.is_empty() {
-            for (deadline, reply, command, mirror) in
-                std::mem::take(&mut self.cursor_requests.queued)
-            {
-                self.start_cursor_command(deadline, reply, command, mirror, ctx);
-            }
-            self.complete_cursor_requests(ctx);
-        }
-    }
-
-    /// Ends overdue requests, completes drains, and appends the entry that responses wait for.
-    pub(super) fn on_cursor_timer(&mut self, ctx: &mut Context<'_>) {
-        self.cursor_requests.expire(ctx.now.since_start, ctx);
-        while ctx.may_record()
-            && let Some(id) = self.deliveries.next_drained().cloned()
-        {
-            let current = self.assignment(&id);
-            let granted = Assignment { owner: current.target, ..current };
-            self.start_epoch(&id, CursorChangeKind::Assign(granted), ctx);
-        }
-        if !self.replica.leading() {
-            self.cursor_requests.abandon(ctx);
-        } else if self.cursor_requests.awaited > self.replica.last() {
-            self.write_control_records(vec![ControlRecord::NO_OP], ctx);
-        }
-    }
-
-    /// The next time at which `on_cursor_timer` has work to do.
-    pub(super) fn cursor_wakeup(&self, now: Time, may_write: bool) -> Option<Time> {
-        let CursorRequests { queued, decided, awaited, settlements, .. } = &self.cursor_requests;
-        if *awaited > self.replica.last() || may_write && self.deliveries.next_drained().is_some() {
-            return Some(now);
-        }
-        let deadlines = [
-            queued.front().map(|&(deadline, ..)| deadline),
-            decided.front().map(|one| one.deadline),
-            settlements.front().map(|&(_, deadline, _)| deadline),
-        ];
-        deadlines.into_iter().flatten().min()
+        let deadline = ctx.now.since_start + CURSOR_WAIT;
+        self.cursor_requests.start(
+            QueuedCommand { deadline, reply, command, mirror },
+            &mut self.log,
+            &mut self.deliveries,
+            ctx,
+        );
+        self.cursor_requests.complete(&self.log, &self.deliveries, ctx);
     }
 
     /// Serves a subscription again once the change that suspended it is committed.
@@ -177,7 +279,7 @@ impl Partition {
         let view = &ctx.resources.view;
         if let Some(group) = view.subscriptions.get(id)
             && view.is_group(id)
-            && group.matched.contains(&self.view.topic)
+            && group.matched.contains(&self.log.view.topic)
         {
             let group = group.clone();
             self.ensure_cursor(&group, ctx);
@@ -190,268 +292,220 @@ impl Partition {
         if !ctx.may_record() {
             return false;
         }
-        self.write_acks(ctx);
+        write_acks(&mut self.log, &mut self.deliveries, ctx);
         self.cursor_requests.settlement_needs_commit = true;
         true
     }
+}
 
-    /// Defers the response to a settle request until its entries are committed, if it has a
-    /// member's nack (rule N12) or comes from a share group (rule Q18). Returns whether it did.
-    pub(super) fn hold_until_committed(&mut self, request: RequestId, ctx: &Context<'_>) -> bool {
-        let needs_commit = std::mem::take(&mut self.cursor_requests.settlement_needs_commit);
-        let last = self.replica.last();
-        if !needs_commit || last <= self.replica.commit() {
-            return false;
-        }
-        let deadline = ctx.now.since_start + CURSOR_WAIT;
-        self.cursor_requests.settlements.push_back((last, deadline, request));
-        true
+/// Checks a command against this node's role and view.
+fn check_cursor_command(
+    command: &CursorCommand,
+    mirror: Option<u64>,
+    log: &PartitionLog,
+    ctx: &Context<'_>,
+) -> Result<(), Refused> {
+    let view = &ctx.resources.view;
+    let id = &command.subscription;
+    if !log.replica.serving() {
+        return Err(log.not_serving());
     }
-
-    fn complete_cursor_requests(&mut self, ctx: &mut Context<'_>) {
-        let commit = self.replica.commit();
-        while let Some(done) = self.cursor_requests.decided.pop_front_if(|one| one.index <= commit)
-        {
-            match done.outcome {
-                Ok(_) if done.command.action.is_of_kafka() => {
-                    self.respond_with_offset(done.reply, &done.command, ctx);
-                }
-                Ok(_) if done.command.action == CursorAction::ReadAcks => {
-                    self.respond_with_acks(done.reply, &done.command, ctx);
-                }
-                Ok(_) => self.respond_with_position(done.reply, &done.command, ctx),
-                Err(refused) => ctx.refuse(done.reply, refused),
-            }
-        }
-        let settlements = &mut self.cursor_requests.settlements;
-        while let Some((.., request)) = settlements.pop_front_if(|(index, ..)| *index <= commit) {
-            ctx.resources.settlements.push_back((request, true));
-        }
+    if view.version < command.created {
+        return Err(Refused::NotReady);
     }
-
-    fn start_cursor_command(
-        &mut self,
-        deadline: Time,
-        reply: ReplyTo,
-        command: CursorCommand,
-        mirror: Option<u64>,
-        ctx: &mut Context<'_>,
-    ) {
-        if let Err(refused) = self.check_cursor_command(&command, mirror, ctx) {
-            return ctx.refuse(reply, refused);
-        }
-        if self.deliveries.settled_cursor(&command.subscription).is_none() {
-            return self.cursor_requests.queued.push_back((deadline, reply, command, mirror));
-        }
-        // Without other replicas, no other node can have taken over. A repeated assignment is
-        // already committed, so the coordinator's polls write nothing. Nor do those of a monitor.
-        let is_poll = matches!(command.action, CursorAction::Assign { .. } | CursorAction::Report);
-        let last = self.replica.last();
-        let needs_fence = self.view.replicas.len() > 1 && !is_poll;
-        let fence = if needs_fence { last.next() } else { last };
-        let outcome = self.decide(&command, mirror, ctx);
-        if ctx.may_record() && self.deliveries.has_unwritten_acks(&command.subscription) {
-            self.write_acks(ctx);
-        }
-        let index = fence.max(self.replica.last());
-        let deadline = ctx.now.since_start + CURSOR_WAIT;
-        let requests = &mut self.cursor_requests;
-        requests.awaited = requests.awaited.max(index);
-        requests.decided.push_back(DecidedCommand { index, deadline, reply, command, outcome });
+    // A queued command passes here again, so it cannot outlast a promotion (rule F14a), nor the
+    // first local use of its consumer (rule F14b).
+    if let Some(token) = mirror
+        && (log.write_mode(ctx) != WriteMode::Mirror(token) || view.is_local_consumer(id, token))
+    {
+        return Err(Refused::Append(AppendError::NotMirrored));
     }
-
-    /// Checks a command against this node's role and view.
-    fn check_cursor_command(
-        &self,
-        command: &CursorCommand,
-        mirror: Option<u64>,
-        ctx: &Context<'_>,
-    ) -> Result<(), Refused> {
-        let view = &ctx.resources.view;
-        let id = &command.subscription;
-        if !self.replica.serving() {
-            return Err(self.not_serving());
-        }
-        if view.version < command.created {
-            return Err(Refused::NotReady);
-        }
-        // A queued command passes here again, so it cannot outlast a promotion (rule F14a), nor the
-        // first local use of its consumer (rule F14b).
-        if let Some(token) = mirror
-            && (self.write_mode(ctx) != WriteMode::Mirror(token)
-                || view.is_local_consumer(id, token))
-        {
-            return Err(Refused::Append(AppendError::NotMirrored));
-        }
-        let subscription = view.subscriptions.get(id).filter(|it| it.created == command.created);
-        match subscription.map(|it| it.matched.contains(&self.view.topic)) {
-            // The sender's view may be the first to show the group's new topic.
-            Some(false) if view.is_group(id) => Err(Refused::NotReady),
-            None | Some(false) => Err(Refused::NoSubscription(id.clone())),
-            Some(true) if self.view.frozen => Err(Refused::Frozen),
-            Some(true) => Ok(()),
-        }
+    let subscription = view.subscriptions.get(id).filter(|it| it.created == command.created);
+    match subscription.map(|it| it.matched.contains(&log.view.topic)) {
+        // The sender's view may be the first to show the group's new topic.
+        Some(false) if view.is_group(id) => Err(Refused::NotReady),
+        None | Some(false) => Err(Refused::NoSubscription(id.clone())),
+        Some(true) if log.view.frozen => Err(Refused::Frozen),
+        Some(true) => Ok(()),
     }
+}
 
-    /// Applies a command to its cursor, and returns whether it changed anything.
-    fn decide(
-        &mut self,
-        command: &CursorCommand,
-        mirror: Option<u64>,
-        ctx: &mut Context<'_>,
-    ) -> Result<bool, Refused> {
-        let id = &command.subscription;
-        match command.action {
-            CursorAction::Read
-            | CursorAction::Report
-            | CursorAction::ReadOffset
-            | CursorAction::ReadAcks => Ok(false),
-            CursorAction::Acknowledge(ref ranges) => self.acknowledge_ranges(id, ranges, ctx),
-            CursorAction::RecordOffset(stamp, ref commit) => {
-                let stamp = if mirror.is_some() { None } else { Some(stamp) };
-                self.record_offset(command, stamp, commit.clone(), ctx)
-            }
-            CursorAction::Commit { offset, generation, member } => {
-                self.check_committer(id, generation, member).map_err(Refused::Group)?;
-                self.commit_offset(id, offset, ctx)
-            }
-            CursorAction::Reset(target) => {
-                require_space(ctx)?;
-                let at = match target {
-                    CursorTarget::Earliest => Offset(0),
-                    CursorTarget::Latest => self.replica.log_end(),
-                    CursorTarget::Offset(offset) => offset.min(self.replica.log_end()),
-                };
-                self.start_epoch(id, CursorChangeKind::Restart(at), ctx);
-                Ok(true)
-            }
-            CursorAction::Assign { .. } if !ctx.resources.view.is_group(id) => {
-                Err(Refused::Group(GroupError::NotAGroup(id.clone())))
-            }
-            CursorAction::Assign { generation, owner, handoff } => {
-                self.assign(id, generation, owner, handoff, ctx)
-            }
+/// Applies a command to its cursor, and returns whether it changed anything.
+fn decide(
+    command: &CursorCommand,
+    mirror: Option<u64>,
+    log: &mut PartitionLog,
+    deliveries: &mut Deliveries,
+    ctx: &mut Context<'_>,
+) -> Result<bool, Refused> {
+    let id = &command.subscription;
+    match command.action {
+        CursorAction::Read
+        | CursorAction::Report
+        | CursorAction::ReadOffset
+        | CursorAction::ReadAcks => Ok(false),
+        CursorAction::Acknowledge(ref ranges) => {
+            acknowledge_ranges(id, ranges, log, deliveries, ctx)
         }
-    }
-
-    fn assignment(&self, id: &SubscriptionId) -> Assignment {
-        let cursor = self.deliveries.settled_cursor(id);
-        cursor.map(|cursor| cursor.ownership().assignment).unwrap_or_default()
-    }
-
-    fn check_committer(
-        &self,
-        id: &SubscriptionId,
-        generation: Option<Generation>,
-        member: Option<MemberId>,
-    ) -> Result<(), GroupError> {
-        let Assignment { generation: current, owner, .. } = self.assignment(id);
-        if let Some(given) = generation.filter(|given| *given < current) {
-            return Err(GroupError::StaleGeneration { given, current });
+        CursorAction::RecordOffset(stamp, ref commit) => {
+            let stamp = if mirror.is_some() { None } else { Some(stamp) };
+            record_offset(command, stamp, commit.clone(), log, deliveries, ctx)
         }
-        if member.is_some() && member != owner {
-            return Err(GroupError::NotOwner(self.view.number));
+        CursorAction::Commit { offset, generation, member } => {
+            check_committer(id, generation, member, log, deliveries).map_err(Refused::Group)?;
+            commit_offset(id, offset, log, deliveries, ctx)
         }
-        Ok(())
-    }
-
-    fn commit_offset(
-        &mut self,
-        id: &SubscriptionId,
-        offset: Offset,
-        ctx: &mut Context<'_>,
-    ) -> Result<bool, Refused> {
-        let state = &self.replica.state;
-        let end = self.replica.log_end();
-        if offset > end {
-            return Err(Refused::Group(GroupError::OffsetBeyondEnd { offset, end }));
-        }
-        let removed = state.carried.gaps(offset, state.start).at(offset);
-        let offset = removed.map_or(offset, |(_, next_retained)| next_retained);
-        let floor = self.deliveries.settled_cursor(id).map_or(offset, |cursor| cursor.floor());
-        let restarts = offset < floor || offset == floor && self.differs_for_kafka(id, ctx);
-        if offset != floor || restarts || self.deliveries.has_unwritten_acks(id) {
+        CursorAction::Reset(target) => {
             require_space(ctx)?;
+            let at = match target {
+                CursorTarget::Earliest => Offset(0),
+                CursorTarget::Latest => log.replica.log_end(),
+                CursorTarget::Offset(offset) => offset.min(log.replica.log_end()),
+            };
+            start_epoch(id, CursorChangeKind::Restart(at), log, deliveries, ctx);
+            Ok(true)
         }
-        if offset > floor {
-            self.deliveries.acknowledge_below(id, offset, ctx.now.since_start);
-        } else if restarts {
-            self.start_epoch(id, CursorChangeKind::Restart(offset), ctx);
+        CursorAction::Assign { .. } if !ctx.resources.view.is_group(id) => {
+            Err(Refused::Group(GroupError::NotAGroup(id.clone())))
         }
-        Ok(offset != floor || restarts)
+        CursorAction::Assign { generation, owner, handoff } => {
+            assign(id, generation, owner, handoff, log, deliveries, ctx)
+        }
     }
+}
 
-    fn acknowledge_ranges(
-        &mut self,
-        id: &SubscriptionId,
-        ranges: &[(Offset, Offset)],
-        ctx: &mut Context<'_>,
-    ) -> Result<bool, Refused> {
-        let Some(cursor) = self.deliveries.settled_cursor(id) else { return Ok(false) };
-        let mut new: RangeSet = RangeSet::default();
-        for &(first, end) in ranges {
-            new.insert(cursor.first_unacked(first), end.min(self.replica.state.end));
-        }
-        if new.first().is_none() {
-            return Ok(false);
-        }
+fn assignment_of(id: &SubscriptionId, deliveries: &Deliveries) -> Assignment {
+    let cursor = deliveries.settled_cursor(id);
+    cursor.map(|cursor| cursor.ownership().assignment).unwrap_or_default()
+}
+
+fn check_committer(
+    id: &SubscriptionId,
+    generation: Option<Generation>,
+    member: Option<MemberId>,
+    log: &PartitionLog,
+    deliveries: &Deliveries,
+) -> Result<(), GroupError> {
+    let Assignment { generation: current, owner, .. } = assignment_of(id, deliveries);
+    if let Some(given) = generation.filter(|given| *given < current) {
+        return Err(GroupError::StaleGeneration { given, current });
+    }
+    if member.is_some() && member != owner {
+        return Err(GroupError::NotOwner(log.view.number));
+    }
+    Ok(())
+}
+
+fn commit_offset(
+    id: &SubscriptionId,
+    offset: Offset,
+    log: &mut PartitionLog,
+    deliveries: &mut Deliveries,
+    ctx: &mut Context<'_>,
+) -> Result<bool, Refused> {
+    let state = &log.replica.state;
+    let end = log.replica.log_end();
+    if offset > end {
+        return Err(Refused::Group(GroupError::OffsetBeyondEnd { offset, end }));
+    }
+    let removed = state.carried.gaps(offset, state.start).at(offset);
+    let offset = removed.map_or(offset, |(_, next_retained)| next_retained);
+    let floor = deliveries.settled_cursor(id).map_or(offset, |cursor| cursor.floor());
+    let restarts = offset < floor || offset == floor && differs_for_kafka(id, log, ctx);
+    if offset != floor || restarts || deliveries.has_unwritten_acks(id) {
         require_space(ctx)?;
-        self.deliveries.acknowledge_ranges(id, &new, ctx.now.since_start);
-        Ok(true)
     }
+    if offset > floor {
+        deliveries.acknowledge_below(id, offset, ctx.now.since_start);
+    } else if restarts {
+        start_epoch(id, CursorChangeKind::Restart(offset), log, deliveries, ctx);
+    }
+    Ok(offset != floor || restarts)
+}
 
-    fn assign(
-        &mut self,
-        id: &SubscriptionId,
-        generation: Generation,
-        target: Option<MemberId>,
-        handoff: Handoff,
-        ctx: &mut Context<'_>,
-    ) -> Result<bool, Refused> {
-        let current = self.assignment(id);
-        let drains = handoff == Handoff::Drain && self.deliveries.leases_of(id) > 0;
-        let owner = if drains { current.owner } else { target };
-        let assignment = Assignment { generation, owner, target };
-        if generation < current.generation || assignment == current {
-            return Ok(false);
-        }
-        require_space(ctx)?;
-        let change = CursorChangeKind::Assign(assignment);
-        if owner == current.owner {
-            self.deliveries.reassign(id, assignment);
-            self.write_cursor_change(id, change, ctx);
-            return Ok(true);
-        }
-        if matches!(handoff, Handoff::Expire | Handoff::Replace) {
-            let attempts = self.deliveries.expire_all(id, handoff, ctx.input_time());
-            self.write_control_records(attempts, ctx);
-        }
-        self.start_epoch(id, change, ctx);
-        Ok(true)
+fn acknowledge_ranges(
+    id: &SubscriptionId,
+    ranges: &[(Offset, Offset)],
+    log: &PartitionLog,
+    deliveries: &mut Deliveries,
+    ctx: &mut Context<'_>,
+) -> Result<bool, Refused> {
+    let Some(cursor) = deliveries.settled_cursor(id) else { return Ok(false) };
+    let mut new: RangeSet = RangeSet::default();
+    for &(first, end) in ranges {
+        new.insert(cursor.first_unacked(first), end.min(log.replica.state.end));
     }
+    if new.first().is_none() {
+        return Ok(false);
+    }
+    require_space(ctx)?;
+    deliveries.acknowledge_ranges(id, &new, ctx.now.since_start);
+    Ok(true)
+}
 
-    /// Writes the acknowledgements of the current epoch, and then the change that ends it.
-    fn start_epoch(&mut self, id: &SubscriptionId, kind: CursorChangeKind, ctx: &mut Context<'_>) {
-        self.write_acks(ctx);
-        self.write_cursor_change(id, kind, ctx);
-        self.deliveries.suspend(id);
+fn assign(
+    id: &SubscriptionId,
+    generation: Generation,
+    target: Option<MemberId>,
+    handoff: Handoff,
+    log: &mut PartitionLog,
+    deliveries: &mut Deliveries,
+    ctx: &mut Context<'_>,
+) -> Result<bool, Refused> {
+    let current = assignment_of(id, deliveries);
+    let drains = handoff == Handoff::Drain && deliveries.leases_of(id) > 0;
+    let owner = if drains { current.owner } else { target };
+    let assignment = Assignment { generation, owner, target };
+    if generation < current.generation || assignment == current {
+        return Ok(false);
     }
+    require_space(ctx)?;
+    let change = CursorChangeKind::Assign(assignment);
+    if owner == current.owner {
+        deliveries.reassign(id, assignment);
+        write_cursor_change(id, change, log, deliveries, ctx);
+        return Ok(true);
+    }
+    if matches!(handoff, Handoff::Expire | Handoff::Replace) {
+        let attempts = deliveries.expire_all(id, handoff, ctx.input_time());
+        log.write_control_records(attempts, ctx);
+    }
+    start_epoch(id, change, log, deliveries, ctx);
+    Ok(true)
+}
 
-    pub(super) fn write_acks(&mut self, ctx: &mut Context<'_>) {
-        let records = self.deliveries.flush_now();
-        self.write_control_records(records, ctx);
-    }
+/// Writes the acknowledgements of the current epoch, and then the change that ends it.
+fn start_epoch(
+    id: &SubscriptionId,
+    kind: CursorChangeKind,
+    log: &mut PartitionLog,
+    deliveries: &mut Deliveries,
+    ctx: &mut Context<'_>,
+) {
+    write_acks(log, deliveries, ctx);
+    write_cursor_change(id, kind, log, deliveries, ctx);
+    deliveries.suspend(id);
+}
 
-    fn write_cursor_change(
-        &mut self,
-        id: &SubscriptionId,
-        kind: CursorChangeKind,
-        ctx: &mut Context<'_>,
-    ) {
-        let Some(created) = self.deliveries.served(id).map(|served| served.created) else { return };
-        let change = CursorChange { subscription: id.clone(), created, kind };
-        self.write_control_records(vec![ControlRecord::CursorChanged(Box::new(change))], ctx);
-    }
+pub(super) fn write_acks(
+    log: &mut PartitionLog,
+    deliveries: &mut Deliveries,
+    ctx: &mut Context<'_>,
+) {
+    let records = deliveries.flush_now();
+    log.write_control_records(records, ctx);
+}
+
+fn write_cursor_change(
+    id: &SubscriptionId,
+    kind: CursorChangeKind,
+    log: &mut PartitionLog,
+    deliveries: &Deliveries,
+    ctx: &mut Context<'_>,
+) {
+    let Some(created) = deliveries.served(id).map(|served| served.created) else { return };
+    let change = CursorChange { subscription: id.clone(), created, kind };
+    log.write_control_records(vec![ControlRecord::CursorChanged(Box::new(change))], ctx);
 }
 
 fn require_space(ctx: &Context<'_>) -> Result<(), Refused> {

@@ -48,14 +48,16 @@ impl Partition {
         command: CutCommand,
         ctx: &mut Context<'_>,
     ) {
-        if !self.replica.serving() {
-            return ctx.refuse(reply, self.not_serving());
+        if !self.log.replica.serving() {
+            return ctx.refuse(reply, self.log.not_serving());
         }
         let result = match command {
             CutCommand::Hold { cut, lapses } => self.hold(cut, lapses, ctx).map(CutResponse::Held),
             CutCommand::Release { cut, point } => return self.release(reply, cut, point, ctx),
             CutCommand::ReadState { cut, at } => self.read_state(cut, at),
-            CutCommand::ReadEntries { partition, .. } if partition != self.view.id => Err(broken()),
+            CutCommand::ReadEntries { partition, .. } if partition != self.log.view.id => {
+                Err(broken())
+            }
             CutCommand::ReadEntries { from, until, .. } => {
                 return self.read_entries(reply, from..=until, ctx);
             }
@@ -75,10 +77,10 @@ impl Partition {
     /// Keeps the checkpoint at the cut. Call it before each entry is applied.
     pub(super) fn keep_state_at_cut(&mut self) {
         if let Some(held) = &mut self.cut
-            && held.point.index == self.replica.commit()
+            && held.point.index == self.log.replica.commit()
             && held.state.is_none()
         {
-            held.state = Some(self.replica.state.checkpoint(self.view.id).bytes);
+            held.state = Some(self.log.replica.state.checkpoint(self.log.view.id).bytes);
         }
     }
 
@@ -89,19 +91,19 @@ impl Partition {
         held.wakeup = now + CHECK_INTERVAL;
         let running = Operation::running(&ctx.resources.view);
         let is_needed = running.is_some_and(|it| it.number == held.id.operation);
-        if self.replica.commit_limit.is_some() || !is_needed {
+        if self.log.replica.commit_limit.is_some() || !is_needed {
             self.end_cut(ctx);
         } else if !ctx.may_write() {
             // A full disk needs its space more than the backup does (rule X2).
-            self.replica.pin_for_backup(None);
+            self.log.replica.pin_for_backup(None);
         }
     }
 
     /// Forgets the cut, without waking the commits that waited for it.
     pub(super) fn drop_cut(&mut self) {
         self.cut = None;
-        self.replica.commit_limit = None;
-        self.replica.pin_for_backup(None);
+        self.log.replica.commit_limit = None;
+        self.log.replica.pin_for_backup(None);
     }
 
     pub(super) fn on_cut_entries_read(
@@ -119,7 +121,7 @@ impl Partition {
             }
             other => {
                 // An entry that was removed on purpose is not damage, and needs no repair.
-                let Some(missing) = self.replica.missing(from) else {
+                let Some(missing) = self.log.replica.missing(from) else {
                     return ctx.respond(reply, to_response(CutResponse::Entries(Vec::new())));
                 };
                 let failure = other.err().unwrap_or(missing);
@@ -146,16 +148,19 @@ impl Partition {
         // Acknowledgements that are still in memory must be appended to be part of the cut.
         if ctx.may_record() {
             let progress = self.deliveries.flush_now();
-            self.write_control_records(progress, ctx);
+            self.log.write_control_records(progress, ctx);
         }
-        let epoch = self.replica.epoch();
-        let index = self.replica.last();
-        let point = CutPoint { partition: self.view.id, epoch, index };
+        let epoch = self.log.replica.epoch();
+        let index = self.log.replica.last();
+        let point = CutPoint { partition: self.log.view.id, epoch, index };
         let wakeup = ctx.now.since_start + lapses;
         self.cut = Some(Box::new(HeldCut { id, point, wakeup, state: None }));
-        self.replica.commit_limit = if is_planted("hold-commits-on") { None } else { Some(index) };
-        self.replica.pin_for_backup(Some(self.replica.first().min(self.replica.begins())));
-        rare_branch("cut-held", Some(self.view.id));
+        self.log.replica.commit_limit =
+            if is_planted("hold-commits-on") { None } else { Some(index) };
+        self.log
+            .replica
+            .pin_for_backup(Some(self.log.replica.first().min(self.log.replica.begins())));
+        rare_branch("cut-held", Some(self.log.view.id));
         Ok(point)
     }
 
@@ -165,9 +170,9 @@ impl Partition {
             return ctx.refuse(reply, broken());
         };
         held.wakeup = ctx.now.since_start + CHECK_INTERVAL;
-        self.replica.commit_limit = None;
+        self.log.replica.commit_limit = None;
         // A deposed leader's hold has stopped no commit.
-        self.respond_fenced(reply, to_response(CutResponse::Done), ctx);
+        self.fenced.respond(reply, to_response(CutResponse::Done), &self.log, ctx);
         self.on_replication_timer(ctx);
     }
 
@@ -180,7 +185,7 @@ impl Partition {
         self.keep_state_at_cut();
         let held = self.cut.as_mut().filter(|held| held.id == id).ok_or_else(broken)?;
         if is_planted("state-taken-late") && at == 0 {
-            held.state = Some(self.replica.state.checkpoint(self.view.id).bytes);
+            held.state = Some(self.log.replica.state.checkpoint(self.log.view.id).bytes);
         }
         let state = held.state.as_ref().ok_or(Refused::NotReady)?;
         let start = usize::try_from(at).unwrap_or(usize::MAX).min(state.len());
@@ -195,9 +200,9 @@ impl Partition {
         wanted: RangeInclusive<EntryIndex>,
         ctx: &mut Context<'_>,
     ) {
-        let partition = self.view.id;
+        let partition = self.log.view.id;
         let from = *wanted.start();
-        if *wanted.end() > self.replica.commit() {
+        if *wanted.end() > self.log.replica.commit() {
             return ctx.refuse(reply, Refused::NotReady);
         }
         match ctx.register_read(partition, ReadPurpose::Backup(reply, wanted)) {

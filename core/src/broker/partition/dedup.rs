@@ -12,11 +12,11 @@ const EVICTED_AGE_MIN: u64 = 15_000;
 impl Partition {
     /// Appends an id list if one is due. `is_round` lowers the threshold.
     pub(in crate::broker) fn list_ids(&mut self, is_round: bool, ctx: &mut Context<'_>) {
-        let dedup = &self.replica.state.dedup;
+        let dedup = &self.log.replica.state.dedup;
         if dedup.is_list_due(is_round)
             && self.may_write_dedup_record(ctx)
             && ctx.may_write()
-            && let Some(list) = dedup.list(self.replica.commit())
+            && let Some(list) = dedup.list(self.log.replica.commit())
         {
             self.write_dedup_record(DedupRecord::Listed(list), ctx);
         }
@@ -28,7 +28,7 @@ impl Partition {
         kept: usize,
         ctx: &mut Context<'_>,
     ) -> Option<Eviction> {
-        let state = &self.replica.state;
+        let state = &self.log.replica.state;
         let idle = ctx.cluster_time.0.saturating_sub(state.time.0);
         let eviction = state.dedup.eviction(kept, EVICTED_AGE_MIN, idle)?;
         if !self.may_write_dedup_record(ctx) {
@@ -41,15 +41,15 @@ impl Partition {
     /// Only one such record may be uncommitted at a time. Records are planned from the committed
     /// window, so a second one would repeat the first.
     fn may_write_dedup_record(&self, ctx: &Context<'_>) -> bool {
-        self.replica.serving()
-            && self.dedup_record <= self.replica.commit()
+        self.log.replica.serving()
+            && self.dedup_record <= self.log.replica.commit()
             && ctx.resources.view.level >= PACKS_LEVEL
             && ctx.may_record()
-            && !self.view.frozen
+            && !self.log.view.frozen
     }
 
     fn write_dedup_record(&mut self, record: DedupRecord, ctx: &mut Context<'_>) {
-        self.dedup_record = self.replica.last().next();
-        self.write_control_records(vec![ControlRecord::Dedup(record.into())], ctx);
+        self.dedup_record = self.log.replica.last().next();
+        self.log.write_control_records(vec![ControlRecord::Dedup(record.into())], ctx);
     }
 }

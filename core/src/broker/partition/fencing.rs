@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::Partition;
+use super::partition_log::PartitionLog;
 use crate::broker::context::Context;
 use crate::broker::log::ControlRecord;
 use crate::broker::request::{ReplyTo, Response};
@@ -36,7 +37,7 @@ struct FencedResponse {
 }
 
 impl FencedResponses {
-    /// The next time to run `on_fence_timer`: immediately if the oldest response needs an entry
+    /// The next time to run `on_timer`: immediately if the oldest response needs an entry
     /// beyond `last`, the end of the log, and otherwise at that response's timeout.
     pub(super) fn wakeup(&self, last: EntryIndex) -> Option<Time> {
         let first = self.0.front()?;
@@ -47,27 +48,21 @@ impl FencedResponses {
     pub(super) fn abandon(&mut self, ctx: &mut Context<'_>) {
         self.0.drain(..).for_each(|fenced| ctx.refuse(fenced.reply, Refused::NotReady));
     }
-}
-
-impl Partition {
-    /// The leader epoch in which this partition's task runs on this node, if it does (rule J1).
-    pub(in crate::broker) fn task_epoch(&self) -> Option<Epoch> {
-        (self.view.topic.is_internal() && self.replica.serving()).then(|| self.replica.epoch())
-    }
 
     /// Sends a response once this node is confirmed to be the leader.
-    pub(in crate::broker) fn respond_fenced(
+    pub(super) fn respond(
         &mut self,
         reply: ReplyTo,
         response: Response,
+        log: &PartitionLog,
         ctx: &mut Context<'_>,
     ) {
-        if self.view.replicas.len() <= 1 {
+        if log.view.replicas.len() <= 1 {
             // No other node can have taken over.
             ctx.respond(reply, response);
-        } else if self.view.frozen {
+        } else if log.view.frozen {
             ctx.refuse(reply, Refused::Frozen);
-        } else if Limit::FencedResponses.is_reached(self.fenced.0.len(), FENCED_MAX) {
+        } else if Limit::FencedResponses.is_reached(self.0.len(), FENCED_MAX) {
             ctx.refuse(
                 reply,
                 Refused::Overloaded(
@@ -78,31 +73,50 @@ impl Partition {
         } else {
             // The commit of an existing entry would prove nothing: the followers may have
             // acknowledged it before another leader took over.
-            let index = self.replica.last().next();
+            let index = log.replica.last().next();
             let since = ctx.now.since_start;
-            self.fenced.0.push_back(FencedResponse { index, since, reply, response });
+            self.0.push_back(FencedResponse { index, since, reply, response });
         }
     }
 
     /// Sends the waiting responses for which a commit has confirmed this node's leadership.
-    pub(super) fn release_fenced(&mut self, ctx: &mut Context<'_>) {
-        let commit = self.replica.commit();
-        while let Some(fenced) = self.fenced.0.pop_front_if(|fenced| fenced.index <= commit) {
+    pub(super) fn release(&mut self, log: &PartitionLog, ctx: &mut Context<'_>) {
+        let commit = log.replica.commit();
+        while let Some(fenced) = self.0.pop_front_if(|fenced| fenced.index <= commit) {
             ctx.respond(fenced.reply, fenced.response);
         }
     }
 
     /// Rejects requests that timed out. Appends a no-op entry to confirm leadership, if none has
     /// been appended since the oldest remaining request arrived.
-    pub(super) fn on_fence_timer(&mut self, ctx: &mut Context<'_>) {
+    pub(super) fn on_timer(&mut self, log: &mut PartitionLog, ctx: &mut Context<'_>) {
         let now = ctx.now.since_start;
-        while let Some(fenced) = self.fenced.0.pop_front_if(|one| one.since + FENCE_WAIT <= now) {
+        while let Some(fenced) = self.0.pop_front_if(|one| one.since + FENCE_WAIT <= now) {
             ctx.refuse(fenced.reply, Refused::NotReady);
         }
-        if !self.replica.leading() {
-            self.fenced.abandon(ctx);
-        } else if self.fenced.0.front().is_some_and(|first| first.index > self.replica.last()) {
-            self.write_control_records(vec![ControlRecord::NO_OP], ctx);
+        if !log.replica.leading() {
+            self.abandon(ctx);
+        } else if self.0.front().is_some_and(|first| first.index > log.replica.last()) {
+            log.write_control_records(vec![ControlRecord::NO_OP], ctx);
         }
+    }
+}
+
+impl Partition {
+    /// Sends a task's response once this node is confirmed to be the leader.
+    pub(in crate::broker) fn respond_fenced(
+        &mut self,
+        reply: ReplyTo,
+        response: Response,
+        ctx: &mut Context<'_>,
+    ) {
+        self.fenced.respond(reply, response, &self.log, ctx);
+    }
+}
+
+impl PartitionLog {
+    /// The leader epoch in which this partition's task runs on this node, if it does (rule J1).
+    pub(in crate::broker) fn task_epoch(&self) -> Option<Epoch> {
+        (self.view.topic.is_internal() && self.replica.serving()).then(|| self.replica.epoch())
     }
 }

@@ -14,6 +14,7 @@
 use std::time::Duration;
 
 use super::Partition;
+use super::partition_log::PartitionLog;
 use crate::broker::context::{Context, Fetch};
 use crate::broker::delivery::DELIVERY_BYTES_MAX;
 use crate::broker::expansions::KeptPacks;
@@ -24,11 +25,6 @@ use crate::error::Refused;
 use crate::ids::Offset;
 
 impl Partition {
-    /// Whether this replica serves reads: as the leader, or with `accepts_follower` as a follower.
-    pub(super) fn serves_reads(&self, accepts_follower: bool) -> bool {
-        self.replica.serving() || accepts_follower && self.is_readable_follower()
-    }
-
     /// Fetches from an offset, as the leader or as an in-sync follower.
     pub(in crate::broker) fn fetch_at_replica(
         &mut self,
@@ -38,7 +34,7 @@ impl Partition {
         wait: Duration,
         ctx: &mut Context<'_>,
     ) {
-        if !self.serves_reads(true) {
+        if !self.log.serves_reads(true) {
             return ctx.refuse(reply, Refused::NotReady);
         }
         let fetch = Fetch {
@@ -64,12 +60,19 @@ impl Partition {
         if self.fetches.is_empty() {
             return;
         }
-        if self.is_readable_follower() {
+        if self.log.is_readable_follower() {
             return self.resume_fetches(ctx);
         }
         for fetch in std::mem::take(&mut self.fetches).into_values() {
             ctx.refuse(fetch.reply, Refused::NotReady);
         }
+    }
+}
+
+impl PartitionLog {
+    /// Whether this replica serves reads: as the leader, or with `accepts_follower` as a follower.
+    pub(super) fn serves_reads(&self, accepts_follower: bool) -> bool {
+        self.replica.serving() || accepts_follower && self.is_readable_follower()
     }
 
     fn is_readable_follower(&self) -> bool {

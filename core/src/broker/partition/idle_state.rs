@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use super::Partition;
 use super::archive::minus;
+use super::partition_log::PartitionLog;
 use crate::broker::context::Context;
 use crate::broker::log::ControlRecord;
 use crate::ids::{EntryIndex, Offset};
@@ -33,76 +33,76 @@ pub(super) struct IdleState {
     trimmed_at: EntryIndex,
 }
 
-impl Partition {
+impl IdleState {
     /// Returns the time for the next call of `remove_idle_state`.
-    pub(super) fn plan_idle_state(&mut self, ctx: &Context<'_>) -> Option<Time> {
-        if !self.may_remove_idle_state(ctx) {
+    pub(super) fn plan(&mut self, log: &PartitionLog, ctx: &Context<'_>) -> Option<Time> {
+        if !may_remove_idle_state(log, ctx) {
             return None;
         }
         let now = ctx.now.since_start;
-        let state = &self.replica.state;
+        let state = &log.replica.state;
         // The first Kafka producer starts the index of create times.
         if state.create_times.is_some() && !state.writers.is_empty() {
-            if !self.idle_state.has_checked_log {
-                self.idle_state.has_checked_log = true;
+            if !self.has_checked_log {
+                self.has_checked_log = true;
                 // Otherwise no producer would expire while leaders change daily.
-                let below = self.overdue_producers_below(ctx);
-                self.idle_state.producers_expire = below.map(|below| (now + RETRY_GRACE, below));
+                let below = overdue_producers_below(log, ctx);
+                self.producers_expire = below.map(|below| (now + RETRY_GRACE, below));
             }
-            self.idle_state.producers_expire.get_or_insert((now + PRODUCER_EXPIRY, state.end));
+            self.producers_expire.get_or_insert((now + PRODUCER_EXPIRY, state.end));
         }
-        if self.is_empty_log_too_long(ctx) {
+        if self.is_empty_log_too_long(log, ctx) {
             return Some(now);
         }
-        self.idle_state.producers_expire.map(|(at, _)| at)
+        self.producers_expire.map(|(at, _)| at)
     }
 
-    pub(super) fn remove_idle_state(&mut self, ctx: &mut Context<'_>) {
-        if !self.may_remove_idle_state(ctx) {
+    pub(super) fn remove_idle_state(&mut self, log: &mut PartitionLog, ctx: &mut Context<'_>) {
+        if !may_remove_idle_state(log, ctx) {
             return;
         }
         let now = ctx.now.since_start;
-        if let Some((_, below)) = self.idle_state.producers_expire.take_if(|(at, _)| *at <= now)
-            && !self.replica.state.idle_producers(below).is_empty()
+        if let Some((_, below)) = self.producers_expire.take_if(|(at, _)| *at <= now)
+            && !log.replica.state.idle_producers(below).is_empty()
             && !is_planted("idle-producers-stay")
         {
-            self.write_control_records(vec![ControlRecord::ExpireProducers { below }], ctx);
+            log.write_control_records(vec![ControlRecord::ExpireProducers { below }], ctx);
         }
-        if self.is_empty_log_too_long(ctx) {
-            self.write_control_records(vec![ControlRecord::TrimEmpty], ctx);
-            self.idle_state.trimmed_at = self.replica.last();
+        if self.is_empty_log_too_long(log, ctx) {
+            log.write_control_records(vec![ControlRecord::TrimEmpty], ctx);
+            self.trimmed_at = log.replica.last();
         }
-    }
-
-    /// The offset below which all messages are older than `PRODUCER_EXPIRY`, if that makes some
-    /// producer idle.
-    fn overdue_producers_below(&self, ctx: &Context<'_>) -> Option<Offset> {
-        let state = &self.replica.state;
-        let cutoff = minus(ctx.cluster_time, PRODUCER_EXPIRY);
-        let below = if state.time_index.newest().is_some_and(|newest| newest < cutoff) {
-            state.end
-        } else {
-            state.time_index.keep_from(Some(cutoff), None, state.end)?
-        };
-        (!state.idle_producers(below).is_empty()).then_some(below)
-    }
-
-    fn may_remove_idle_state(&self, ctx: &Context<'_>) -> bool {
-        ctx.resources.view.level >= AGEING_LEVEL && !self.view.frozen && ctx.may_write()
     }
 
     /// Whether the log has no message, and enough control records to be worth a checkpoint.
-    fn is_empty_log_too_long(&self, ctx: &Context<'_>) -> bool {
-        let state = &self.replica.state;
-        if state.start < self.replica.log_end()
-            || state.applied < self.idle_state.trimmed_at
-            || self.replica.begins_at_or_after(minus(ctx.cluster_time, EMPTY_LOG_AGE))
+    fn is_empty_log_too_long(&self, log: &PartitionLog, ctx: &Context<'_>) -> bool {
+        let state = &log.replica.state;
+        if state.start < log.replica.log_end()
+            || state.applied < self.trimmed_at
+            || log.replica.begins_at_or_after(minus(ctx.cluster_time, EMPTY_LOG_AGE))
             || is_planted("empty-log-never-trimmed")
         {
             return false;
         }
         // A trim leaves the newest block.
         let removable = state.time_index.bytes() - state.time_index.bytes_from(state.applied);
-        removable >= EMPTY_LOG_BYTES.max(self.replica.state_bytes()) as u64
+        removable >= EMPTY_LOG_BYTES.max(log.replica.state_bytes()) as u64
     }
+}
+
+/// The offset below which all messages are older than `PRODUCER_EXPIRY`, if that makes some
+/// producer idle.
+fn overdue_producers_below(log: &PartitionLog, ctx: &Context<'_>) -> Option<Offset> {
+    let state = &log.replica.state;
+    let cutoff = minus(ctx.cluster_time, PRODUCER_EXPIRY);
+    let below = if state.time_index.newest().is_some_and(|newest| newest < cutoff) {
+        state.end
+    } else {
+        state.time_index.keep_from(Some(cutoff), None, state.end)?
+    };
+    (!state.idle_producers(below).is_empty()).then_some(below)
+}
+
+fn may_remove_idle_state(log: &PartitionLog, ctx: &Context<'_>) -> bool {
+    ctx.resources.view.level >= AGEING_LEVEL && !log.view.frozen && ctx.may_write()
 }

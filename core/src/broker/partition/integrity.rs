@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::Partition;
+use super::partition_log::PartitionLog;
 use crate::broker::context::Context;
 use crate::broker::integrity::{LostEntries, ReplicaDamage};
 use crate::broker::log::Gap;
@@ -23,20 +24,39 @@ impl Partition {
         if is_planted("damage-kept-to-itself") {
             return Refused::Damaged(failure);
         }
-        self.replica.report_hole(failure.clone());
-        let (me, _) = self.replication.me();
-        if !self.replication.leads() && self.view.led_by().is_some_and(|leader| leader != me) {
+        self.log.replica.report_hole(failure.clone());
+        let (me, _) = self.log.replication.me();
+        if !self.log.replication.leads()
+            && self.log.view.led_by().is_some_and(|leader| leader != me)
+        {
             return Refused::NotReady;
         }
-        match &self.replica.damaged {
-            _ if failure.index > EntryIndex(0) => self.damage_error(failure),
+        match &self.log.replica.damaged {
+            _ if failure.index > EntryIndex(0) => self.log.damage_error(failure),
             // The failure names no entry, so it may be transient. But a log that corruption cut
             // short may reference objects that have since been deleted.
-            Some(own) => self.damage_error(own.clone()),
+            Some(own) => self.log.damage_error(own.clone()),
             None => Refused::Unread(failure.reason),
         }
     }
 
+    /// The end of the log, once the delivery state is committed. The only replica also writes a
+    /// checkpoint, so that the next start depends on no entry of which there is no other copy.
+    pub(crate) fn log_end_at_shutdown(&mut self, ctx: &mut Context<'_>) -> Option<LogEnd> {
+        if !self.is_drained() {
+            return None;
+        }
+        if self.log.view.replicas.len() == 1 && ctx.may_write() {
+            self.log.replica.checkpoint_past(self.log.replica.commit());
+            if self.log.replica.is_checkpoint_due() {
+                self.log.write_checkpoint(ctx);
+            }
+        }
+        Some(self.log.replication.log_end(&self.log.replica))
+    }
+}
+
+impl PartitionLog {
     /// The error for a damaged entry. It is retryable while another replica may supply the entry.
     pub(super) fn damage_error(&self, failure: ReadFailure) -> Refused {
         let holes = &self.replica.holes;
@@ -70,21 +90,6 @@ impl Partition {
         let is_unverified = !is_planted("erased-before-verified")
             && self.replication.needs_surplus(&self.view, view, &mut self.replica);
         Some(if is_unverified { LogEnd { epoch: Epoch(0), ..end } } else { end })
-    }
-
-    /// The end of the log, once the delivery state is committed. The only replica also writes a
-    /// checkpoint, so that the next start depends on no entry of which there is no other copy.
-    pub(crate) fn log_end_at_shutdown(&mut self, ctx: &mut Context<'_>) -> Option<LogEnd> {
-        if !self.is_drained() {
-            return None;
-        }
-        if self.view.replicas.len() == 1 && ctx.may_write() {
-            self.replica.checkpoint_past(self.replica.commit());
-            if self.replica.is_checkpoint_due() {
-                self.write_checkpoint(ctx);
-            }
-        }
-        Some(self.replication.log_end(&self.replica))
     }
 
     /// The time up to which entries are evicted early, because only the object store has an intact

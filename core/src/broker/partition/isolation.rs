@@ -1,6 +1,7 @@
 //! Reads with an isolation level, and the bounds of the log that they see (rule Y5).
 
 use super::Partition;
+use super::partition_log::PartitionLog;
 use crate::broker::context::{Context, Fetch, ReadPurpose};
 use crate::broker::delivery::DELIVERY_BYTES_MAX;
 use crate::broker::expansions::KeptPacks;
@@ -15,11 +16,6 @@ const READ_MESSAGES_MAX: usize = 10_000;
 const PACKED_MESSAGES_MAX: usize = 1_000_000;
 
 impl Partition {
-    /// The bounds of the log, if this replica serves reads.
-    pub(in crate::broker) fn bounds(&self, accepts_follower: bool) -> Option<LogBounds> {
-        self.serves_reads(accepts_follower).then(|| self.log_bounds())
-    }
-
     /// Reads messages without waiting.
     pub(in crate::broker) fn read_log(
         &mut self,
@@ -29,8 +25,8 @@ impl Partition {
         accepts_follower: bool,
         ctx: &mut Context<'_>,
     ) {
-        if !self.serves_reads(accepts_follower) {
-            return ctx.refuse(reply, self.not_serving());
+        if !self.log.serves_reads(accepts_follower) {
+            return ctx.refuse(reply, self.log.not_serving());
         }
         let LogRead { from, created_since, isolation, bytes_max } = read;
         let count_max = Limit::LogReadMessages.get(if keeps_packs {
@@ -55,8 +51,8 @@ impl Partition {
             is_kafka: true,
         };
         let Some(at) = created_since else { return self.fetch_now(fetch(from), ctx) };
-        let state = &self.replica.state;
-        let index = self.replica.state.create_times.as_ref();
+        let state = &self.log.replica.state;
+        let index = self.log.replica.state.create_times.as_ref();
         match index.filter(|index| !index.is_before_origin(from.max(state.start), at)) {
             Some(index) => {
                 let from = index.first_candidate(from, at).unwrap_or(state.end);
@@ -68,6 +64,13 @@ impl Partition {
             }
             None => self.fetch_now(fetch(from), ctx),
         }
+    }
+}
+
+impl PartitionLog {
+    /// The bounds of the log, if this replica serves reads.
+    pub(in crate::broker) fn bounds(&self, accepts_follower: bool) -> Option<LogBounds> {
+        self.serves_reads(accepts_follower).then(|| self.log_bounds())
     }
 
     pub(super) fn log_bounds(&self) -> LogBounds {

@@ -19,6 +19,7 @@
 use bytes::Bytes;
 
 use super::Partition;
+use super::partition_log::PartitionLog;
 use crate::broker::command::{CommandResponse, LoadProgress, LoadStep};
 use crate::broker::context::Context;
 use crate::broker::request::{ReplyTo, Response};
@@ -35,7 +36,9 @@ impl Partition {
         step: LoadStep,
         ctx: &mut Context<'_>,
     ) {
-        if self.view.origin != Some(origin) || self.view.led_by() != Some(self.replication.me().0) {
+        if self.log.view.origin != Some(origin)
+            || self.log.view.led_by() != Some(self.log.replication.me().0)
+        {
             return ctx.refuse(reply, Refused::NotReady);
         }
         match self.load(step, ctx) {
@@ -47,6 +50,52 @@ impl Partition {
         }
     }
 
+    fn load_progress(&self) -> LoadProgress {
+        let next = self.log.replica.last_backfilled().map(EntryIndex::next);
+        match self.log.replica.lacks() {
+            _ if self.log.replica.serving() => LoadProgress::Done,
+            _ if !self.log.is_loading() => LoadProgress::Writing,
+            _ if self.log.replica.last() == EntryIndex(0) => {
+                LoadProgress::NeedsState(self.loaded_state.len() as u64)
+            }
+            Some(first) if next == Some(first) => LoadProgress::NeedsEntries(first),
+            Some(_) | None => LoadProgress::Writing,
+        }
+    }
+
+    fn load(&mut self, step: LoadStep, ctx: &mut Context<'_>) -> Result<(), Refused> {
+        if let Some(failure) = self.log.replica.damaged() {
+            return Err(Refused::Damaged(failure.clone()));
+        }
+        if step != LoadStep::Status && !ctx.may_write() {
+            return Err(Refused::DiskFull);
+        }
+        let mut result = Ok(());
+        match (step, self.load_progress()) {
+            (LoadStep::State { size, at, piece }, LoadProgress::NeedsState(have))
+                if at == have && size <= STATE_BYTES_MAX as u64 =>
+            {
+                self.loaded_state.extend_from_slice(&piece);
+                if self.loaded_state.len() as u64 >= size {
+                    let bytes = Bytes::from(std::mem::take(&mut self.loaded_state));
+                    self.replicate(ctx, |it, ctx| result = it.load_state(bytes, ctx));
+                    self.on_metadata(self.log.view.clone(), self.log.replication.me(), ctx);
+                }
+            }
+            (LoadStep::Entries(entries), LoadProgress::NeedsEntries(_)) => {
+                self.replicate(ctx, |it, ctx| result = it.load_entries(entries, ctx));
+            }
+            (LoadStep::Status | LoadStep::State { .. } | LoadStep::Entries(_), _) => {}
+        }
+        let partition = self.log.view.id;
+        let index = self.log.replica.lacks().unwrap_or_default();
+        result.map_err(|error| {
+            Refused::Damaged(ReadFailure { partition, index, reason: error.to_string() })
+        })
+    }
+}
+
+impl PartitionLog {
     /// The origin in the metadata that this replica was opened with.
     pub(in crate::broker) fn origin(&self) -> Option<Origin> {
         self.view.origin
@@ -66,49 +115,5 @@ impl Partition {
     fn awaits_backup(&self) -> bool {
         let origin = self.view.origin.filter(Origin::is_in_backup);
         origin.is_some_and(|origin| self.replica.last_epoch() <= origin.epoch)
-    }
-
-    fn load_progress(&self) -> LoadProgress {
-        let next = self.replica.last_backfilled().map(EntryIndex::next);
-        match self.replica.lacks() {
-            _ if self.replica.serving() => LoadProgress::Done,
-            _ if !self.is_loading() => LoadProgress::Writing,
-            _ if self.replica.last() == EntryIndex(0) => {
-                LoadProgress::NeedsState(self.loaded_state.len() as u64)
-            }
-            Some(first) if next == Some(first) => LoadProgress::NeedsEntries(first),
-            Some(_) | None => LoadProgress::Writing,
-        }
-    }
-
-    fn load(&mut self, step: LoadStep, ctx: &mut Context<'_>) -> Result<(), Refused> {
-        if let Some(failure) = self.replica.damaged() {
-            return Err(Refused::Damaged(failure.clone()));
-        }
-        if step != LoadStep::Status && !ctx.may_write() {
-            return Err(Refused::DiskFull);
-        }
-        let mut result = Ok(());
-        match (step, self.load_progress()) {
-            (LoadStep::State { size, at, piece }, LoadProgress::NeedsState(have))
-                if at == have && size <= STATE_BYTES_MAX as u64 =>
-            {
-                self.loaded_state.extend_from_slice(&piece);
-                if self.loaded_state.len() as u64 >= size {
-                    let bytes = Bytes::from(std::mem::take(&mut self.loaded_state));
-                    self.replicate(ctx, |it, ctx| result = it.load_state(bytes, ctx));
-                    self.on_metadata(self.view.clone(), self.replication.me(), ctx);
-                }
-            }
-            (LoadStep::Entries(entries), LoadProgress::NeedsEntries(_)) => {
-                self.replicate(ctx, |it, ctx| result = it.load_entries(entries, ctx));
-            }
-            (LoadStep::Status | LoadStep::State { .. } | LoadStep::Entries(_), _) => {}
-        }
-        let partition = self.view.id;
-        let index = self.replica.lacks().unwrap_or_default();
-        result.map_err(|error| {
-            Refused::Damaged(ReadFailure { partition, index, reason: error.to_string() })
-        })
     }
 }

@@ -20,8 +20,9 @@
 
 use std::time::Duration;
 
-use super::Partition;
-use super::access::plus;
+use super::access::{AccessHistory, plus};
+use super::archive_compaction::archive_age_max;
+use super::partition_log::PartitionLog;
 use crate::broker::context::Context;
 use crate::broker::options::ArchiveOptions;
 use crate::cluster::topic::Tier;
@@ -35,7 +36,89 @@ const FOREVER: Duration = Duration::from_secs(1_000 * 365 * 86_400);
 /// A tiny segment stays longer by this fraction of the local retention.
 const EVICTION_DELAY_DIVISOR: u32 = 4;
 
-impl Partition {
+impl AccessHistory {
+    /// The current local retention.
+    pub(super) fn local_retention(
+        &self,
+        options: ArchiveOptions,
+        log: &PartitionLog,
+        ctx: &Context<'_>,
+    ) -> Duration {
+        if is_tiered_by_access(log, ctx) {
+            return self.retention(options.keep, ctx.cluster_time);
+        }
+        let kept = match log.view.config.pinned {
+            _ if log.needs_space(ctx) => Duration::ZERO,
+            Some(Tier::Cloud) => Duration::ZERO,
+            Some(Tier::Memory | Tier::Disk) => FOREVER,
+            None => options.keep,
+        };
+        archive_age_max(log, ctx).map_or(kept, |max| max.min(kept))
+    }
+
+    /// The time at which a segment that ends at `to` is due for eviction.
+    pub(super) fn eviction_due_at(
+        &self,
+        to: WallTime,
+        options: ArchiveOptions,
+        log: &PartitionLog,
+        ctx: &Context<'_>,
+    ) -> WallTime {
+        let due = match is_tiered_by_access(log, ctx) {
+            _ if log.damaged_until() >= Some(to) => return to,
+            true => self.eviction_time(options.keep, to),
+            false => plus(to, self.local_retention(options, log, ctx)),
+        };
+        plus(due, self.eviction_delay(options, log, ctx))
+    }
+
+    /// Whether the oldest local segment waits to be evicted together with later ones.
+    pub(super) fn is_eviction_delayed(
+        &self,
+        options: ArchiveOptions,
+        log: &PartitionLog,
+        ctx: &Context<'_>,
+    ) -> bool {
+        let Some(to) = log.replica.state.archive.oldest_local() else { return false };
+        !self.eviction_delay(options, log, ctx).is_zero()
+            && ctx.cluster_time < self.eviction_due_at(to, options, log, ctx)
+    }
+
+    /// The extra time on disk for a segment that is smaller than the checkpoint which its eviction
+    /// writes (rule P6).
+    fn eviction_delay(
+        &self,
+        options: ArchiveOptions,
+        log: &PartitionLog,
+        ctx: &Context<'_>,
+    ) -> Duration {
+        let state = &log.replica.state;
+        let oldest = state.archive.local_segments().next();
+        let is_tiny = oldest.is_some_and(|segment| segment.log_bytes < state.trim_cost());
+        // Only evicted segments are compacted, so a delay would keep deleted values readable.
+        if !is_tiny || log.view.config.compaction || log.damaged_until().is_some() {
+            return Duration::ZERO;
+        }
+        self.local_retention(options, log, ctx).min(options.keep) / EVICTION_DELAY_DIVISOR
+    }
+
+    /// Counts the eviction of the oldest local segments, if reads changed its time.
+    pub(super) fn count_eviction(&self, log: &PartitionLog, ctx: &mut Context<'_>) {
+        let Some(options) = ctx.resources.options.archive else { return };
+        if !is_tiered_by_access(log, ctx) {
+            return;
+        }
+        let Some(to) = log.replica.state.archive.oldest_local() else { return };
+        let counters = &mut ctx.resources.adaptive_counters;
+        if ctx.cluster_time < plus(to, options.keep) {
+            counters.early_evictions += 1;
+        } else if self.has_kept(options.keep, to) {
+            counters.late_evictions += 1;
+        }
+    }
+}
+
+impl PartitionLog {
     /// Whether the disk of any replica is full. The leader learns of full followers from the
     /// metadata, and must act for them: they free space only when all replicas evict.
     pub(super) fn needs_space(&self, ctx: &Context<'_>) -> bool {
@@ -43,76 +126,12 @@ impl Partition {
         ctx.resources.disk == DiskSpace::Full
             || !is_planted("full-followers-forgotten") && self.view.replicas.iter().any(is_full)
     }
+}
 
-    /// Whether reads determine the local retention.
-    fn is_tiered_by_access(&self, ctx: &Context<'_>) -> bool {
-        ctx.resources.options.adaptive.tiers_by_access
-            && self.view.config.pinned.is_none()
-            && !self.needs_space(ctx)
-            && self.archive_age_max(ctx).is_none()
-    }
-
-    /// The current local retention.
-    pub(super) fn local_retention(&self, options: ArchiveOptions, ctx: &Context<'_>) -> Duration {
-        if self.is_tiered_by_access(ctx) {
-            return self.access.retention(options.keep, ctx.cluster_time);
-        }
-        let kept = match self.view.config.pinned {
-            _ if self.needs_space(ctx) => Duration::ZERO,
-            Some(Tier::Cloud) => Duration::ZERO,
-            Some(Tier::Memory | Tier::Disk) => FOREVER,
-            None => options.keep,
-        };
-        self.archive_age_max(ctx).map_or(kept, |max| max.min(kept))
-    }
-
-    /// The time at which a segment that ends at `to` is due for eviction.
-    pub(super) fn eviction_time(
-        &self,
-        to: WallTime,
-        options: ArchiveOptions,
-        ctx: &Context<'_>,
-    ) -> WallTime {
-        let due = match self.is_tiered_by_access(ctx) {
-            _ if self.damaged_until() >= Some(to) => return to,
-            true => self.access.eviction_time(options.keep, to),
-            false => plus(to, self.local_retention(options, ctx)),
-        };
-        plus(due, self.eviction_delay(options, ctx))
-    }
-
-    /// Whether the oldest local segment waits to be evicted together with later ones.
-    pub(super) fn is_eviction_delayed(&self, options: ArchiveOptions, ctx: &Context<'_>) -> bool {
-        let Some(to) = self.replica.state.archive.oldest_local() else { return false };
-        !self.eviction_delay(options, ctx).is_zero()
-            && ctx.cluster_time < self.eviction_time(to, options, ctx)
-    }
-
-    /// The extra time on disk for a segment that is smaller than the checkpoint which its eviction
-    /// writes (rule P6).
-    fn eviction_delay(&self, options: ArchiveOptions, ctx: &Context<'_>) -> Duration {
-        let state = &self.replica.state;
-        let oldest = state.archive.local_segments().next();
-        let is_tiny = oldest.is_some_and(|segment| segment.log_bytes < state.trim_cost());
-        // Only evicted segments are compacted, so a delay would keep deleted values readable.
-        if !is_tiny || self.view.config.compaction || self.damaged_until().is_some() {
-            return Duration::ZERO;
-        }
-        self.local_retention(options, ctx).min(options.keep) / EVICTION_DELAY_DIVISOR
-    }
-
-    /// Counts the eviction of the oldest local segments, if reads changed its time.
-    pub(super) fn count_eviction(&self, ctx: &mut Context<'_>) {
-        let Some(options) = ctx.resources.options.archive else { return };
-        if !self.is_tiered_by_access(ctx) {
-            return;
-        }
-        let Some(to) = self.replica.state.archive.oldest_local() else { return };
-        let counters = &mut ctx.resources.adaptive_counters;
-        if ctx.cluster_time < plus(to, options.keep) {
-            counters.early_evictions += 1;
-        } else if self.access.has_kept(options.keep, to) {
-            counters.late_evictions += 1;
-        }
-    }
+/// Whether reads determine the local retention.
+fn is_tiered_by_access(log: &PartitionLog, ctx: &Context<'_>) -> bool {
+    ctx.resources.options.adaptive.tiers_by_access
+        && log.view.config.pinned.is_none()
+        && !log.needs_space(ctx)
+        && archive_age_max(log, ctx).is_none()
 }

@@ -10,6 +10,7 @@
 //! it.
 
 use super::Partition;
+use super::partition_log::PartitionLog;
 use crate::broker::command::{CommandResponse, MirrorCommand, MirrorCopy, MirrorEnd};
 use crate::broker::context::Context;
 use crate::broker::log::{Copied, Packing, PublishOptions};
@@ -28,7 +29,7 @@ impl Partition {
         command: MirrorCommand,
         ctx: &mut Context<'_>,
     ) {
-        let outcome = self.check_leading().and_then(|()| match command {
+        let outcome = self.log.check_leading().and_then(|()| match command {
             MirrorCommand::Copy(copy) => self.copy(reply, &copy, ctx),
             MirrorCommand::Skip { token, from, to } => self.skip(reply, token, from, to, ctx),
             MirrorCommand::End => self.report_end(reply, ctx),
@@ -42,16 +43,6 @@ impl Partition {
         }
     }
 
-    /// The time for a new control record. A topic that clients cannot write keeps the time of its
-    /// last message, so that the next copied one can keep its own (rule F12).
-    pub(super) fn control_time(&self, ctx: &Context<'_>) -> WallTime {
-        if self.write_mode(ctx) == WriteMode::Writable { ctx.cluster_time } else { WallTime(0) }
-    }
-
-    pub(super) fn write_mode(&self, ctx: &Context<'_>) -> WriteMode {
-        ctx.resources.view.write_mode(&self.view.topic)
-    }
-
     fn copy(
         &mut self,
         reply: ReplyTo,
@@ -59,7 +50,7 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) -> Result<(), Refused> {
         self.check_mirror(copy.token, copy.from, ctx)?;
-        let packing = Packing::of_copies(&ctx.resources.view, &self.view);
+        let packing = Packing::of_copies(&ctx.resources.view, &self.log.view);
         let invalid = |_| Refused::Append(AppendError::InvalidCopy);
         let entries = copy.open().map_err(invalid)?;
         let messages = Copied::decode(copy.source, &entries, packing).map_err(invalid)?;
@@ -69,16 +60,21 @@ impl Partition {
             copied += entry.count();
             bytes += entry.len();
         }
-        if self.replica.serving() && may_need_copies(&ctx.resources.view, &self.view.topic) {
+        if self.log.replica.serving() && may_need_copies(&ctx.resources.view, &self.log.view.topic)
+        {
             // The copies do not show whether Kafka producers wrote them.
-            self.start_create_time_index(ctx);
+            self.producer_records.start_create_time_index(&mut self.log, ctx);
         }
         let count = copy.until.0 - copy.from.0;
-        let records =
-            self.replica.append_copies(messages, copy.from..copy.until, packing, ctx.cluster_time);
-        self.uncounted.push(&records, copied, bytes);
-        self.await_offset(reply, Offset(self.replica.log_end().0 - 1), count, ctx);
-        self.write(records, ctx);
+        let records = self.log.replica.append_copies(
+            messages,
+            copy.from..copy.until,
+            packing,
+            ctx.cluster_time,
+        );
+        self.log.uncounted.push(&records, copied, bytes);
+        self.log.await_offset(reply, Offset(self.log.replica.log_end().0 - 1), count, ctx);
+        self.log.write(records, ctx);
         Ok(())
     }
 
@@ -94,10 +90,10 @@ impl Partition {
         if to <= from || to.0 > NUMBER_MAX / 2 {
             return Err(Refused::Append(AppendError::InvalidCopy));
         }
-        let record = self.replica.append_skip(to);
-        self.write(vec![record], ctx);
+        let record = self.log.replica.append_skip(to);
+        self.log.write(vec![record], ctx);
         // The sender needs no commit: if the record is lost, its next copy is refused.
-        let end = MirrorEnd { partition: self.view.id, start: to, end: to, is_sealed: false };
+        let end = MirrorEnd { partition: self.log.view.id, start: to, end: to, is_sealed: false };
         ctx.respond(reply, Response::Command(Box::new(CommandResponse::MirrorEnd(end))));
         Ok(())
     }
@@ -105,22 +101,23 @@ impl Partition {
     /// Reports the log's bounds, once all its messages are committed. The response is fenced,
     /// because a deposed leader would report an old end (rule R9).
     fn report_end(&mut self, reply: ReplyTo, ctx: &mut Context<'_>) -> Result<(), Refused> {
-        let state = &self.replica.state;
-        if !self.replica.serving() || state.end < self.replica.log_end() {
+        let state = &self.log.replica.state;
+        if !self.log.replica.serving() || state.end < self.log.replica.log_end() {
             return Err(Refused::NotReady);
         }
         let is_read_only =
-            self.write_mode(ctx) == WriteMode::ReadOnly || is_planted("end-sealed-early");
+            self.log.write_mode(ctx) == WriteMode::ReadOnly || is_planted("end-sealed-early");
         let is_sealed = is_read_only && state.stable_end() == state.end;
         let end = MirrorEnd {
-            partition: self.view.id,
+            partition: self.log.view.id,
             start: state.first_deliverable(),
             end: state.end,
             is_sealed,
         };
-        self.respond_fenced(
+        self.fenced.respond(
             reply,
             Response::Command(Box::new(CommandResponse::MirrorEnd(end))),
+            &self.log,
             ctx,
         );
         Ok(())
@@ -128,15 +125,28 @@ impl Partition {
 
     /// Checks that this mirror may write, and that the log ends at `from` (rules F10, F11).
     fn check_mirror(&self, token: u64, from: Offset, ctx: &Context<'_>) -> Result<(), Refused> {
-        if self.write_mode(ctx) != WriteMode::Mirror(token) && !is_planted("promoted-topic-copies")
+        if self.log.write_mode(ctx) != WriteMode::Mirror(token)
+            && !is_planted("promoted-topic-copies")
         {
             return Err(Refused::Append(AppendError::NotMirrored));
         }
-        let is_repeat = from < self.replica.log_end() && is_planted("mirror-copy-repeated");
+        let is_repeat = from < self.log.replica.log_end() && is_planted("mirror-copy-repeated");
         let options = PublishOptions {
             expected: if is_repeat { None } else { Some(from) },
             ..PublishOptions::default()
         };
         self.validate_append(Source::NODE, 0, &options, ctx)
+    }
+}
+
+impl PartitionLog {
+    /// The time for a new control record. A topic that clients cannot write keeps the time of its
+    /// last message, so that the next copied one can keep its own (rule F12).
+    pub(super) fn control_time(&self, ctx: &Context<'_>) -> WallTime {
+        if self.write_mode(ctx) == WriteMode::Writable { ctx.cluster_time } else { WallTime(0) }
+    }
+
+    pub(super) fn write_mode(&self, ctx: &Context<'_>) -> WriteMode {
+        ctx.resources.view.write_mode(&self.view.topic)
     }
 }

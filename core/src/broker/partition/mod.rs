@@ -1,7 +1,10 @@
 //! A partition within its shard: its replica, its pending requests and its delivery state.
 //!
-//! Each submodule adds one area of behaviour to `Partition`. The shard calls it with a `Context`,
-//! through which it emits effects and responses.
+//! `Partition` holds a `PartitionLog` and one type per job, such as `ArchiveState`, `Retention`,
+//! `LocalCompaction`, `Transfers` and `CursorRequests`. A job's methods take the log and the other
+//! parts that they need. `Partition` itself takes the shard's inputs, and runs the steps that can
+//! reach any job: a commit, a change of role, and the end of a read. The shard calls it with a
+//! `Context`, through which it emits effects and responses.
 //!
 //! To follow a message, read `publish`, which appends it, and then `replicate`, which commits and
 //! applies it. `read` and `pull` deliver it.
@@ -36,6 +39,7 @@ mod load;
 mod local_retention;
 mod mirror;
 mod origin_sequences;
+mod partition_log;
 mod position;
 mod produce;
 mod publish;
@@ -51,55 +55,43 @@ mod retention;
 mod survivor_read;
 mod transfer;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::context::{Context, Fetch, ReadPurpose};
 pub(super) use append::BatchOptions;
 pub(super) use dead_letter::DEAD_LETTERS_MAX;
+use partition_log::PartitionLog;
 pub(super) use publish::PUBLISH_WAIT;
-use publish::PendingPublishes;
 pub(super) use read::FETCHES_MAX;
 
 use super::delivery::{ConsumerId, Deliveries, attempt_records};
 use super::event::ShardEffect;
-use super::log::{
-    ControlRecord, DeltaKind, EvictOutcome, LeaseChange, LeaseState, Replica, StateDelta,
-};
+use super::log::{ControlRecord, DeltaKind, LeaseChange, LeaseState, Replica, StateDelta};
 use super::replication::{NodeBoot, Replication};
 use super::request::{AckToken, ReplyTo, Settlement};
 use super::status::{PartitionStatus, TierUsage};
 use crate::cluster::event::Report;
 use crate::cluster::metadata;
 use crate::cluster::subscription::{StartFrom, Subscription};
-use crate::cluster::topic::Tier;
 use crate::digest::Digest;
 use crate::error::Refused;
 use crate::ids::{EntryIndex, Offset, SubscriptionId};
 use crate::level::SETTINGS_LEVEL;
 use crate::state_machine::DiskSpace;
-use crate::time::{Time, WallTime};
+use crate::time::Time;
 use crate::zoo::is_planted;
 
 /// A partition that has a replica on this shard.
 #[derive(Debug)]
 pub(crate) struct Partition {
-    view: Arc<metadata::Partition>,
-    pub(super) replica: Replica,
+    pub(super) log: PartitionLog,
     deliveries: Deliveries,
     cursor_requests: cursor::CursorRequests,
-    handover: Option<handover::Handover>,
-    publishes: PendingPublishes,
-    uncounted: publish_counts::UncountedAppends,
+    handover: handover::HandoverState,
     producer_records: produce::ProducerRecords,
     /// Waiting fetches, keyed by the deadline at which they get an empty response.
     fetches: BTreeMap<(Time, ReplyTo), Fetch>,
-    replication: Replication,
-    /// Entries that are not yet durable, with their sizes.
-    unsynced: VecDeque<(EntryIndex, usize)>,
-    /// Entries that are not known to be committed, with their sizes.
-    uncommitted: VecDeque<(EntryIndex, usize)>,
-    uncommitted_bytes: usize,
     retention: retention::Retention,
     idle_state: idle_state::IdleState,
     carrying: carry::CarryState,
@@ -112,7 +104,6 @@ pub(crate) struct Partition {
     /// The pieces so far of the checkpoint that a restore is loading.
     loaded_state: Vec<u8>,
     access: access::AccessHistory,
-    health_timers: health::HealthTimers,
     marks: redrive::CachedMarks,
     /// The entry of this leader's last record about the dedup window.
     dedup_record: EntryIndex,
@@ -133,19 +124,12 @@ impl Partition {
         replication: Replication,
     ) -> Self {
         Self {
-            replication,
-            view,
-            replica,
+            log: PartitionLog::new(view, replica, replication),
             deliveries: Deliveries::default(),
             cursor_requests: cursor::CursorRequests::default(),
-            handover: None,
-            publishes: PendingPublishes::default(),
-            uncounted: publish_counts::UncountedAppends::default(),
+            handover: handover::HandoverState::default(),
             producer_records: produce::ProducerRecords::default(),
             fetches: BTreeMap::new(),
-            unsynced: VecDeque::new(),
-            uncommitted: VecDeque::new(),
-            uncommitted_bytes: 0,
             dedup_record: EntryIndex(0),
             retention: retention::Retention::default(),
             idle_state: idle_state::IdleState::default(),
@@ -158,7 +142,6 @@ impl Partition {
             cut: None,
             loaded_state: Vec::new(),
             access: access::AccessHistory::default(),
-            health_timers: health::HealthTimers::default(),
             marks: redrive::CachedMarks::default(),
             seek_retry_at: None,
             reserve_again_at: None,
@@ -174,8 +157,8 @@ impl Partition {
         me: NodeBoot,
         ctx: &mut Context<'_>,
     ) {
-        self.view = view;
-        self.track_replicas(&ctx.resources.view, ctx.now.since_start);
+        self.log.view = view;
+        self.log.track_replicas(&ctx.resources.view, ctx.now.since_start);
         self.update_role(me.0, ctx);
         self.ensure_cursors(ctx);
     }
@@ -185,14 +168,14 @@ impl Partition {
     pub(crate) fn on_level_raised(&mut self, ctx: &Context<'_>) {
         // The last check for a compaction may have left out restored segments.
         self.archiving.compacted = None;
-        self.plan_retention(ctx);
-        self.plan_archiving(ctx);
+        self.retention.plan(&self.log, &mut self.idle_state, &self.handover, ctx);
+        self.archiving.plan(&self.log, &self.access, ctx);
     }
 
     /// Creates the missing cursors of the topic's subscriptions.
     fn ensure_cursors(&mut self, ctx: &mut Context<'_>) {
         let view = ctx.resources.view.clone();
-        let ids = view.subscribers.get(&self.view.topic).into_iter().flat_map(|ids| ids.iter());
+        let ids = view.subscribers.get(&self.log.view.topic).into_iter().flat_map(|ids| ids.iter());
         for subscription in ids.filter_map(|id| view.subscriptions.get(id)) {
             self.ensure_cursor(subscription, ctx);
         }
@@ -200,12 +183,13 @@ impl Partition {
 
     /// Creates the subscription's cursor at its start position, unless the cursor exists.
     pub(crate) fn ensure_cursor(&mut self, subscription: &Subscription, ctx: &mut Context<'_>) {
-        if !self.replica.leading() || self.has_cursor(subscription) || !ctx.may_record() {
+        if !self.log.replica.leading() || self.log.has_cursor(subscription) || !ctx.may_record() {
             return;
         }
         // A restored partition never counts as later: its messages predate subscriptions that it
         // has no cursor for.
-        let is_later = self.view.created > subscription.created && self.view.origin.is_none();
+        let is_later =
+            self.log.view.created > subscription.created && self.log.view.origin.is_none();
         let at = match subscription.from {
             // A partition created after the subscription is read from its first message, regardless
             // of the requested start.
@@ -213,26 +197,26 @@ impl Partition {
             StartFrom::Latest if is_planted("latest-at-first-pull") => {
                 return self.report_cursor_created(subscription, ctx);
             }
-            StartFrom::Latest => self.replica.log_end(),
+            StartFrom::Latest => self.log.replica.log_end(),
             StartFrom::Earliest => Offset(0),
             StartFrom::Offset(offset) => offset,
             // The state may lack messages of earlier leaders, so `begin_serving` tries again.
-            StartFrom::Time(_) if !self.replica.serving() => return,
+            StartFrom::Time(_) if !self.log.replica.serving() => return,
             // No message in the log is older than `at`, so no seek is needed.
-            StartFrom::Time(at) if self.replica.begins_at_or_after(at) => {
-                let state = &self.replica.state;
+            StartFrom::Time(at) if self.log.replica.begins_at_or_after(at) => {
+                let state = &self.log.replica.state;
                 state.carried.first_since(at).unwrap_or(state.start)
             }
             StartFrom::Time(at) => {
                 let id = subscription.id.clone();
-                let end = self.replica.state.end;
+                let end = self.log.replica.state.end;
                 let purpose = ReadPurpose::CursorSeek(id.clone(), subscription.created, end, at);
-                match self.seek(at, purpose, ctx) {
+                match self.log.seek(at, purpose, ctx) {
                     Ok(()) => {}
                     // The object store is busy, so the seek is repeated after a backoff.
                     Err(purpose) if ctx.resources.has_disk_slot() => self.reject_read(purpose, ctx),
                     Err(_) => {
-                        ctx.resources.deferred_seeks.insert((self.view.id, id));
+                        ctx.resources.deferred_seeks.insert((self.log.view.id, id));
                     }
                 }
                 return;
@@ -241,29 +225,22 @@ impl Partition {
         self.create_cursor(subscription, at, ctx);
     }
 
-    /// Whether the cursor exists, or will once the log is committed.
-    fn has_cursor(&self, subscription: &Subscription) -> bool {
-        let cursor = self.replica.state.cursors.get(&subscription.id);
-        cursor.is_some_and(|cursor| cursor.created() == subscription.created)
-            || self.replica.has_pending_cursor(&subscription.id, subscription.created)
-    }
-
     /// Creates a missing cursor at the first pull. Only the bug `latest-at-first-pull` needs this.
     pub(crate) fn create_cursor_on_pull(
         &mut self,
         subscription: &Subscription,
         ctx: &mut Context<'_>,
     ) {
-        if self.replica.serving() && !self.has_cursor(subscription) && ctx.may_record() {
-            self.create_cursor(subscription, self.replica.log_end(), ctx);
+        if self.log.replica.serving() && !self.log.has_cursor(subscription) && ctx.may_record() {
+            self.create_cursor(subscription, self.log.replica.log_end(), ctx);
         }
     }
 
     fn create_cursor(&mut self, subscription: &Subscription, at: Offset, ctx: &mut Context<'_>) {
-        let at = at.clamp(self.replica.state.first_deliverable(), self.replica.log_end());
+        let at = at.clamp(self.log.replica.state.first_deliverable(), self.log.replica.log_end());
         let created = subscription.created;
         let subscription = subscription.id.clone();
-        self.write_control_records(
+        self.log.write_control_records(
             vec![ControlRecord::CursorFixed { subscription, created, at }],
             ctx,
         );
@@ -278,8 +255,8 @@ impl Partition {
     pub(crate) fn drop_cursor(&mut self, id: &SubscriptionId, ctx: &mut Context<'_>) {
         self.barriers.remove(id);
         self.deliveries.remove_subscription(id);
-        if self.replica.leading() {
-            self.write_control_records(
+        if self.log.replica.leading() {
+            self.log.write_control_records(
                 vec![ControlRecord::CursorDropped { subscription: id.clone() }],
                 ctx,
             );
@@ -287,12 +264,12 @@ impl Partition {
     }
 
     fn on_entry_committed(&mut self, delta: &StateDelta, ctx: &mut Context<'_>) {
-        let serving = self.replica.serving();
+        let serving = self.log.replica.serving();
         self.archiving.on_entry_committed(delta);
-        self.deliveries.trim_priorities(&self.replica.state.priorities);
+        self.deliveries.trim_priorities(&self.log.replica.state.priorities);
         match &delta.kind {
             DeltaKind::Message(_, timing, _) => {
-                self.complete_publishes(delta.index, ctx);
+                self.log.complete_publishes(delta.index, ctx);
                 if serving {
                     let now = ctx.cluster_time;
                     self.deliveries.on_message_committed(
@@ -323,16 +300,25 @@ impl Partition {
                 self.on_cursor_dropped(subscription, ctx);
             }
             DeltaKind::Control(ControlRecord::Trim { .. } | ControlRecord::Skip) => {
-                self.on_trim_committed(&[], ctx)
+                self.retention.on_trim_committed(&[], &self.log, &mut self.deliveries, ctx)
             }
             DeltaKind::Control(ControlRecord::TrimCarrying { dropped, .. }) => {
-                self.on_trim_committed(dropped, ctx)
+                self.retention.on_trim_committed(dropped, &self.log, &mut self.deliveries, ctx)
             }
             DeltaKind::Control(ControlRecord::Range(record)) => {
-                self.on_range_committed(delta.index, record, ctx);
+                self.transfers.on_range_committed(
+                    delta.index,
+                    record,
+                    &self.log,
+                    &mut self.deliveries,
+                    &mut self.barriers,
+                    ctx,
+                );
             }
-            DeltaKind::Control(ControlRecord::Archived { .. }) => self.update_unarchived(),
-            DeltaKind::Control(ControlRecord::Compacted { .. }) => self.drop_superseded(ctx),
+            DeltaKind::Control(ControlRecord::Archived { .. }) => {
+                self.archiving.update_unarchived(&self.log)
+            }
+            DeltaKind::Control(ControlRecord::Compacted { .. }) => self.log.drop_superseded(ctx),
             DeltaKind::Control(ControlRecord::Compaction(_)) => self.on_compaction_committed(ctx),
             DeltaKind::Control(
                 ControlRecord::Start { .. }
@@ -355,23 +341,26 @@ impl Partition {
 
     /// Resumes all subscriptions from their cursors, once this epoch's `Start` record is committed.
     fn begin_serving(&mut self, ctx: &mut Context<'_>) {
-        self.drop_superseded(ctx);
-        self.begin_retention(ctx);
-        self.advance_transfer(ctx);
+        self.log.drop_superseded(ctx);
+        self.retention.begin(&mut self.log, ctx);
+        self.transfers.advance(&self.log, ctx);
         self.access = access::AccessHistory::new(ctx.cluster_time);
-        self.update_unarchived();
-        self.deliveries.start(self.replica.epoch(), &self.replica.state.priorities);
-        for &(due, offset) in &self.replica.state.delayed {
-            let priority = self.replica.state.priorities.get(&offset).copied().unwrap_or_default();
+        self.archiving.update_unarchived(&self.log);
+        self.deliveries.start(self.log.replica.epoch(), &self.log.replica.state.priorities);
+        for &(due, offset) in &self.log.replica.state.delayed {
+            let priority =
+                self.log.replica.state.priorities.get(&offset).copied().unwrap_or_default();
             self.deliveries.on_message_committed(offset, due, priority, ctx.cluster_time);
         }
-        let ids: Vec<SubscriptionId> = self.replica.state.cursors.keys().cloned().collect();
+        let ids: Vec<SubscriptionId> = self.log.replica.state.cursors.keys().cloned().collect();
         for id in &ids {
             let view = &ctx.resources.view;
             // A group may have left this topic while the partition had no leader.
             let found = view.subscriptions.get(id);
-            if found.is_some_and(|it| !view.is_group(id) || it.matched.contains(&self.view.topic)) {
-                self.serve(id, Some(self.replica.state.end), ctx);
+            if found
+                .is_some_and(|it| !view.is_group(id) || it.matched.contains(&self.log.view.topic))
+            {
+                self.serve(id, Some(self.log.replica.state.end), ctx);
             } else {
                 self.drop_cursor(id, ctx);
             }
@@ -382,14 +371,15 @@ impl Partition {
     /// Starts delivery from the committed cursor: at the start of a leader epoch, for a new cursor,
     /// and after every reset or rewind of the cursor.
     fn serve(&mut self, id: &SubscriptionId, inherited_end: Option<Offset>, ctx: &mut Context<'_>) {
-        let (Some(cursor), Some(subscription)) =
-            (self.replica.state.cursors.get(id), ctx.resources.view.subscriptions.get(id).cloned())
-        else {
+        let (Some(cursor), Some(subscription)) = (
+            self.log.replica.state.cursors.get(id),
+            ctx.resources.view.subscriptions.get(id).cloned(),
+        ) else {
             return;
         };
         // A group may have left this topic before its cursor was committed.
         let has_left =
-            ctx.resources.view.is_group(id) && !subscription.matched.contains(&self.view.topic);
+            ctx.resources.view.is_group(id) && !subscription.matched.contains(&self.log.view.topic);
         if cursor.created() != subscription.created || has_left {
             return;
         }
@@ -397,15 +387,15 @@ impl Partition {
         if served.is_some_and(|served| served.created != subscription.created) {
             self.deliveries.remove_subscription(id);
         }
-        let log_time = self.replica.state.time;
+        let log_time = self.log.replica.state.time;
         self.deliveries.serve(&subscription, cursor, inherited_end, log_time, ctx.input_time());
-        self.reset_barriers(id, ctx);
+        self.barriers.reset(id, &self.log, &mut self.deliveries, ctx);
         self.report_cursor_created(&subscription, ctx);
     }
 
     fn report_cursor_created(&self, subscription: &Subscription, ctx: &mut Context<'_>) {
         let created = subscription.created;
-        let partition = self.view.id;
+        let partition = self.log.view.id;
         let subscription = subscription.id.clone();
         let report = Report::CursorFixed { subscription, created, partition };
         ctx.effects.push(ShardEffect::Report(report));
@@ -425,7 +415,7 @@ impl Partition {
         settlement: Settlement,
         ctx: &mut Context<'_>,
     ) -> Result<bool, Refused> {
-        if !self.replica.serving() {
+        if !self.log.replica.serving() {
             return Err(Refused::NotReady);
         }
         if matches!(settlement, Settlement::Nack { .. } | Settlement::Extend { .. })
@@ -433,7 +423,7 @@ impl Partition {
         {
             return Ok(false);
         }
-        let end = self.replica.state.end;
+        let end = self.log.replica.state.end;
         let now = ctx.input_time();
         let (accepted, attempt) = self.deliveries.settle(consumer, token, settlement, end, now);
         let id = &consumer.subscription;
@@ -449,10 +439,10 @@ impl Partition {
                 let changes = vec![LeaseChange { offset, attempt: attempt.number, state }];
                 records.push(ControlRecord::Leases { subscription: id.clone(), changes });
             }
-            self.write_control_records(records, ctx);
+            self.log.write_control_records(records, ctx);
         }
         if accepted && matches!(settlement, Settlement::Ack) {
-            ctx.meter(|meter| meter.on_acknowledged(self.view.id, id));
+            ctx.meter(|meter| meter.on_acknowledged(self.log.view.id, id));
         }
         let counters = ctx.counters();
         match settlement {
@@ -468,9 +458,9 @@ impl Partition {
     /// retention, archiving and replication.
     pub(crate) fn on_timer(&mut self, ctx: &mut Context<'_>) {
         let now = ctx.now.since_start;
-        self.publishes.expire(ctx);
+        self.log.publishes.expire(ctx);
         self.producer_records.expire(now, ctx);
-        self.expire_trims(now, ctx);
+        self.retention.expire_trims(now, ctx);
         if self.seek_retry_at.take_if(|at| *at <= now).is_some() {
             self.ensure_cursors(ctx);
         }
@@ -485,16 +475,16 @@ impl Partition {
         if ctx.may_record() {
             let mut records = self.deliveries.expire(ctx.input_time());
             records.extend(self.deliveries.flush(now));
-            self.write_control_records(records, ctx);
+            self.log.write_control_records(records, ctx);
             self.start_dead_letters(ctx);
         }
         self.enforce_retention(ctx);
-        self.on_cursor_timer(ctx);
+        self.cursor_requests.on_timer(&mut self.log, &mut self.deliveries, ctx);
         self.on_cut_timer(ctx);
-        self.on_fence_timer(ctx);
-        self.on_transfer_timer(ctx);
-        self.poll_donors(ctx);
-        self.archive(ctx);
+        self.fenced.on_timer(&mut self.log, ctx);
+        self.transfers.on_timer(&self.log, ctx);
+        self.barriers.poll_donors(&self.log, &mut self.deliveries, ctx);
+        self.archiving.start_due_operation(&self.log, &self.access, ctx);
         self.on_replication_timer(ctx);
     }
 
@@ -508,12 +498,13 @@ impl Partition {
         let fetch = self.fetches.first_key_value().map(|(&(deadline, _), _)| deadline);
         let delivery = self.deliveries.wakeup(disk == DiskSpace::Free);
         let due = self.deliveries.next_due().map(|at| clock.when(at));
-        let replication = self.replication.wakeup(now, &self.replica);
+        let replication = self.log.replication.wakeup(now, &self.log.replica);
         let archiving = self.archiving.wakeup();
-        let others = [self.publishes.wakeup(), self.retention.wakeup(), archiving, replication];
-        let fenced = self.fenced.wakeup(self.replica.last());
-        let handover = self.handover.as_ref().and_then(handover::Handover::wakeup);
-        let cursors = self.cursor_wakeup(now, disk == DiskSpace::Free);
+        let others = [self.log.publishes.wakeup(), self.retention.wakeup(), archiving, replication];
+        let fenced = self.fenced.wakeup(self.log.replica.last());
+        let handover = self.handover.wakeup();
+        let cursors =
+            self.cursor_requests.wakeup(now, disk == DiskSpace::Free, &self.log, &self.deliveries);
         let markers = self.producer_records.wakeup();
         [fetch, fenced, cursors, delivery, due, handover, markers, self.seek_retry_at]
             .into_iter()
@@ -536,84 +527,66 @@ impl Partition {
     /// Returns the subscriptions whose availability changed since the last call, with the new
     /// value.
     pub(crate) fn refresh(&mut self) -> Vec<(SubscriptionId, bool)> {
-        self.deliveries.refresh(self.replica.state.stable_end())
+        self.deliveries.refresh(self.log.replica.state.stable_end())
     }
 
     /// Removes the partition from this shard: responds to all pending requests, returns its memory
     /// to the budget, and erases its log.
     pub(crate) fn remove(mut self, ctx: &mut Context<'_>) {
-        ctx.meter(|meter| meter.on_changed(self.view.id));
-        self.publishes.abandon(ctx);
+        ctx.meter(|meter| meter.on_changed(self.log.view.id));
+        self.log.publishes.abandon(ctx);
         self.producer_records.abandon(ctx);
         self.fenced.abandon(ctx);
         self.transfers.abandon(ctx);
         self.cursor_requests.abandon(ctx);
-        self.abandon_handover(ctx);
-        self.expire_trims(Time(u64::MAX), ctx);
+        self.handover.abandon(ctx);
+        self.retention.expire_trims(Time(u64::MAX), ctx);
         for fetch in std::mem::take(&mut self.fetches).into_values() {
-            let is_elsewhere = ctx.resources.view.partitions.contains_key(&self.view.id);
-            let gone = || Refused::NoTopic(self.view.topic.clone());
+            let is_elsewhere = ctx.resources.view.partitions.contains_key(&self.log.view.id);
+            let gone = || Refused::NoTopic(self.log.view.topic.clone());
             ctx.refuse(fetch.reply, if is_elsewhere { Refused::NotReady } else { gone() });
         }
-        if !ctx.resources.view.partitions.contains_key(&self.view.id) {
-            self.abandon_archive(ctx);
+        if !ctx.resources.view.partitions.contains_key(&self.log.view.id) {
+            self.archiving.delete_objects(&self.log, ctx);
         }
         let budget = &mut ctx.resources.budget;
-        budget.in_flight -= self.unsynced.iter().map(|(_, bytes)| bytes).sum::<usize>();
-        budget.cached -= self.replica.cache.bytes();
-        budget.uncommitted -= self.uncommitted_bytes;
-        ctx.effects.push(ShardEffect::Erase { partition: self.view.id });
-    }
-
-    /// The time of the oldest cached entry.
-    pub(crate) fn oldest_cached_time(&self) -> Option<WallTime> {
-        self.replica.cache.oldest_time()
-    }
-
-    pub(crate) fn cached_entries(&self) -> usize {
-        self.replica.cache.len()
-    }
-
-    /// Evicts the oldest cached entry if it is committed. With `keep_pinned`, evicts nothing from a
-    /// topic that is pinned to memory.
-    pub(crate) fn evict(&mut self, keep_pinned: bool) -> EvictOutcome {
-        if keep_pinned && self.view.config.pinned == Some(Tier::Memory) {
-            return EvictOutcome::Pinned;
-        }
-        self.replica.cache.evict(self.replica.commit())
+        budget.in_flight -= self.log.unsynced.iter().map(|(_, bytes)| bytes).sum::<usize>();
+        budget.cached -= self.log.replica.cache.bytes();
+        budget.uncommitted -= self.log.uncommitted_bytes;
+        ctx.effects.push(ShardEffect::Erase { partition: self.log.view.id });
     }
 
     pub(crate) fn status(&self, view: &metadata::View) -> PartitionStatus {
-        let state = &self.replica.state;
+        let state = &self.log.replica.state;
         PartitionStatus {
-            partition: self.view.id,
-            topic: self.view.topic.clone(),
-            number: self.view.number,
-            epoch: self.replica.epoch(),
-            serving: self.replica.serving(),
-            persisted: self.replica.persisted(),
-            commit: self.replica.commit(),
+            partition: self.log.view.id,
+            topic: self.log.view.topic.clone(),
+            number: self.log.view.number,
+            epoch: self.log.replica.epoch(),
+            serving: self.log.replica.serving(),
+            persisted: self.log.replica.persisted(),
+            commit: self.log.replica.commit(),
             start: state.start,
             end: state.end,
             disk: TierUsage {
                 messages: state.end.0 - state.first_local_offset().0 - state.removed_locally(),
-                bytes: self.replica.local_bytes(),
-                oldest: self.replica.oldest_local_time(),
+                bytes: self.log.replica.local_bytes(),
+                oldest: self.log.replica.oldest_local_time(),
                 newest: state.time_index.newest(),
             },
-            memory: self.replica.cache.usage(state.time_index.newest()),
-            archive: self.archive_status(),
+            memory: self.log.replica.cache.usage(state.time_index.newest()),
+            archive: self.archiving.status(&self.log),
             delayed: state.delayed.len() as u64,
             backlogs: self.backlogs(view),
             window_ids: state.dedup.len() as u64,
             chain: state.chain,
-            damaged: self.replica.corruption(),
-            followers: self.replication.followers(),
+            damaged: self.log.replica.corruption(),
+            followers: self.log.replication.followers(),
         }
     }
 
     pub(crate) fn digest(&self, hash: &mut Digest) {
-        self.replica.digest(hash);
+        self.log.replica.digest(hash);
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {
@@ -623,9 +596,9 @@ impl Partition {
                 self.fetches.len()
             ));
         }
-        self.publishes.check()?;
+        self.log.publishes.check()?;
         self.retention.check()?;
-        self.replication.check(&self.replica)?;
+        self.log.replication.check(&self.log.replica)?;
         self.deliveries.check()
     }
 }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use super::Partition;
 use super::append::BatchOptions;
+use super::partition_log::PartitionLog;
 use crate::broker::command::{AppendBatch, CommandResponse};
 use crate::broker::context::Context;
 use crate::broker::log::{
@@ -60,6 +61,78 @@ impl ProducerRecords {
     pub(super) fn wakeup(&self) -> Option<Time> {
         self.waiting.front().map(|(.., deadline)| *deadline)
     }
+
+    /// Starts the index of create times before the partition's first Kafka record. The index also
+    /// shows that a producer may have put a key into another partition than its own (rule V13).
+    pub(super) fn start_create_time_index(
+        &mut self,
+        log: &mut PartitionLog,
+        ctx: &mut Context<'_>,
+    ) {
+        if log.replica.state.create_times.is_none()
+            && ctx.may_write()
+            && !std::mem::replace(&mut self.has_started_index, true)
+        {
+            log.write_control_records(vec![ControlRecord::IndexCreateTimes], ctx);
+        }
+    }
+
+    /// A full disk still takes the end of a transaction, which would otherwise block readers.
+    fn check_marker(
+        &self,
+        marker: &TransactionMarker,
+        log: &PartitionLog,
+        ctx: &Context<'_>,
+    ) -> Result<(), Refused> {
+        let is_begin = marker.kind == MarkerKind::Begin;
+        let open = log.replica.state.transactions.open() + self.markers.len();
+        if !log.replica.serving() {
+            Err(log.not_serving())
+        } else if log.view.frozen {
+            Err(Refused::Frozen)
+        } else if is_begin && !ctx.may_write() {
+            Err(Refused::DiskFull)
+        } else if Limit::WaitingMarkers
+            .is_reached(self.waiting.len().max(self.markers.len()), MARKERS_MAX)
+            || is_begin && Limit::OpenTransactions.is_reached(open, OPEN_TRANSACTIONS_MAX)
+        {
+            Err(Refused::Overloaded("the partition has too many transactions; retry later"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The latest transaction of a writer, with uncommitted markers included.
+    fn latest_transaction(&self, writer: &ProducerId, log: &PartitionLog) -> LatestTransaction {
+        let uncommitted = self.markers.iter().rfind(|(_, id, _)| id == writer);
+        uncommitted.map_or_else(|| log.replica.state.transactions.latest(writer), |one| one.2)
+    }
+
+    /// Returns the reason why the writer may not append a new batch, if there is one.
+    fn check_transaction(
+        &self,
+        writer: &WriterSequence,
+        is_transactional: bool,
+        log: &PartitionLog,
+    ) -> Option<Refused> {
+        let latest = self.latest_transaction(&writer.id, log);
+        let epoch = writer.epoch;
+        let current = u64::from(latest.epoch);
+        let error = if is_planted("write-outside-transaction") {
+            return None;
+        } else if epoch < current {
+            AppendError::WriterFenced { epoch, current }
+        } else if is_transactional != latest.is_open || is_transactional && epoch != current {
+            AppendError::TransactionState
+        } else if is_transactional
+            && log.replica.state.transactions.ranges() >= TRANSACTION_RANGES_MAX
+        {
+            AppendError::TooManyAborted(TRANSACTION_RANGES_MAX as u64)
+        } else {
+            return None;
+        };
+        Some(Refused::Append(error))
+    }
 }
 
 impl Partition {
@@ -73,41 +146,27 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) {
         // The state lacks the markers of earlier epochs until this epoch's first entry commits.
-        if !self.replica.serving() {
-            return ctx.refuse(reply, self.not_serving());
+        if !self.log.replica.serving() {
+            return ctx.refuse(reply, self.log.not_serving());
         }
         let ProducerBatch { source, messages, producer, is_transactional, needs_replicas } = batch;
-        self.start_create_time_index(ctx);
+        self.producer_records.start_create_time_index(&mut self.log, ctx);
         let producer =
             if is_transactional || !is_planted("producer-id-ignored") { producer } else { None };
-        let writer = producer.map(|(producer, sequence)| self.writer_of(producer, sequence));
-        let is_leader_only = self.view.config.durability == Durability::Leader;
+        let writer = producer.map(|(producer, sequence)| writer_of(producer, sequence, &self.log));
+        let is_leader_only = self.log.view.config.durability == Durability::Leader;
         let options = BatchOptions {
             awaits_commit: is_transactional || needs_replicas && is_leader_only,
             is_size_checked: true,
             resumes,
             pack,
-            rejection: writer.as_ref().and_then(|it| self.check_transaction(it, is_transactional)),
+            rejection: writer.as_ref().and_then(|it| {
+                self.producer_records.check_transaction(it, is_transactional, &self.log)
+            }),
         };
         let batch =
             AppendBatch { source, messages, writer, expected_offset: None, leader_epoch: None };
         self.append_batch(reply, batch, options, ctx);
-    }
-
-    /// Starts the index of create times before the partition's first Kafka record. The index also
-    /// shows that a producer may have put a key into another partition than its own (rule V13).
-    pub(super) fn start_create_time_index(&mut self, ctx: &mut Context<'_>) {
-        if self.replica.state.create_times.is_none()
-            && ctx.may_write()
-            && !std::mem::replace(&mut self.producer_records.has_started_index, true)
-        {
-            self.write_control_records(vec![ControlRecord::IndexCreateTimes], ctx);
-        }
-    }
-
-    /// Describes the Kafka producers, if this replica serves the partition.
-    pub(in crate::broker) fn producers(&self) -> Option<Vec<ActiveProducer>> {
-        self.replica.serving().then(|| self.replica.state.active_producers())
     }
 
     /// Appends a marker unless it is late or a repeat, and responds once the log is committed.
@@ -121,11 +180,13 @@ impl Partition {
         if peer.is_some() && ctx.resources.view.level < SAFE_DEFAULTS_LEVEL {
             return ctx.refuse(reply, Refused::NotReady);
         }
-        if let Err(refused) = self.check_marker(&marker, ctx) {
+        if let Err(refused) = self.producer_records.check_marker(&marker, &self.log, ctx) {
             return ctx.refuse(reply, refused);
         }
         let id = marker.producer.writer_id();
-        if let Some(latest) = self.latest_transaction(&id).after(&marker) {
+        if let Some(latest) =
+            self.producer_records.latest_transaction(&id, &self.log).after(&marker)
+        {
             // The peer comes first, so that no state has the commit without it.
             let TransactionMarker { producer, number, .. } = marker;
             let mut records = Vec::new();
@@ -133,73 +194,28 @@ impl Partition {
                 records.push(ControlRecord::TransactionPeer { producer, number, peer });
             }
             records.push(ControlRecord::Transaction(marker));
-            self.write_control_records(records, ctx);
-            self.producer_records.markers.push_back((self.replica.last(), id, latest));
+            self.log.write_control_records(records, ctx);
+            self.producer_records.markers.push_back((self.log.replica.last(), id, latest));
         }
         let deadline = ctx.now.since_start + super::PUBLISH_WAIT;
-        self.producer_records.waiting.push_back((self.replica.last(), reply, deadline));
-        self.producer_records.on_commit(self.replica.commit(), ctx);
+        self.producer_records.waiting.push_back((self.log.replica.last(), reply, deadline));
+        self.producer_records.on_commit(self.log.replica.commit(), ctx);
     }
+}
 
-    /// A full disk still takes the end of a transaction, which would otherwise block readers.
-    fn check_marker(&self, marker: &TransactionMarker, ctx: &Context<'_>) -> Result<(), Refused> {
-        let records = &self.producer_records;
-        let is_begin = marker.kind == MarkerKind::Begin;
-        let open = self.replica.state.transactions.open() + records.markers.len();
-        if !self.replica.serving() {
-            Err(self.not_serving())
-        } else if self.view.frozen {
-            Err(Refused::Frozen)
-        } else if is_begin && !ctx.may_write() {
-            Err(Refused::DiskFull)
-        } else if Limit::WaitingMarkers
-            .is_reached(records.waiting.len().max(records.markers.len()), MARKERS_MAX)
-            || is_begin && Limit::OpenTransactions.is_reached(open, OPEN_TRANSACTIONS_MAX)
-        {
-            Err(Refused::Overloaded("the partition has too many transactions; retry later"))
-        } else {
-            Ok(())
-        }
+impl PartitionLog {
+    /// Describes the Kafka producers, if this replica serves the partition.
+    pub(in crate::broker) fn producers(&self) -> Option<Vec<ActiveProducer>> {
+        self.replica.serving().then(|| self.replica.state.active_producers())
     }
+}
 
-    /// The latest transaction of a writer, with uncommitted markers included.
-    fn latest_transaction(&self, writer: &ProducerId) -> LatestTransaction {
-        let uncommitted = self.producer_records.markers.iter().rfind(|(_, id, _)| id == writer);
-        uncommitted.map_or_else(|| self.replica.state.transactions.latest(writer), |one| one.2)
-    }
-
-    /// Returns the reason why the writer may not append a new batch, if there is one.
-    fn check_transaction(
-        &self,
-        writer: &WriterSequence,
-        is_transactional: bool,
-    ) -> Option<Refused> {
-        let latest = self.latest_transaction(&writer.id);
-        let epoch = writer.epoch;
-        let current = u64::from(latest.epoch);
-        let error = if is_planted("write-outside-transaction") {
-            return None;
-        } else if epoch < current {
-            AppendError::WriterFenced { epoch, current }
-        } else if is_transactional != latest.is_open || is_transactional && epoch != current {
-            AppendError::TransactionState
-        } else if is_transactional
-            && self.replica.state.transactions.ranges() >= TRANSACTION_RANGES_MAX
-        {
-            AppendError::TooManyAborted(TRANSACTION_RANGES_MAX as u64)
-        } else {
-            return None;
-        };
-        Some(Refused::Append(error))
-    }
-
-    /// Converts a producer and its wrapping sequence number to a writer.
-    fn writer_of(&self, producer: KafkaProducer, sequence: u32) -> WriterSequence {
-        let id = producer.writer_id();
-        let epoch = producer.epoch.into();
-        let sequence = unwrap_sequence(sequence, self.replica.next_sequence(&id, epoch));
-        WriterSequence { id, epoch, sequence }
-    }
+/// Converts a producer and its wrapping sequence number to a writer.
+fn writer_of(producer: KafkaProducer, sequence: u32, log: &PartitionLog) -> WriterSequence {
+    let id = producer.writer_id();
+    let epoch = producer.epoch.into();
+    let sequence = unwrap_sequence(sequence, log.replica.next_sequence(&id, epoch));
+    WriterSequence { id, epoch, sequence }
 }
 
 /// Returns the number nearest to `next` that equals `sequence` modulo [`SEQUENCE_MODULUS`].

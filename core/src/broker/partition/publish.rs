@@ -16,8 +16,9 @@ use std::time::Duration;
 
 use super::Partition;
 use super::origin_sequences::origin_of;
-use super::redrive::{check_period, take_target};
-use super::transfer::SlotFilter;
+use super::partition_log::PartitionLog;
+use super::redrive::{check_period, pass_other_keys, take_target};
+use super::transfer::{SlotFilter, check_slot, find_moved};
 use crate::broker::command::{Appended, CommandResponse};
 use crate::broker::context::Context;
 use crate::broker::log::{
@@ -108,15 +109,15 @@ impl Partition {
         messages: Vec<(ReplyTo, PublishRequest)>,
         ctx: &mut Context<'_>,
     ) {
-        let packing = Packing::of(&ctx.resources.view, &self.view);
+        let packing = Packing::of(&ctx.resources.view, &self.log.view);
         let run = Run::default();
         let replies = Vec::with_capacity(messages.len());
         let mut accepted =
             Accepted { packing, run, records: Vec::new(), replies, payload_bytes: 0 };
-        let filter = self.slot_filter(&ctx.resources.view);
+        let filter = self.transfers.slot_filter(&ctx.resources.view, &self.log);
         let ids: Vec<IdHash> =
             messages.iter().map(|(_, one)| one.draft.envelope.id.hash()).collect();
-        self.replica.state.dedup.prefetch(ids.iter().copied());
+        self.log.replica.state.dedup.prefetch(ids.iter().copied());
 
         for ((reply, submission), id) in messages.into_iter().zip(ids) {
             match self.accept(reply, submission, id, filter.as_ref(), &mut accepted, ctx) {
@@ -124,21 +125,21 @@ impl Partition {
                 // The client may know the log of a newer leader, so this one must first confirm
                 // that it still leads (rule R9).
                 Err(refused @ Refused::OffsetMoved { expected, end }) if expected > end => {
-                    self.respond_fenced(reply, Response::Refused(refused), ctx);
+                    self.fenced.respond(reply, Response::Refused(refused), &self.log, ctx);
                 }
                 Err(refused) => ctx.refuse(reply, refused),
             }
         }
 
         let Accepted { mut run, mut records, replies, payload_bytes, .. } = accepted;
-        self.replica.append_run(&mut run, packing, ctx.cluster_time, &mut records);
+        self.log.replica.append_run(&mut run, packing, ctx.cluster_time, &mut records);
         let Some(first) = records.first() else { return };
-        self.fail_truncated_publishes(first.header().index, ctx);
+        self.log.fail_truncated_publishes(first.header().index, ctx);
 
         // Replies are paired with offsets by position, so a miscount would confirm wrong offsets.
         let appended: u64 = records.iter().map(Record::count).sum();
         assert_eq!(appended, replies.len() as u64, "each accepted message must have one offset");
-        self.uncounted.push(&records, replies.len() as u64, payload_bytes);
+        self.log.uncounted.push(&records, replies.len() as u64, payload_bytes);
         let places = records.iter().flat_map(|record| {
             let Header { index, epoch, offset, .. } = *record.header();
             (offset.0..record.end().0).map(move |at| (EntryId { epoch, index }, Offset(at)))
@@ -146,12 +147,12 @@ impl Partition {
         let deadline = ctx.now.since_start + PUBLISH_WAIT;
         for ((entry, offset), reply) in places.zip(replies) {
             let pending = PendingPublish { reply, offset, batch: None, deadline, duplicate: false };
-            self.publishes.originals.push_back((entry, pending));
+            self.log.publishes.originals.push_back((entry, pending));
         }
 
         // The publishes must be waiting by now: under `leader` durability, this call responds to
         // them.
-        self.write(records, ctx);
+        self.log.write(records, ctx);
     }
 
     /// Gives a message its offset, unless it is a duplicate.
@@ -164,15 +165,17 @@ impl Partition {
         accepted: &mut Accepted,
         ctx: &mut Context<'_>,
     ) -> Result<(), Refused> {
-        self.check_leading()?;
+        self.log.check_leading()?;
         let PublishRequest { source, mut draft, mut options, .. } = submission;
 
         // If key ranges have moved, the key may belong elsewhere, or the original of a retry may be
         // in the partition that had the key before.
         if let Some(filter) = filter {
             let key = draft.envelope.key.as_deref().map(str::as_bytes);
-            self.check_slot(filter, key, slot(&draft.envelope), &ctx.resources.view)?;
-            if let Some(Original { partition, offset }) = self.find_moved(id, &draft.envelope)? {
+            check_slot(filter, key, slot(&draft.envelope), &ctx.resources.view, &self.log)?;
+            if let Some(Original { partition, offset }) =
+                find_moved(id, &draft.envelope, &self.log)?
+            {
                 let original = PendingPublish {
                     reply,
                     offset,
@@ -187,22 +190,25 @@ impl Partition {
 
         // The origin is the partition that had the key before any move. Sequence numbers are also
         // compared by origin, because they arrive in order only within each (rule V4).
-        let origin =
-            filter.and_then(|_| origin_of(&ctx.resources.view, &self.view.topic, &draft.envelope));
+        let origin = filter
+            .and_then(|_| origin_of(&ctx.resources.view, &self.log.view.topic, &draft.envelope));
 
         // Duplicates are found before the checks for new messages. The retry of a stored message
         // must succeed even if its expected offset has passed, or the disk is now full.
         match self.find_duplicate(id, &draft, origin)? {
             DedupStatus::Committed(_) if is_planted("repeat-answered-with-last") => {
-                ctx.respond(reply, self.published(Offset(self.replica.state.end.0 - 1), true));
+                ctx.respond(
+                    reply,
+                    self.log.published(Offset(self.log.replica.state.end.0 - 1), true),
+                );
                 Ok(())
             }
             DedupStatus::Uncommitted(offset) if is_planted("repeat-answered-early") => {
-                ctx.respond(reply, self.published(offset, true));
+                ctx.respond(reply, self.log.published(offset, true));
                 Ok(())
             }
             DedupStatus::Committed(offset) | DedupStatus::Uncommitted(offset) => {
-                self.await_duplicate(reply, offset, None, ctx);
+                self.log.await_duplicate(reply, offset, None, ctx);
                 Ok(())
             }
             DedupStatus::New => {
@@ -216,8 +222,8 @@ impl Partition {
                     && let Some(target) = take_target(&mut draft.envelope.headers)
                 {
                     // Staged messages are not in the cache yet.
-                    self.replica.append_run(run, *packing, ctx.cluster_time, records);
-                    self.pass_other_keys(target.as_bytes(), key.as_bytes(), expected)?;
+                    self.log.replica.append_run(run, *packing, ctx.cluster_time, records);
+                    pass_other_keys(target.as_bytes(), key.as_bytes(), expected, &self.log)?;
                 }
                 self.validate_publish(source, draft.payload.len(), &options, ctx)?;
                 if is_copy && let Some(period) = Period::take_header(&mut draft.envelope.headers) {
@@ -226,25 +232,128 @@ impl Partition {
                 }
 
                 *payload_bytes += draft.payload.len();
-                let ttl = self.view.config.ttl;
+                let ttl = self.log.view.config.ttl;
                 let now = ctx.cluster_time;
                 self.transfers.late_sequences.record(&draft.envelope, ctx.now.since_start);
                 if let Some((sequence, origin)) = draft.envelope.sequence.as_ref().zip(origin) {
-                    let latest = self.replica.latest_number(&sequence.producer);
+                    let latest = self.log.replica.latest_number(&sequence.producer);
                     self.transfers.origin_sequences.record(sequence, origin, latest);
                 }
 
-                let timing = self.replica.timing(&options, ttl, now);
+                let timing = self.log.replica.timing(&options, ttl, now);
                 if run.ends_before(timing, draft.estimated_size()) {
-                    self.replica.append_run(run, *packing, now, records);
+                    self.log.replica.append_run(run, *packing, now, records);
                 }
-                self.replica.stage(run, draft, id, timing);
+                self.log.replica.stage(run, draft, id, timing);
                 replies.push(reply);
                 Ok(())
             }
         }
     }
 
+    /// Looks for an earlier copy of a message: by id, and then by producer sequence number.
+    /// `origin` is set in a topic whose ranges have moved.
+    fn find_duplicate(
+        &self,
+        id: IdHash,
+        draft: &Draft,
+        origin: Option<u32>,
+    ) -> Result<DedupStatus, Refused> {
+        let is_overtaken = |sequence| {
+            self.transfers.late_sequences.is_new(&draft.envelope)
+                || origin.is_some_and(|at| self.transfers.origin_sequences.is_new(sequence, at))
+        };
+        match (self.log.replica.find(id), &draft.envelope.sequence) {
+            (DedupStatus::New, Some(sequence)) => match self.log.replica.find_sequence(sequence) {
+                Ok(status) => Ok(status),
+                Err(_) if is_overtaken(sequence) => Ok(DedupStatus::New),
+                Err(newest) => Err(Refused::NumberPassed { number: sequence.number, newest }),
+            },
+            (known, _) => Ok(known),
+        }
+    }
+
+    /// Checks whether a new message may be appended.
+    pub(super) fn validate_publish(
+        &self,
+        source: Source,
+        bytes: usize,
+        options: &PublishOptions,
+        ctx: &Context<'_>,
+    ) -> Result<(), Refused> {
+        if self.log.write_mode(ctx) != WriteMode::Writable && !is_planted("mirror-accepts-publish")
+        {
+            return Err(Refused::Append(AppendError::ReadOnly));
+        }
+        self.validate_append(source, bytes, options, ctx)
+    }
+
+    /// The checks of [`Self::validate_publish`] that also apply to a mirror's copies.
+    pub(super) fn validate_append(
+        &self,
+        source: Source,
+        bytes: usize,
+        options: &PublishOptions,
+        ctx: &Context<'_>,
+    ) -> Result<(), Refused> {
+        // Only clients are limited: an oversized dead letter would otherwise block its original
+        // forever.
+        if let Some(max) = self.log.view.config.message_bytes_max
+            && bytes > max as usize
+            && source.client() != Source::NODE
+        {
+            return Err(Refused::PayloadTooLarge(self.log.view.topic.clone(), max));
+        }
+
+        // The expected offset is compared with an end that includes uncommitted messages. Otherwise
+        // two concurrent publishes could both meet the same condition.
+        let end = if is_planted("expected-by-commit") {
+            self.log.replica.state.end
+        } else {
+            self.log.replica.log_end()
+        };
+        let lifetime = [options.ttl.or(self.log.view.config.ttl), self.log.view.config.retention];
+        if lifetime.into_iter().flatten().any(|lifetime| lifetime <= options.delay)
+            && !options.delay.is_zero()
+        {
+            return Err(Refused::ExpiresBeforeDue);
+        }
+        if let Some(expected) = options.expected
+            && expected != end
+        {
+            return Err(Refused::OffsetMoved { expected, end });
+        }
+
+        if self.log.view.frozen {
+            // The entry could not commit, and the client would get an unknown outcome.
+            return Err(Refused::Frozen);
+        }
+        self.check_reservation(ctx)?;
+        if !ctx.may_append_to(&self.log.view.topic) {
+            return Err(Refused::DiskFull);
+        }
+        if self.is_replication_backlog_full(ctx) {
+            return Err(Refused::Overloaded(
+                "too many bytes wait for replication to the partition's followers; retry later",
+            ));
+        }
+        if self.log.replica.is_state_full() {
+            let why = "the partition's delivery state exceeds 256 MiB; acknowledge or purge \
+                       messages, or delete subscriptions";
+            return Err(Refused::Overloaded(why));
+        }
+        if !options.delay.is_zero()
+            && Limit::DelayedMessages.is_reached(self.log.replica.state.delayed.len(), DELAYED_MAX)
+        {
+            return Err(Refused::Overloaded(
+                "the partition already holds the maximum of 1000000 delayed messages",
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl PartitionLog {
     /// Checks that this replica may append entries.
     pub(super) fn check_leading(&self) -> Result<(), Refused> {
         match &self.replica.damaged {
@@ -310,106 +419,6 @@ impl Partition {
         } else {
             self.publishes.push_duplicate(pending);
         }
-    }
-
-    /// Looks for an earlier copy of a message: by id, and then by producer sequence number.
-    /// `origin` is set in a topic whose ranges have moved.
-    fn find_duplicate(
-        &self,
-        id: IdHash,
-        draft: &Draft,
-        origin: Option<u32>,
-    ) -> Result<DedupStatus, Refused> {
-        let is_overtaken = |sequence| {
-            self.transfers.late_sequences.is_new(&draft.envelope)
-                || origin.is_some_and(|at| self.transfers.origin_sequences.is_new(sequence, at))
-        };
-        match (self.replica.find(id), &draft.envelope.sequence) {
-            (DedupStatus::New, Some(sequence)) => match self.replica.find_sequence(sequence) {
-                Ok(status) => Ok(status),
-                Err(_) if is_overtaken(sequence) => Ok(DedupStatus::New),
-                Err(newest) => Err(Refused::NumberPassed { number: sequence.number, newest }),
-            },
-            (known, _) => Ok(known),
-        }
-    }
-
-    /// Checks whether a new message may be appended.
-    pub(super) fn validate_publish(
-        &self,
-        source: Source,
-        bytes: usize,
-        options: &PublishOptions,
-        ctx: &Context<'_>,
-    ) -> Result<(), Refused> {
-        if self.write_mode(ctx) != WriteMode::Writable && !is_planted("mirror-accepts-publish") {
-            return Err(Refused::Append(AppendError::ReadOnly));
-        }
-        self.validate_append(source, bytes, options, ctx)
-    }
-
-    /// The checks of [`Self::validate_publish`] that also apply to a mirror's copies.
-    pub(super) fn validate_append(
-        &self,
-        source: Source,
-        bytes: usize,
-        options: &PublishOptions,
-        ctx: &Context<'_>,
-    ) -> Result<(), Refused> {
-        // Only clients are limited: an oversized dead letter would otherwise block its original
-        // forever.
-        if let Some(max) = self.view.config.message_bytes_max
-            && bytes > max as usize
-            && source.client() != Source::NODE
-        {
-            return Err(Refused::PayloadTooLarge(self.view.topic.clone(), max));
-        }
-
-        // The expected offset is compared with an end that includes uncommitted messages. Otherwise
-        // two concurrent publishes could both meet the same condition.
-        let end = if is_planted("expected-by-commit") {
-            self.replica.state.end
-        } else {
-            self.replica.log_end()
-        };
-        let lifetime = [options.ttl.or(self.view.config.ttl), self.view.config.retention];
-        if lifetime.into_iter().flatten().any(|lifetime| lifetime <= options.delay)
-            && !options.delay.is_zero()
-        {
-            return Err(Refused::ExpiresBeforeDue);
-        }
-        if let Some(expected) = options.expected
-            && expected != end
-        {
-            return Err(Refused::OffsetMoved { expected, end });
-        }
-
-        if self.view.frozen {
-            // The entry could not commit, and the client would get an unknown outcome.
-            return Err(Refused::Frozen);
-        }
-        self.check_reservation(ctx)?;
-        if !ctx.may_append_to(&self.view.topic) {
-            return Err(Refused::DiskFull);
-        }
-        if self.is_replication_backlog_full(ctx) {
-            return Err(Refused::Overloaded(
-                "too many bytes wait for replication to the partition's followers; retry later",
-            ));
-        }
-        if self.replica.is_state_full() {
-            let why = "the partition's delivery state exceeds 256 MiB; acknowledge or purge \
-                       messages, or delete subscriptions";
-            return Err(Refused::Overloaded(why));
-        }
-        if !options.delay.is_zero()
-            && Limit::DelayedMessages.is_reached(self.replica.state.delayed.len(), DELAYED_MAX)
-        {
-            return Err(Refused::Overloaded(
-                "the partition already holds the maximum of 1000000 delayed messages",
-            ));
-        }
-        Ok(())
     }
 
     fn published(&self, offset: Offset, duplicate: bool) -> Response {

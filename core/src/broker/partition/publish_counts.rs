@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::Partition;
+use super::partition_log::PartitionLog;
 use crate::broker::context::Context;
 use crate::broker::log::{Header, Record};
 use crate::broker::replication::message::EntryId;
@@ -39,7 +39,7 @@ impl UncountedAppends {
     }
 }
 
-impl Partition {
+impl PartitionLog {
     /// Counts the appends that have committed, and drops those that another leader has replaced.
     pub(super) fn count_published(&mut self, ctx: &mut Context<'_>) {
         let commit = self.replica.commit();

@@ -32,7 +32,7 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) -> bool {
         let until = ctx.now.since_start + SCAN_TIMEOUT;
-        let received = received.iter().find(|token| token.partition == self.view.id);
+        let received = received.iter().find(|token| token.partition == self.log.view.id);
         let received = received.map(|token| (token.offset, token.attempt));
         // The sender's view may be ahead, but a handover logs the lease at this node's level.
         let prefetch = if ctx.resources.view.level >= OWNERS_LEVEL { prefetch } else { None };
@@ -50,7 +50,7 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) -> bool {
         loop {
-            let end = self.replica.state.stable_end();
+            let end = self.log.replica.state.stable_end();
             let is_read_ahead = round.read_max > round.count_max;
             let now = ctx.now.since_start;
             let reserved =
@@ -89,7 +89,7 @@ impl Partition {
             && pull.remaining_bytes() > 0
         {
             let page = PageRequest::new(range.from, range.count, pull.remaining_bytes());
-            match self.read_memory(page, ctx) {
+            match self.log.read_memory(page, ctx) {
                 CacheRead::Hit(found) => {
                     if !pull.add_range(found) {
                         break;
@@ -125,16 +125,16 @@ impl Partition {
         let PendingPull { reply, subscription, ranges, mut records, mut superseded, round, .. } =
             pull;
         // A message that a trim carried out of the log during the read is not superseded.
-        superseded.retain(|offset| !self.replica.state.carried.contains(*offset));
+        superseded.retain(|offset| !self.log.replica.state.carried.contains(*offset));
         // Aborted messages are acknowledged without delivery, like superseded ones (rule Y5).
-        let transactions = &self.replica.state.transactions;
+        let transactions = &self.log.replica.state.transactions;
         let aborted = records.extract_if(.., |one| transactions.is_aborted(one.header().offset));
         superseded.extend(aborted.map(|one| one.header().offset));
-        superseded.extend(self.take_redriven(&mut records, &subscription, ctx));
+        superseded.extend(self.marks.take_redriven(&mut records, &subscription, &self.log, ctx));
         let now = ctx.input_time();
         let ttl_time = ctx.ttl_time();
-        self.record_access(&records, ctx);
-        let log_time = self.replica.state.time;
+        self.access.record(&records, ctx);
+        let log_time = self.log.replica.state.time;
         let read = CompletedRead { ranges: &ranges, records, superseded, log_time };
         let outcome = self.deliveries.deliver(
             &subscription,
@@ -156,17 +156,17 @@ impl Partition {
         if outcome.messages.is_empty() {
             return false;
         }
-        let end = self.replica.state.stable_end();
+        let end = self.log.replica.state.stable_end();
         let is_throttled = self.deliveries.is_throttled(&subscription, end);
         counters.pulls_throttled += u64::from(is_throttled);
         let delivered = outcome.messages.len() as u64;
-        ctx.meter(|meter| meter.on_delivered(self.view.id, &subscription, delivered));
-        self.write_delivery_state(ctx);
-        let topic = &self.view.topic;
-        let partition = self.view.number;
+        ctx.meter(|meter| meter.on_delivered(self.log.view.id, &subscription, delivered));
+        self.handover.write_delivery_state(&mut self.log, &mut self.deliveries, ctx);
+        let topic = &self.log.view.topic;
+        let partition = self.log.view.number;
         let with_token = |(record, attempt): (Record, u32)| {
             let offset = record.header().offset;
-            let token = AckToken { partition: self.view.id, offset, attempt };
+            let token = AckToken { partition: self.log.view.id, offset, attempt };
             Delivered { topic: topic.clone(), partition, record, token }
         };
         ctx.respond(

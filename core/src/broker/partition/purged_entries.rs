@@ -12,6 +12,9 @@
 use std::time::Duration;
 
 use super::Partition;
+use super::handover::HandoverState;
+use super::partition_log::PartitionLog;
+use super::retention::Retention;
 use crate::broker::context::{Context, ReadPurpose};
 use crate::broker::log::{CacheRead, ControlRecord, Record};
 use crate::ids::{EntryIndex, Offset};
@@ -39,70 +42,96 @@ impl PurgedEntries {
 }
 
 impl Partition {
-    /// Returns the time for the next call of `remove_purged_entries`.
-    pub(super) fn plan_purged_entries(&mut self, ctx: &Context<'_>) -> Option<Time> {
-        if !self.retention.purged.may_exist {
-            return None;
-        }
-        if !self.has_purged_entries() {
-            self.retention.purged = PurgedEntries::default();
-            return None;
-        }
-        if !self.may_remove_purged_entries(ctx) {
-            return None;
-        }
-        Some(*self.retention.purged.remove_at.get_or_insert(ctx.now.since_start + DELAY))
-    }
-
     /// Looks for the first entry that is still needed, if that is due.
     pub(super) fn remove_purged_entries(&mut self, ctx: &mut Context<'_>) {
         let now = ctx.now.since_start;
         if self.retention.purged.remove_at.take_if(|at| *at <= now).is_none() {
             return;
         }
-        let start = self.replica.state.start;
-        if start == self.replica.state.end {
-            return self.append_trim_of_entries(start, self.replica.commit().next(), ctx);
+        let start = self.log.replica.state.start;
+        if start == self.log.replica.state.end {
+            return append_trim_of_entries(
+                start,
+                self.log.replica.commit().next(),
+                &mut self.log,
+                &self.handover,
+                ctx,
+            );
         }
-        match self.replica.read(start, 1, 1) {
-            CacheRead::Hit(records) => self.on_first_message_read(start, &records, ctx),
+        match self.log.replica.read(start, 1, 1) {
+            CacheRead::Hit(records) => {
+                on_first_message_read(start, &records, &mut self.log, &self.handover, ctx)
+            }
             CacheRead::Miss => self.read(start, 1, ReadPurpose::FirstMessage(start), ctx),
         }
     }
+}
 
-    /// Handles the end of the read of the message at `start`. `records` is empty if it failed.
-    pub(super) fn on_first_message_read(
+impl Retention {
+    /// Returns the time for the next call of `remove_purged_entries`.
+    pub(super) fn plan_purged_entries(
         &mut self,
-        start: Offset,
-        records: &[Record],
-        ctx: &mut Context<'_>,
-    ) {
-        let Some(record) = records.first() else { return };
-        if (record.header().offset..record.end()).contains(&start) {
-            self.append_trim_of_entries(start, record.header().index, ctx);
+        log: &PartitionLog,
+        handover: &HandoverState,
+        ctx: &Context<'_>,
+    ) -> Option<Time> {
+        if !self.purged.may_exist {
+            return None;
         }
-    }
-
-    fn append_trim_of_entries(&mut self, start: Offset, first: EntryIndex, ctx: &mut Context<'_>) {
-        let is_current = self.replica.serving() && self.replica.state.start == start;
-        if is_current && self.has_purged_entries() && self.may_remove_purged_entries(ctx) {
-            self.write_control_records(vec![ControlRecord::TrimEntries { start, first }], ctx);
+        if !has_purged_entries(log) {
+            self.purged = PurgedEntries::default();
+            return None;
         }
+        if !may_remove_purged_entries(log, handover, ctx) {
+            return None;
+        }
+        Some(*self.purged.remove_at.get_or_insert(ctx.now.since_start + DELAY))
     }
+}
 
-    /// Whether the entries on disk begin with removed messages. Entries that were evicted or
-    /// compacted are deleted anyway.
-    fn has_purged_entries(&self) -> bool {
-        let state = &self.replica.state;
-        state.time_index.first_offset().is_some_and(|first| first < state.start)
-            && state.first_local_offset() == state.start
-            && state.survivors.end_offset() <= state.start
+/// Handles the end of the read of the message at `start`. `records` is empty if it failed.
+pub(super) fn on_first_message_read(
+    start: Offset,
+    records: &[Record],
+    log: &mut PartitionLog,
+    handover: &HandoverState,
+    ctx: &mut Context<'_>,
+) {
+    let Some(record) = records.first() else { return };
+    if (record.header().offset..record.end()).contains(&start) {
+        append_trim_of_entries(start, record.header().index, log, handover, ctx);
     }
+}
 
-    fn may_remove_purged_entries(&self, ctx: &Context<'_>) -> bool {
-        ctx.resources.view.level >= SAFE_DEFAULTS_LEVEL
-            && !self.view.frozen
-            && self.handover.is_none()
-            && !is_planted("purged-entries-stay")
+fn append_trim_of_entries(
+    start: Offset,
+    first: EntryIndex,
+    log: &mut PartitionLog,
+    handover: &HandoverState,
+    ctx: &mut Context<'_>,
+) {
+    let is_current = log.replica.serving() && log.replica.state.start == start;
+    if is_current && has_purged_entries(log) && may_remove_purged_entries(log, handover, ctx) {
+        log.write_control_records(vec![ControlRecord::TrimEntries { start, first }], ctx);
     }
+}
+
+/// Whether the entries on disk begin with removed messages. Entries that were evicted or
+/// compacted are deleted anyway.
+fn has_purged_entries(log: &PartitionLog) -> bool {
+    let state = &log.replica.state;
+    state.time_index.first_offset().is_some_and(|first| first < state.start)
+        && state.first_local_offset() == state.start
+        && state.survivors.end_offset() <= state.start
+}
+
+fn may_remove_purged_entries(
+    log: &PartitionLog,
+    handover: &HandoverState,
+    ctx: &Context<'_>,
+) -> bool {
+    ctx.resources.view.level >= SAFE_DEFAULTS_LEVEL
+        && !log.view.frozen
+        && !handover.is_active()
+        && !is_planted("purged-entries-stay")
 }

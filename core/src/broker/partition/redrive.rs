@@ -19,7 +19,7 @@
 //! *Without it:* the redrive of a failed email also charges the customer again, and doubles the
 //! order in a SQL sum.
 
-use super::Partition;
+use super::partition_log::PartitionLog;
 use crate::broker::context::Context;
 use crate::broker::log::{CacheRead, Record};
 use crate::broker::origin_headers::{REDRIVEN_INTO, is_for_other, recipient, without_recipient};
@@ -54,15 +54,15 @@ pub(super) struct CachedMarks {
     marks: Marks,
 }
 
-impl Partition {
+impl CachedMarks {
     /// Returns the dead letters that are redriven, but still in this log.
-    pub(super) fn redriven(&mut self, ctx: &Context<'_>) -> &Marks {
+    pub(super) fn redriven(&mut self, log: &PartitionLog, ctx: &Context<'_>) -> &Marks {
         let view = &ctx.resources.view;
-        if self.marks.version != view.version {
-            let marks = Marks::of(view, &self.view.topic, self.view.number);
-            self.marks = CachedMarks { version: view.version, marks };
+        if self.version != view.version {
+            let marks = Marks::of(view, &log.view.topic, log.view.number);
+            *self = CachedMarks { version: view.version, marks };
         }
-        &self.marks.marks
+        &self.marks
     }
 
     /// Removes the redriven letters, and the copies for other subscriptions than `id`. Returns
@@ -71,81 +71,82 @@ impl Partition {
         &mut self,
         records: &mut Vec<Record>,
         id: &SubscriptionId,
+        log: &PartitionLog,
         ctx: &Context<'_>,
     ) -> Vec<Offset> {
         let is_skipped = |one: &mut Record| {
             is_for_other(one, Some(id.as_str()))
-                && (is_redundant_copy(one) || !self.may_replace_original(one))
+                && (is_redundant_copy(one) || !may_replace_original(one, log))
         };
         let mut taken: Vec<Record> = records.extract_if(.., is_skipped).collect();
-        let marks = self.redriven(ctx);
+        let marks = self.redriven(log, ctx);
         taken.extend(records.extract_if(.., |one| marks.covers(one)));
         taken.iter().map(|one| one.header().offset).collect()
     }
+}
 
-    /// Prepares the copies among the records of a fetch. Any reader but a Kafka consumer passes
-    /// those for other consumers by itself.
-    pub(super) fn address_copies(&self, records: &mut Vec<Record>, is_kafka: bool) {
-        records.retain_mut(|record| {
-            let Some(name) = recipient(record) else { return true };
-            if self.may_replace_original(record) {
-                *record = without_recipient(record, self.view.id);
-                return true;
-            }
-            !is_kafka || self.is_read_by_kafka(&name)
-        });
-    }
-
-    /// Whether compaction may have removed the original of a copy.
-    fn may_replace_original(&self, copy: &Record) -> bool {
-        let state = &self.replica.state;
-        if state.addressed.contains(copy.header().offset) {
-            return false;
+/// Prepares the copies among the records of a fetch. Any reader but a Kafka consumer passes
+/// those for other consumers by itself.
+pub(super) fn address_copies(records: &mut Vec<Record>, is_kafka: bool, log: &PartitionLog) {
+    records.retain_mut(|record| {
+        let Some(name) = recipient(record) else { return true };
+        if may_replace_original(record, log) {
+            *record = without_recipient(record, log.view.id);
+            return true;
         }
-        self.view.config.compaction
-            || state.survivors.end().is_some()
-            || state.archive.compacted() > EntryIndex(0)
-    }
+        !is_kafka || is_read_by_kafka(&name, log)
+    });
+}
 
-    /// Whether a Kafka consumer has committed a cursor's position, and no other member has it now.
-    fn is_read_by_kafka(&self, name: &str) -> bool {
-        let Ok(id) = name.parse::<SubscriptionId>() else { return false };
-        self.replica.state.cursors.get(&id).is_some_and(|cursor| {
-            cursor.ownership().assignment.owner.is_none()
-                && cursor.latest_commit().is_some_and(|latest| !latest.is_superseded)
+/// Whether compaction may have removed the original of a copy.
+fn may_replace_original(copy: &Record, log: &PartitionLog) -> bool {
+    let state = &log.replica.state;
+    if state.addressed.contains(copy.header().offset) {
+        return false;
+    }
+    log.view.config.compaction
+        || state.survivors.end().is_some()
+        || state.archive.compacted() > EntryIndex(0)
+}
+
+/// Whether a Kafka consumer has committed a cursor's position, and no other member has it now.
+fn is_read_by_kafka(name: &str, log: &PartitionLog) -> bool {
+    let Ok(id) = name.parse::<SubscriptionId>() else { return false };
+    log.replica.state.cursors.get(&id).is_some_and(|cursor| {
+        cursor.ownership().assignment.owner.is_none()
+            && cursor.latest_commit().is_some_and(|latest| !latest.is_superseded)
+    })
+}
+
+/// Moves `expected` to the end of the log if no message from there on has `key`.
+pub(super) fn pass_other_keys(
+    target: &[u8],
+    key: &[u8],
+    expected: &mut Offset,
+    log: &PartitionLog,
+) -> Result<(), Refused> {
+    if target != log.view.number.to_string().as_bytes() {
+        // The key has moved, and the offset belongs to another log.
+        return Err(Refused::NotReady);
+    }
+    if lacks_key(key, *expected, log) || is_planted("redrive-misses-late-message") {
+        *expected = log.replica.log_end();
+    }
+    Ok(())
+}
+
+/// Whether the cache shows that no message from `from` on, committed or not, has `key`.
+fn lacks_key(key: &[u8], from: Offset, log: &PartitionLog) -> bool {
+    let last = EntryIndex(u64::MAX);
+    let count_max = Limit::RedriveSearch.get(SEARCH_MESSAGES_MAX);
+    let read = log.replica.cache.read(from, last, count_max, SEARCH_BYTES_MAX);
+    let CacheRead::Hit(entries) = read else { return false };
+    let is_other = |message: &Record| {
+        message.header().offset < from
+            || message.key().is_ok_and(|found| found.is_none_or(|one| one.key[..] != *key))
+    };
+    entries.last().is_some_and(|entry| entry.end() == log.replica.log_end())
+        && entries.iter().all(|entry| {
+            entry.expand(log.view.id).is_ok_and(|messages| messages.iter().all(is_other))
         })
-    }
-
-    /// Moves `expected` to the end of the log if no message from there on has `key`.
-    pub(super) fn pass_other_keys(
-        &self,
-        target: &[u8],
-        key: &[u8],
-        expected: &mut Offset,
-    ) -> Result<(), Refused> {
-        if target != self.view.number.to_string().as_bytes() {
-            // The key has moved, and the offset belongs to another log.
-            return Err(Refused::NotReady);
-        }
-        if self.lacks_key(key, *expected) || is_planted("redrive-misses-late-message") {
-            *expected = self.replica.log_end();
-        }
-        Ok(())
-    }
-
-    /// Whether the cache shows that no message from `from` on, committed or not, has `key`.
-    fn lacks_key(&self, key: &[u8], from: Offset) -> bool {
-        let last = EntryIndex(u64::MAX);
-        let count_max = Limit::RedriveSearch.get(SEARCH_MESSAGES_MAX);
-        let read = self.replica.cache.read(from, last, count_max, SEARCH_BYTES_MAX);
-        let CacheRead::Hit(entries) = read else { return false };
-        let is_other = |message: &Record| {
-            message.header().offset < from
-                || message.key().is_ok_and(|found| found.is_none_or(|one| one.key[..] != *key))
-        };
-        entries.last().is_some_and(|entry| entry.end() == self.replica.log_end())
-            && entries.iter().all(|entry| {
-                entry.expand(self.view.id).is_ok_and(|messages| messages.iter().all(is_other))
-            })
-    }
 }

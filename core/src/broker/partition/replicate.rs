@@ -1,7 +1,7 @@
 //! Connects a partition to its replication state machine: passes inputs to it, turns its actions
 //! into effects, and applies the entries that it commits.
 //!
-//! Every call that can produce actions goes through `replicate`, which also notices a loss of
+//! Every call that can change this replica's role goes through `replicate`, which notices a loss of
 //! leadership. After a completed write, a message, a view or a timer, `advance` acts on the new
 //! commit index. A leader applies entries here, one at a time, because each may complete requests
 //! or start deliveries. A follower has already applied them within replication.
@@ -23,6 +23,7 @@
 //! coordinators on that shard, which back off between attempts, then commit almost nothing.
 
 use super::Partition;
+use super::partition_log::PartitionLog;
 use crate::broker::context::{Context, ScanKey};
 use crate::broker::event::ShardEffect;
 use crate::broker::log::{ControlRecord, Record, WriteBatch};
@@ -33,7 +34,7 @@ use crate::cluster::message::ReplicaReport;
 use crate::error::{ReadFailure, Refused};
 use crate::ids::{DiskId, EntryIndex};
 use crate::small_limits::Limit;
-use crate::time::Time;
+use crate::time::{Time, WallTime};
 use crate::zoo::is_planted;
 
 /// The maximum uncommitted bytes per partition. Further publishes are rejected.
@@ -44,13 +45,222 @@ const SMALL_BACKLOG_BYTES: usize = 64 << 10;
 const BACKLOG_RESERVE_FACTOR: usize = 128;
 
 impl Partition {
-    /// Calls into the replication state machine, and performs the actions that it returns.
+    /// Calls into the replication state machine, and drops the leader's state if the call ends this
+    /// replica's leadership.
     pub(super) fn replicate(
         &mut self,
         ctx: &mut Context<'_>,
         work: impl FnOnce(&mut Replication, &mut ReplicationContext<'_>),
     ) {
-        let was_leader = self.replication.leads();
+        let was_leader = self.log.replication.leads();
+        self.log.run_replication(ctx, work);
+        if was_leader && !self.log.replication.leads() {
+            self.stop_leading(ctx);
+        }
+    }
+
+    /// Whether the partition or the shard has reached its limit of uncommitted bytes.
+    pub(super) fn is_replication_backlog_full(&self, ctx: &Context<'_>) -> bool {
+        // A compaction round has its own limit, and appends a block whenever one commits. If its
+        // blocks counted here, large ones would keep publishes out for the whole round.
+        let bytes = self.log.uncommitted_bytes.saturating_sub(self.compaction.uncommitted_bytes());
+        let small_bytes = Limit::SmallBacklogBytes.get(SMALL_BACKLOG_BYTES);
+        let is_small = bytes < small_bytes;
+        let reserve = if is_small { BACKLOG_RESERVE_FACTOR * small_bytes } else { 0 };
+        Limit::UncommittedBytes.is_reached(bytes, UNCOMMITTED_BYTES_MAX)
+            || ctx.is_replication_backlog_full(reserve)
+    }
+
+    /// Applies new metadata, which may change this replica's role or the ISR.
+    pub(super) fn update_role(&mut self, me: DiskId, ctx: &mut Context<'_>) {
+        let time = self.log.control_time(ctx);
+        self.replicate(ctx, |replication, repl_ctx| replication.adopt(time, repl_ctx));
+
+        // A replica with an incomplete log does not take the lead. It tells the controller, so that
+        // another one is elected.
+        let is_led_here = self.log.view.led_by() == Some(me) && self.log.view.replicas.len() > 1;
+        let is_backfilling =
+            self.log.replica.is_filling() && !self.log.is_loading() && !is_planted("tail-may-lead");
+        let is_corrupt = self.log.replica.damaged.is_some() && !self.log.replica.is_suspended();
+        // An election on trust waits for damaged members, unless they say that no repair can help.
+        let delays_election = is_corrupt
+            && ctx.resources.view.is_forsaken(&self.log.view)
+            && self.log.view.member(me).is_some_and(|member| member.holds_committed());
+        if delays_election || is_led_here && (is_corrupt || is_backfilling) {
+            let report = ReplicaReport::Damaged {
+                partition: self.log.view.id,
+                epoch: self.log.view.epoch,
+                member: me,
+            };
+            ctx.effects.push(ShardEffect::Report(Report::Complaint(report)));
+        }
+        if is_planted("sweeps-before-start") {
+            self.archiving.sweep_early(&self.log, ctx);
+        }
+        self.advance(ctx);
+    }
+
+    /// Frees the capacity that a burst has left in the queues of uncommitted entries. A partition
+    /// in the middle of another burst keeps it, and the shard lists it again afterwards.
+    pub(crate) fn release_spare_queues(&mut self) {
+        self.keeps_spare_queues = false;
+        if self.log.replica.has_spare_queues() {
+            self.log.replica.release_spare_queues();
+            self.log.unsynced.shrink_to_fit();
+            self.log.uncommitted.shrink_to_fit();
+            self.log.publishes.shrink_to_fit();
+            self.log.uncounted.shrink_to_fit();
+        }
+    }
+
+    /// Handles the completion of all writes up to `number`.
+    pub(crate) fn on_stored(&mut self, number: u64, ctx: &mut Context<'_>) {
+        self.replicate(ctx, |replication, repl_ctx| replication.stored(number, repl_ctx));
+        let persisted = self.log.replica.persisted();
+        while let Some((_, bytes)) = self.log.unsynced.pop_front_if(|(at, _)| *at <= persisted) {
+            ctx.resources.budget.in_flight -= bytes;
+        }
+        if self.log.is_loading() {
+            // The write may have completed the log.
+            return self.on_metadata(self.log.view.clone(), self.log.replication.me(), ctx);
+        }
+        self.advance(ctx);
+    }
+
+    /// Handles a message from another replica.
+    pub(crate) fn on_replica_message(
+        &mut self,
+        from: NodeBoot,
+        message: ReplicaMessage,
+        ctx: &mut Context<'_>,
+    ) {
+        if let ReplicaMessage::Append { records, .. } | ReplicaMessage::Older { records, .. } =
+            &message
+            && !records.is_empty()
+            && ctx.is_write_backlog_full()
+        {
+            // Drop the entries. They will be sent again.
+            return;
+        }
+        self.replicate(ctx, |replication, repl_ctx| replication.received(from, message, repl_ctx));
+        self.advance(ctx);
+    }
+
+    /// Handles the result of a read for a follower.
+    pub(super) fn on_entries_read(
+        &mut self,
+        to: DiskId,
+        from: EntryIndex,
+        result: Result<Vec<Record>, ReadFailure>,
+        ctx: &mut Context<'_>,
+    ) {
+        ctx.counters().unreadable +=
+            u64::from(result.is_err() && to != self.log.replication.me().0);
+        self.replicate(ctx, |replication, repl_ctx| {
+            replication.read_done((to, from), result, repl_ctx)
+        });
+        self.advance(ctx);
+    }
+
+    pub(super) fn on_replication_timer(&mut self, ctx: &mut Context<'_>) {
+        self.replicate(ctx, |replication, repl_ctx| replication.woke(repl_ctx));
+        self.advance(ctx);
+    }
+
+    /// Applies committed entries, responds to their requests, and schedules follow-up work.
+    fn advance(&mut self, ctx: &mut Context<'_>) {
+        // Repair has just finished this replica's recovery, and has left it without a role.
+        if self.log.replication.take_resumed() {
+            return self.on_metadata(self.log.view.clone(), self.log.replication.me(), ctx);
+        }
+
+        if self.log.replication.leads() {
+            self.apply(ctx);
+            self.log.respond_before_commit(ctx);
+        } else {
+            // The new leader may have committed entries that this node appended in an earlier
+            // epoch.
+            self.log.complete_publishes(self.log.replica.commit(), ctx);
+            self.advance_follower_fetches(ctx);
+        }
+        self.log.count_published(ctx);
+        self.log.reject_stale_publishes(ctx);
+        self.handover.advance(&self.log, &mut self.deliveries, ctx);
+        self.log.track_commit(ctx.now.since_start);
+
+        let commit = self.log.replica.commit();
+        while let Some((_, bytes)) = self.log.uncommitted.pop_front_if(|(at, _)| *at <= commit) {
+            self.log.uncommitted_bytes -= bytes;
+            ctx.resources.budget.uncommitted -= bytes;
+        }
+
+        self.list_ids(false, ctx);
+        self.log.release_space(ctx);
+        self.compaction.advance(&mut self.log, &self.handover, ctx);
+        self.retention.plan(&self.log, &mut self.idle_state, &self.handover, ctx);
+        self.archiving.plan(&self.log, &self.access, ctx);
+        self.renew_reservation(ctx);
+    }
+
+    fn apply(&mut self, ctx: &mut Context<'_>) {
+        let commit = self.log.replication.commit();
+        while self.log.replica.commit() < commit {
+            self.keep_state_at_cut();
+            let Some(delta) = self.log.replica.apply_next(commit) else { break };
+            self.on_entry_committed(&delta, ctx);
+            // Start serving before the next entry is applied, because it builds on the current
+            // state.
+            if delta.is_start() && self.log.replica.serving() {
+                self.begin_serving(ctx);
+            }
+        }
+
+        if self.log.replica.serving() {
+            self.log.complete_duplicates(ctx);
+            self.producer_records.on_commit(self.log.replica.commit(), ctx);
+            self.resume_fetches(ctx);
+            self.retention.complete_trims(&self.log, ctx);
+            self.fenced.release(&self.log, ctx);
+            self.cursor_requests.advance(&mut self.log, &mut self.deliveries, ctx);
+        }
+        self.start_dead_letters(ctx);
+    }
+
+    /// Drops the leader's state. Publishes that appended an entry keep waiting until the next
+    /// leader commits or replaces it. Waiting fetches are rejected, so that they retry at the new
+    /// leader.
+    fn stop_leading(&mut self, ctx: &mut Context<'_>) {
+        self.log.publishes.abandon_duplicates(ctx);
+        self.producer_records.abandon(ctx);
+        self.retention.expire_trims(Time(u64::MAX), ctx);
+        for fetch in std::mem::take(&mut self.fetches).into_values() {
+            ctx.refuse(fetch.reply, Refused::NotReady);
+        }
+        self.handover.abandon(ctx);
+        self.cursor_requests.abandon(ctx);
+        self.deliveries.stop();
+        self.retention = super::retention::Retention::default();
+        self.log.restored_at = WallTime(0);
+        self.idle_state = super::idle_state::IdleState::default();
+        self.carrying = super::carry::CarryState::default();
+        self.fenced.abandon(ctx);
+        self.transfers.abandon(ctx);
+        self.barriers = super::barrier::Barriers::default();
+        self.dedup_record = EntryIndex(0);
+        self.drop_cut();
+        self.archiving = super::archive::ArchiveState::default();
+        self.compaction = super::compaction::LocalCompaction::default();
+    }
+}
+
+impl PartitionLog {
+    /// Calls into the replication state machine, and performs the actions that it returns. Work
+    /// that may end this replica's leadership must go through `Partition::replicate`.
+    fn run_replication(
+        &mut self,
+        ctx: &mut Context<'_>,
+        work: impl FnOnce(&mut Replication, &mut ReplicationContext<'_>),
+    ) {
         let resources = &mut *ctx.resources;
         let now = ctx.now.since_start;
         let view = &*resources.view;
@@ -66,10 +276,6 @@ impl Partition {
         let mut actions = std::mem::take(&mut resources.actions);
         actions.drain(..).for_each(|action| self.perform(action, ctx));
         ctx.resources.actions = actions;
-
-        if was_leader && !self.replication.leads() {
-            self.stop_leading(ctx);
-        }
     }
 
     fn perform(&mut self, action: Action, ctx: &mut Context<'_>) {
@@ -132,7 +338,7 @@ impl Partition {
 
     /// Passes newly appended entries to the disk and the followers.
     pub(super) fn write(&mut self, records: Vec<Record>, ctx: &mut Context<'_>) {
-        self.replicate(ctx, |replication, repl_ctx| replication.appended(records, repl_ctx));
+        self.run_replication(ctx, |replication, repl_ctx| replication.appended(records, repl_ctx));
         self.track_commit(ctx.now.since_start);
         self.respond_before_commit(ctx);
     }
@@ -153,197 +359,6 @@ impl Partition {
 
     /// Writes a checkpoint on its own, when there is no other write to add it to.
     pub(super) fn write_checkpoint(&mut self, ctx: &mut Context<'_>) {
-        self.replicate(ctx, |replication, repl_ctx| replication.store_state(repl_ctx));
-    }
-
-    /// Whether the partition or the shard has reached its limit of uncommitted bytes.
-    pub(super) fn is_replication_backlog_full(&self, ctx: &Context<'_>) -> bool {
-        // A compaction round has its own limit, and appends a block whenever one commits. If its
-        // blocks counted here, large ones would keep publishes out for the whole round.
-        let bytes = self.uncommitted_bytes.saturating_sub(self.compaction.uncommitted_bytes());
-        let small_bytes = Limit::SmallBacklogBytes.get(SMALL_BACKLOG_BYTES);
-        let is_small = bytes < small_bytes;
-        let reserve = if is_small { BACKLOG_RESERVE_FACTOR * small_bytes } else { 0 };
-        Limit::UncommittedBytes.is_reached(bytes, UNCOMMITTED_BYTES_MAX)
-            || ctx.is_replication_backlog_full(reserve)
-    }
-
-    /// Applies new metadata, which may change this replica's role or the ISR.
-    pub(super) fn update_role(&mut self, me: DiskId, ctx: &mut Context<'_>) {
-        let time = self.control_time(ctx);
-        self.replicate(ctx, |replication, repl_ctx| replication.adopt(time, repl_ctx));
-
-        // A replica with an incomplete log does not take the lead. It tells the controller, so that
-        // another one is elected.
-        let is_led_here = self.view.led_by() == Some(me) && self.view.replicas.len() > 1;
-        let is_backfilling =
-            self.replica.is_filling() && !self.is_loading() && !is_planted("tail-may-lead");
-        let is_corrupt = self.replica.damaged.is_some() && !self.replica.is_suspended();
-        // An election on trust waits for damaged members, unless they say that no repair can help.
-        let delays_election = is_corrupt
-            && ctx.resources.view.is_forsaken(&self.view)
-            && self.view.member(me).is_some_and(|member| member.holds_committed());
-        if delays_election || is_led_here && (is_corrupt || is_backfilling) {
-            let report = ReplicaReport::Damaged {
-                partition: self.view.id,
-                epoch: self.view.epoch,
-                member: me,
-            };
-            ctx.effects.push(ShardEffect::Report(Report::Complaint(report)));
-        }
-        if is_planted("sweeps-before-start") {
-            self.sweep_early(ctx);
-        }
-        self.advance(ctx);
-    }
-
-    /// Frees the capacity that a burst has left in the queues of uncommitted entries. A partition
-    /// in the middle of another burst keeps it, and the shard lists it again afterwards.
-    pub(crate) fn release_spare_queues(&mut self) {
-        self.keeps_spare_queues = false;
-        if self.replica.has_spare_queues() {
-            self.replica.release_spare_queues();
-            self.unsynced.shrink_to_fit();
-            self.uncommitted.shrink_to_fit();
-            self.publishes.shrink_to_fit();
-            self.uncounted.shrink_to_fit();
-        }
-    }
-
-    /// Handles the completion of all writes up to `number`.
-    pub(crate) fn on_stored(&mut self, number: u64, ctx: &mut Context<'_>) {
-        self.replicate(ctx, |replication, repl_ctx| replication.stored(number, repl_ctx));
-        let persisted = self.replica.persisted();
-        while let Some((_, bytes)) = self.unsynced.pop_front_if(|(at, _)| *at <= persisted) {
-            ctx.resources.budget.in_flight -= bytes;
-        }
-        if self.is_loading() {
-            // The write may have completed the log.
-            return self.on_metadata(self.view.clone(), self.replication.me(), ctx);
-        }
-        self.advance(ctx);
-    }
-
-    /// Handles a message from another replica.
-    pub(crate) fn on_replica_message(
-        &mut self,
-        from: NodeBoot,
-        message: ReplicaMessage,
-        ctx: &mut Context<'_>,
-    ) {
-        if let ReplicaMessage::Append { records, .. } | ReplicaMessage::Older { records, .. } =
-            &message
-            && !records.is_empty()
-            && ctx.is_write_backlog_full()
-        {
-            // Drop the entries. They will be sent again.
-            return;
-        }
-        self.replicate(ctx, |replication, repl_ctx| replication.received(from, message, repl_ctx));
-        self.advance(ctx);
-    }
-
-    /// Handles the result of a read for a follower.
-    pub(super) fn on_entries_read(
-        &mut self,
-        to: DiskId,
-        from: EntryIndex,
-        result: Result<Vec<Record>, ReadFailure>,
-        ctx: &mut Context<'_>,
-    ) {
-        ctx.counters().unreadable += u64::from(result.is_err() && to != self.replication.me().0);
-        self.replicate(ctx, |replication, repl_ctx| {
-            replication.read_done((to, from), result, repl_ctx)
-        });
-        self.advance(ctx);
-    }
-
-    pub(super) fn on_replication_timer(&mut self, ctx: &mut Context<'_>) {
-        self.replicate(ctx, |replication, repl_ctx| replication.woke(repl_ctx));
-        self.advance(ctx);
-    }
-
-    /// Applies committed entries, responds to their requests, and schedules follow-up work.
-    fn advance(&mut self, ctx: &mut Context<'_>) {
-        // Repair has just finished this replica's recovery, and has left it without a role.
-        if self.replication.take_resumed() {
-            return self.on_metadata(self.view.clone(), self.replication.me(), ctx);
-        }
-
-        if self.replication.leads() {
-            self.apply(ctx);
-            self.respond_before_commit(ctx);
-        } else {
-            // The new leader may have committed entries that this node appended in an earlier
-            // epoch.
-            self.complete_publishes(self.replica.commit(), ctx);
-            self.advance_follower_fetches(ctx);
-        }
-        self.count_published(ctx);
-        self.reject_stale_publishes(ctx);
-        self.advance_handover(ctx);
-        self.track_commit(ctx.now.since_start);
-
-        let commit = self.replica.commit();
-        while let Some((_, bytes)) = self.uncommitted.pop_front_if(|(at, _)| *at <= commit) {
-            self.uncommitted_bytes -= bytes;
-            ctx.resources.budget.uncommitted -= bytes;
-        }
-
-        self.list_ids(false, ctx);
-        self.release_space(ctx);
-        self.continue_compaction(ctx);
-        self.plan_retention(ctx);
-        self.plan_archiving(ctx);
-        self.renew_reservation(ctx);
-    }
-
-    fn apply(&mut self, ctx: &mut Context<'_>) {
-        let commit = self.replication.commit();
-        while self.replica.commit() < commit {
-            self.keep_state_at_cut();
-            let Some(delta) = self.replica.apply_next(commit) else { break };
-            self.on_entry_committed(&delta, ctx);
-            // Start serving before the next entry is applied, because it builds on the current
-            // state.
-            if delta.is_start() && self.replica.serving() {
-                self.begin_serving(ctx);
-            }
-        }
-
-        if self.replica.serving() {
-            self.complete_duplicates(ctx);
-            self.producer_records.on_commit(self.replica.commit(), ctx);
-            self.resume_fetches(ctx);
-            self.complete_trims(ctx);
-            self.release_fenced(ctx);
-            self.advance_cursor_requests(ctx);
-        }
-        self.start_dead_letters(ctx);
-    }
-
-    /// Drops the leader's state. Publishes that appended an entry keep waiting until the next
-    /// leader commits or replaces it. Waiting fetches are rejected, so that they retry at the new
-    /// leader.
-    fn stop_leading(&mut self, ctx: &mut Context<'_>) {
-        self.publishes.abandon_duplicates(ctx);
-        self.producer_records.abandon(ctx);
-        self.expire_trims(Time(u64::MAX), ctx);
-        for fetch in std::mem::take(&mut self.fetches).into_values() {
-            ctx.refuse(fetch.reply, Refused::NotReady);
-        }
-        self.abandon_handover(ctx);
-        self.cursor_requests.abandon(ctx);
-        self.deliveries.stop();
-        self.retention = super::retention::Retention::default();
-        self.idle_state = super::idle_state::IdleState::default();
-        self.carrying = super::carry::CarryState::default();
-        self.fenced.abandon(ctx);
-        self.transfers.abandon(ctx);
-        self.barriers = super::barrier::Barriers::default();
-        self.dedup_record = EntryIndex(0);
-        self.drop_cut();
-        self.stop_archiving();
-        self.compaction = super::compaction::LocalCompaction::default();
+        self.run_replication(ctx, |replication, repl_ctx| replication.store_state(repl_ctx));
     }
 }

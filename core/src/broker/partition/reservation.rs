@@ -27,13 +27,13 @@ impl Partition {
     /// Asks for more offsets if few are left.
     pub(crate) fn renew_reservation(&mut self, ctx: &mut Context<'_>) {
         let now = ctx.now.since_start;
-        if !self.replica.leading() || self.has_reserved(RENEWED_BELOW, ctx) {
+        if !self.log.replica.leading() || self.has_reserved(RENEWED_BELOW, ctx) {
             self.reserve_again_at = None;
         } else if self.reserve_again_at.is_none_or(|at| at <= now) {
             self.reserve_again_at = Some(now + RETRY_INTERVAL);
-            let partition = self.view.id;
-            let epoch = self.replica.epoch();
-            let until = Offset(self.replica.log_end().0 + RESERVED);
+            let partition = self.log.view.id;
+            let epoch = self.log.replica.epoch();
+            let until = Offset(self.log.replica.log_end().0 + RESERVED);
             ctx.effects.push(ShardEffect::Report(Report::OffsetsWanted {
                 partition,
                 epoch,
@@ -43,7 +43,7 @@ impl Partition {
     }
 
     fn has_reserved(&self, count: u64, ctx: &Context<'_>) -> bool {
-        let until = ctx.resources.view.reserved_offsets(&self.view);
-        until.is_none_or(|until| self.replica.log_end().0 + count <= until.0)
+        let until = ctx.resources.view.reserved_offsets(&self.log.view);
+        until.is_none_or(|until| self.log.replica.log_end().0 + count <= until.0)
     }
 }

@@ -14,7 +14,7 @@
 //! *Without it:* the source deletes the topic, or its retention passes, and the restored topic
 //! loses its messages.
 
-use super::Partition;
+use super::partition_log::PartitionLog;
 use crate::broker::context::Context;
 use crate::broker::event::ArchiveWork;
 use crate::level::AGEING_LEVEL;
@@ -23,30 +23,28 @@ use crate::zoo::is_planted;
 /// The maximum number of segments that one operation copies. The partition's uploads wait for it.
 const COPIED_SEGMENTS_MAX: usize = 8;
 
-impl Partition {
-    /// Whether the leader has segments of another cluster to copy.
-    pub(super) fn needs_copies(&self, ctx: &Context<'_>) -> bool {
-        let view = &ctx.resources.view;
-        let archive = &self.replica.state.archive;
-        // An older replica would look for a copy among the objects of the source.
-        view.cluster.is_some_and(|own| archive.has_foreign_segments(own))
-            && view.level >= AGEING_LEVEL
-            && !is_planted("restore-reads-in-place")
-    }
+/// Whether the leader has segments of another cluster to copy.
+pub(super) fn needs_copies(log: &PartitionLog, ctx: &Context<'_>) -> bool {
+    let view = &ctx.resources.view;
+    let archive = &log.replica.state.archive;
+    // An older replica would look for a copy among the objects of the source.
+    view.cluster.is_some_and(|own| archive.has_foreign_segments(own))
+        && view.level >= AGEING_LEVEL
+        && !is_planted("restore-reads-in-place")
+}
 
-    /// The operation that copies the next segments, if there are any.
-    pub(super) fn next_copies(&self, ctx: &Context<'_>) -> Option<ArchiveWork> {
-        let archive = &self.replica.state.archive;
-        if !self.needs_copies(ctx) || !archive.has_room_for(1) {
-            return None;
-        }
-        let (_, newest) = archive.inherited_segments().next()?;
-        // The copies of rewritten segments share the operation's id, which says that one compaction
-        // has compared their keys. That must be true of the originals.
-        let alike = archive.inherited_segments().take_while(|(_, segment)| {
-            segment.compaction == 0 && newest.compaction == 0 || segment.is_compacted_with(&newest)
-        });
-        let segments = alike.take(COPIED_SEGMENTS_MAX).collect();
-        Some(ArchiveWork::Copy { epoch: self.replica.epoch(), segments })
+/// The operation that copies the next segments, if there are any.
+pub(super) fn next_copies(log: &PartitionLog, ctx: &Context<'_>) -> Option<ArchiveWork> {
+    let archive = &log.replica.state.archive;
+    if !needs_copies(log, ctx) || !archive.has_room_for(1) {
+        return None;
     }
+    let (_, newest) = archive.inherited_segments().next()?;
+    // The copies of rewritten segments share the operation's id, which says that one compaction
+    // has compared their keys. That must be true of the originals.
+    let alike = archive.inherited_segments().take_while(|(_, segment)| {
+        segment.compaction == 0 && newest.compaction == 0 || segment.is_compacted_with(&newest)
+    });
+    let segments = alike.take(COPIED_SEGMENTS_MAX).collect();
+    Some(ArchiveWork::Copy { epoch: log.replica.epoch(), segments })
 }

@@ -1,6 +1,7 @@
 //! Reads and seeks in the blocks of survivors that local compaction leaves in the log.
 
 use super::Partition;
+use super::partition_log::PartitionLog;
 use crate::broker::context::{BlockRead, Context, ReadPurpose};
 use crate::broker::event::{RemoteRead, ShardEffect};
 use crate::broker::log::{Record, SurvivorBlock, read_survivors};
@@ -8,27 +9,6 @@ use crate::error::ReadFailure;
 use crate::ids::{Offset, ReadId};
 
 impl Partition {
-    /// The block of survivors that holds the wanted messages, if any.
-    fn survivor_block(&self, wanted: RemoteRead) -> Option<&SurvivorBlock> {
-        match wanted {
-            RemoteRead::Messages { from, .. } => self.replica.state.survivor_block_at(from),
-            RemoteRead::Since(at) => self.replica.state.survivor_block_since(at),
-        }
-    }
-
-    /// Builds the effect that reads a block of survivors, if one holds the messages.
-    pub(super) fn block_read(
-        &self,
-        read: ReadId,
-        wanted: RemoteRead,
-        ctx: &mut Context<'_>,
-    ) -> Option<ShardEffect> {
-        let index = self.survivor_block(wanted)?.index;
-        ctx.resources.reads.get_mut(&read)?.block = Some(BlockRead { index, wanted });
-        // A block is one entry, so the smallest size limit reads just that block.
-        Some(ShardEffect::Scan { read, partition: self.view.id, from: index, bytes_max: 1 })
-    }
-
     /// Handles the result of a read of a block. Repeats the read if the block was replaced.
     pub(in crate::broker) fn on_block_read(
         &mut self,
@@ -37,9 +17,9 @@ impl Partition {
         result: Result<Vec<Record>, ReadFailure>,
         ctx: &mut Context<'_>,
     ) {
-        let block = self.survivor_block(wanted).filter(|block| block.index == index);
-        let partition = self.view.id;
-        let start = self.replica.state.start;
+        let block = self.log.survivor_block(wanted).filter(|block| block.index == index);
+        let partition = self.log.view.id;
+        let start = self.log.replica.state.start;
         let failure = |reason: String| ReadFailure { partition, index, reason };
         let unpack = |from: Offset, limits| {
             let entries = result?;
@@ -62,5 +42,28 @@ impl Partition {
             }
             (RemoteRead::Since(at), None) => self.restart_seek(at, purpose, ctx),
         }
+    }
+}
+
+impl PartitionLog {
+    /// The block of survivors that holds the wanted messages, if any.
+    fn survivor_block(&self, wanted: RemoteRead) -> Option<&SurvivorBlock> {
+        match wanted {
+            RemoteRead::Messages { from, .. } => self.replica.state.survivor_block_at(from),
+            RemoteRead::Since(at) => self.replica.state.survivor_block_since(at),
+        }
+    }
+
+    /// Builds the effect that reads a block of survivors, if one holds the messages.
+    pub(super) fn block_read(
+        &self,
+        read: ReadId,
+        wanted: RemoteRead,
+        ctx: &mut Context<'_>,
+    ) -> Option<ShardEffect> {
+        let index = self.survivor_block(wanted)?.index;
+        ctx.resources.reads.get_mut(&read)?.block = Some(BlockRead { index, wanted });
+        // A block is one entry, so the smallest size limit reads just that block.
+        Some(ShardEffect::Scan { read, partition: self.view.id, from: index, bytes_max: 1 })
     }
 }

@@ -34,10 +34,13 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::Partition;
+use super::barrier::Barriers;
 use super::late_sequences::LateSequences;
 use super::origin_sequences::OriginSequences;
+use super::partition_log::PartitionLog;
 use crate::broker::command::{CommandResponse, PartitionContents, RangeCommand, RangeResponse};
 use crate::broker::context::Context;
+use crate::broker::delivery::Deliveries;
 use crate::broker::event::ShardEffect;
 use crate::broker::log::{
     BarrierList, Cession, ControlRecord, Envelope, INHERITANCE_IDS_MAX, INHERITANCE_PRODUCERS_MAX,
@@ -141,88 +144,32 @@ impl Transfers {
         self.origin_sequences = OriginSequences::default();
         self.committing.drain(..).for_each(|(_, reply)| ctx.respond(reply, Response::Unknown));
     }
-}
-
-impl Partition {
-    /// Whether a publish that is admitted now cannot be rejected because of a move.
-    pub(in crate::broker) fn keeps_its_range(&self, view: &View) -> bool {
-        self.replica.serving() && view.transfer_from(&self.view.topic, self.view.number).is_none()
-    }
 
     /// Returns the filter for publishes, or `None` if no range of the topic has ever moved.
-    pub(super) fn slot_filter(&self, view: &View) -> Option<SlotFilter> {
-        view.has_moved_ranges(&self.view.topic).then(|| {
+    pub(super) fn slot_filter(&self, view: &View, log: &PartitionLog) -> Option<SlotFilter> {
+        view.has_moved_ranges(&log.view.topic).then(|| {
             let is_ceded = |transfer: &Transfer| {
                 let is_ceding = |donation: &Donation| {
                     donation.transfer == *transfer && matches!(donation.step, Step::Ceding)
                 };
-                self.transfers.donation.as_deref().is_some_and(is_ceding)
-                    || self.replica.state.ranges.cession_of(transfer).is_some()
+                self.donation.as_deref().is_some_and(is_ceding)
+                    || log.replica.state.ranges.cession_of(transfer).is_some()
             };
-            let transfer = view.transfer_from(&self.view.topic, self.view.number).filter(is_ceded);
+            let transfer = view.transfer_from(&log.view.topic, log.view.number).filter(is_ceded);
             SlotFilter { ceded: transfer.map(|one| view.moved_keys(&one)) }
         })
     }
 
-    /// Checks that a message belongs in this partition now. The entry shard retries it otherwise.
-    pub(super) fn check_slot(
-        &self,
-        filter: &SlotFilter,
-        key: Option<&[u8]>,
-        slot: u64,
-        view: &View,
-    ) -> Result<(), Refused> {
-        if !self.replica.serving() {
-            // The uncommitted end of the log may hold `Ceded`, or inherited ids.
-            return Err(if self.view.frozen { Refused::Frozen } else { Refused::NotReady });
-        }
-        let is_routed_here =
-            view.partition_for(&self.view.topic, key, || slot) == Some(self.view.id);
-        let is_ceded = filter.ceded.as_ref().is_some_and(|keys| keys.contains(key, slot));
-        if is_routed_here && !is_ceded { Ok(()) } else { Err(Refused::NotReady) }
-    }
-
-    /// Looks for a copy of a message that was stored before its range moved here (rule V4).
-    ///
-    /// # Errors
-    ///
-    /// [`Refused::NumberPassed`] if the producer had a higher sequence number there.
-    pub(super) fn find_moved(
-        &self,
-        id: IdHash,
-        envelope: &Envelope,
-    ) -> Result<Option<Original>, Refused> {
-        let state = &self.replica.state;
-        if state.ranges.is_empty() || state.dedup.find(id).is_some() {
-            return Ok(None);
-        }
-        if let Some(original) = state.dedup.find_inherited(id) {
-            return Ok(Some(original));
-        }
-        let Some(sequence) = &envelope.sequence else { return Ok(None) };
-        let number = sequence.number;
-        let latest = state.ranges.producer(&sequence.producer);
-        match latest {
-            // A retry of a message that is still uncommitted here is a duplicate of that one.
-            Some(_) if self.replica.remembers(id) => Ok(None),
-            Some(latest) if latest.number == number => Ok(Some(latest.original)),
-            Some(MovedSequence { number: newest, .. }) if newest > number => {
-                Err(Refused::NumberPassed { number, newest })
-            }
-            Some(_) | None => Ok(None),
-        }
-    }
-
     /// Takes the next step of the move that the metadata assigns to this partition as the donor.
-    pub(in crate::broker) fn advance_transfer(&mut self, ctx: &mut Context<'_>) {
+    pub(super) fn advance(&mut self, log: &PartitionLog, ctx: &mut Context<'_>) {
         let now = ctx.now.since_start;
-        let current = ctx.resources.view.transfer_from(&self.view.topic, self.view.number);
-        let current = if self.replica.serving() { current } else { None };
+        let current = ctx.resources.view.transfer_from(&log.view.topic, log.view.number);
+        let current = if log.replica.serving() { current } else { None };
         let Some(transfer) = current else {
-            self.transfers.donation = None;
+            self.donation = None;
             return;
         };
-        let known = self.transfers.donation.take().filter(|known| known.transfer == transfer);
+        let known = self.donation.take().filter(|known| known.transfer == transfer);
         let mut donation = known.unwrap_or_else(|| {
             let mut receivers = ctx.resources.view.receivers_of(&transfer);
             if is_planted("growth-skips-receivers") {
@@ -239,9 +186,9 @@ impl Partition {
             })
         });
         if !matches!(donation.step, Step::Sending(_))
-            && let Some(cession) = self.replica.state.ranges.cession_of(&donation.transfer)
+            && let Some(cession) = log.replica.state.ranges.cession_of(&donation.transfer)
         {
-            donation.step = Step::Sending(self.commands_after(&donation, cession, ctx));
+            donation.step = Step::Sending(commands_after(&donation, cession, log, ctx));
             donation.confirmed = 0;
             // A late response to `Prepare` must not count as one to the first of these commands.
             donation.call = None;
@@ -249,21 +196,95 @@ impl Partition {
         donation.retry_at.take_if(|at| *at <= now);
         if donation.call.is_none() && donation.retry_at.is_none() {
             if let Some((to, command)) = donation.next_command() {
-                donation.call = Some(ctx.resources.range_calls.push(&self.view, to, command, now));
+                donation.call = Some(ctx.resources.range_calls.push(&log.view, to, command, now));
             } else if matches!(donation.step, Step::Sending(_)) {
                 let report = Report::RangeAcquired(donation.transfer.clone());
                 ctx.effects.push(ShardEffect::Report(report));
                 donation.retry_at = Some(now + REPORT_INTERVAL);
             }
         }
-        self.transfers.donation = Some(donation);
+        self.donation = Some(donation);
     }
 
     /// Repeats the donor's step if its backoff has ended.
-    pub(super) fn on_transfer_timer(&mut self, ctx: &mut Context<'_>) {
-        if self.transfers.wakeup().is_some_and(|at| at <= ctx.now.since_start) {
-            self.advance_transfer(ctx);
+    pub(super) fn on_timer(&mut self, log: &PartitionLog, ctx: &mut Context<'_>) {
+        if self.wakeup().is_some_and(|at| at <= ctx.now.since_start) {
+            self.advance(log, ctx);
         }
+    }
+
+    /// Continues a move after the commit of one of its records, which is entry `index`.
+    pub(super) fn on_range_committed(
+        &mut self,
+        index: EntryIndex,
+        record: &RangeRecord,
+        log: &PartitionLog,
+        deliveries: &mut Deliveries,
+        barriers: &mut Barriers,
+        ctx: &mut Context<'_>,
+    ) {
+        match record {
+            // The partition starts from its whole state when it begins to serve.
+            _ if !log.replica.serving() => {}
+            RangeRecord::Ceded(_) => self.advance(log, ctx),
+            RangeRecord::Inherited(_) => {}
+            RangeRecord::Copied(_) => {
+                for id in log.replica.state.cursors.keys().cloned().collect::<Vec<_>>() {
+                    barriers.reset(&id, log, deliveries, ctx);
+                }
+            }
+            RangeRecord::Acquired(cession) => {
+                barriers.on_barrier_committed(cession, log, deliveries, ctx)
+            }
+        }
+        while let Some((_, reply)) = self.committing.pop_front_if(|one| one.0 <= index) {
+            ctx.respond(reply, range_response(RangeResponse::Done));
+        }
+    }
+
+    /// Checks that this partition's own view shows it as a receiver of the transfer.
+    fn check_receiver(
+        &self,
+        transfer: &Transfer,
+        log: &PartitionLog,
+        ctx: &Context<'_>,
+    ) -> Result<(), Refused> {
+        let view = &ctx.resources.view;
+        let own = view.partition_number(&transfer.topic, log.view.number);
+        let is_current = view.is_transferring(transfer)
+            && own.is_some_and(|own| own.id == log.view.id)
+            && view.receivers_of(transfer).contains(&log.view.number);
+        let has_room = self.committing.len() < Limit::CommittingMoves.get(COMMITTING_MAX)
+            && !ctx.is_write_backlog_full();
+        if is_current && has_room { Ok(()) } else { Err(Refused::NotReady) }
+    }
+
+    /// Returns the record that gives a mirrored partition its source's barriers, if they are new.
+    fn copied_barriers(
+        &self,
+        token: u64,
+        list: BarrierList,
+        log: &PartitionLog,
+        ctx: &Context<'_>,
+    ) -> Result<Option<RangeRecord>, Refused> {
+        let state = &log.replica.state;
+        if log.write_mode(ctx) != WriteMode::Mirror(token) {
+            return Err(Refused::Append(AppendError::NotMirrored));
+        }
+        if !list.fits(state.end) {
+            return Err(Refused::Append(AppendError::InvalidCopy));
+        }
+        if self.committing.len() >= Limit::CommittingMoves.get(COMMITTING_MAX) || !ctx.may_write() {
+            return Err(Refused::NotReady);
+        }
+        Ok((list != state.ranges.barrier_list()).then_some(RangeRecord::Copied(list)))
+    }
+}
+
+impl Partition {
+    /// Starts or ends this partition's part as a donor, after a change of the topic's moves.
+    pub(in crate::broker) fn advance_transfer(&mut self, ctx: &mut Context<'_>) {
+        self.transfers.advance(&self.log, ctx);
     }
 
     /// Handles the response to a command that this partition sent.
@@ -282,7 +303,13 @@ impl Partition {
         };
         let donation = self.transfers.donation.as_mut();
         let Some(donation) = donation.filter(|donation| donation.call == Some(call)) else {
-            return self.on_barrier_response(call, result, ctx);
+            return self.barriers.on_barrier_response(
+                call,
+                result,
+                &self.log,
+                &mut self.deliveries,
+                ctx,
+            );
         };
         donation.call = None;
         let now = ctx.now.since_start;
@@ -291,12 +318,12 @@ impl Partition {
             Step::Preparing if is_done && donation.confirmed + 1 < donation.receivers.len() => {
                 donation.confirmed += 1;
             }
-            Step::Preparing if is_done && ctx.may_write() && !self.view.frozen => {
+            Step::Preparing if is_done && ctx.may_write() && !self.log.view.frozen => {
                 if ctx.resources.view.is_transferring(&donation.transfer) {
-                    rare_branch("range-ceded", Some(self.view.id));
+                    rare_branch("range-ceded", Some(self.log.view.id));
                     donation.step = Step::Ceding;
                     let record = RangeRecord::Ceded(donation.transfer.clone());
-                    self.write_control_records(vec![ControlRecord::Range(record.into())], ctx);
+                    self.log.write_control_records(vec![ControlRecord::Range(record.into())], ctx);
                 }
             }
             Step::Preparing => {
@@ -308,7 +335,7 @@ impl Partition {
             Step::Sending(_) if is_done => donation.confirmed += 1,
             Step::Sending(_) | Step::Ceding => donation.retry_at = Some(now + STEP_BACKOFF),
         }
-        self.advance_transfer(ctx);
+        self.transfers.advance(&self.log, ctx);
     }
 
     /// Executes a command from another partition of the topic.
@@ -319,34 +346,43 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) {
         let record = match command {
-            _ if !self.replica.serving() => Err(self.not_serving()),
+            _ if !self.log.replica.serving() => Err(self.log.not_serving()),
             RangeCommand::Passed(cession, subscriptions) => {
-                let passed = self.subscriptions_past(cession, subscriptions);
+                let passed = self.barriers.subscriptions_past(
+                    cession,
+                    subscriptions,
+                    &self.log,
+                    &self.deliveries,
+                );
                 return ctx.respond(reply, range_response(RangeResponse::Passed(passed)));
             }
             RangeCommand::ReadBarriers => {
-                let list = RangeResponse::Barriers(self.replica.state.ranges.barrier_list());
-                return self.respond_fenced(reply, range_response(list), ctx);
+                let list = RangeResponse::Barriers(self.log.replica.state.ranges.barrier_list());
+                return self.fenced.respond(reply, range_response(list), &self.log, ctx);
             }
             RangeCommand::ReadContents => {
-                let state = &self.replica.state;
+                let state = &self.log.replica.state;
                 let contents = RangeResponse::Contents(PartitionContents {
                     start: state.first_deliverable(),
                     end: state.end,
                     has_kafka_records: state.create_times.is_some(),
                 });
-                return self.respond_fenced(reply, range_response(contents), ctx);
+                return self.fenced.respond(reply, range_response(contents), &self.log, ctx);
             }
-            RangeCommand::CopyBarriers(token, list) => self.copied_barriers(token, list, ctx),
-            RangeCommand::Follow(cession) if self.replica.state.ranges.has_acquired(&cession) => {
+            RangeCommand::CopyBarriers(token, list) => {
+                self.transfers.copied_barriers(token, list, &self.log, ctx)
+            }
+            RangeCommand::Follow(cession)
+                if self.log.replica.state.ranges.has_acquired(&cession) =>
+            {
                 Ok(None)
             }
             RangeCommand::Follow(cession) => {
                 let is_ready = self.transfers.committing.len()
                     < Limit::CommittingMoves.get(COMMITTING_MAX)
-                    && !self.view.frozen
+                    && !self.log.view.frozen
                     && ctx.may_write()
-                    && self.has_room_for_barrier();
+                    && self.barriers.has_room_for_barrier(&self.log);
                 if is_ready {
                     Ok(Some(RangeRecord::Acquired(cession)))
                 } else {
@@ -354,16 +390,19 @@ impl Partition {
                 }
             }
             RangeCommand::Prepare(transfer) => {
-                let is_ready = !self.view.frozen && ctx.may_write() && self.has_room_for_barrier();
+                let is_ready = !self.log.view.frozen
+                    && ctx.may_write()
+                    && self.barriers.has_room_for_barrier(&self.log);
                 let ready = if is_ready { Ok(None) } else { Err(Refused::NotReady) };
-                self.check_receiver(&transfer, ctx).and(ready)
+                self.transfers.check_receiver(&transfer, &self.log, ctx).and(ready)
             }
-            RangeCommand::Inherit(transfer, inheritance) => {
-                self.check_receiver(&transfer, ctx).and_then(|()| self.inherited(inheritance))
-            }
+            RangeCommand::Inherit(transfer, inheritance) => self
+                .transfers
+                .check_receiver(&transfer, &self.log, ctx)
+                .and_then(|()| inherited_record(inheritance, &self.log)),
             RangeCommand::Acquire(transfer, cession) => {
-                self.check_receiver(&transfer, ctx).map(|()| {
-                    (!self.replica.state.ranges.has_acquired(&cession)).then(|| {
+                self.transfers.check_receiver(&transfer, &self.log, ctx).map(|()| {
+                    (!self.log.replica.state.ranges.has_acquired(&cession)).then(|| {
                         let keys = ctx.resources.view.moved_keys(&transfer);
                         let now = ctx.now.since_start;
                         self.transfers.late_sequences.track(transfer.pending, keys, now);
@@ -376,127 +415,123 @@ impl Partition {
             Err(refused) => ctx.refuse(reply, refused),
             Ok(None) => ctx.respond(reply, range_response(RangeResponse::Done)),
             Ok(Some(record)) => {
-                self.transfers.committing.push_back((self.replica.last().next(), reply));
-                self.write_control_records(vec![ControlRecord::Range(record.into())], ctx);
+                self.transfers.committing.push_back((self.log.replica.last().next(), reply));
+                self.log.write_control_records(vec![ControlRecord::Range(record.into())], ctx);
             }
         }
     }
+}
 
-    /// Continues a move after the commit of one of its records, which is entry `index`.
-    pub(super) fn on_range_committed(
-        &mut self,
-        index: EntryIndex,
-        record: &RangeRecord,
-        ctx: &mut Context<'_>,
-    ) {
-        match record {
-            // The partition starts from its whole state when it begins to serve.
-            _ if !self.replica.serving() => {}
-            RangeRecord::Ceded(_) => self.advance_transfer(ctx),
-            RangeRecord::Inherited(_) => {}
-            RangeRecord::Copied(_) => {
-                for id in self.replica.state.cursors.keys().cloned().collect::<Vec<_>>() {
-                    self.reset_barriers(&id, ctx);
-                }
-            }
-            RangeRecord::Acquired(cession) => self.on_barrier_committed(cession, ctx),
-        }
-        while let Some((_, reply)) = self.transfers.committing.pop_front_if(|one| one.0 <= index) {
-            ctx.respond(reply, range_response(RangeResponse::Done));
-        }
+impl PartitionLog {
+    /// Whether a publish that is admitted now cannot be rejected because of a move.
+    pub(in crate::broker) fn keeps_its_range(&self, view: &View) -> bool {
+        self.replica.serving() && view.transfer_from(&self.view.topic, self.view.number).is_none()
     }
+}
 
-    /// Checks that this partition's own view shows it as a receiver of the transfer.
-    fn check_receiver(&self, transfer: &Transfer, ctx: &Context<'_>) -> Result<(), Refused> {
-        let view = &ctx.resources.view;
-        let own = view.partition_number(&transfer.topic, self.view.number);
-        let is_current = view.is_transferring(transfer)
-            && own.is_some_and(|own| own.id == self.view.id)
-            && view.receivers_of(transfer).contains(&self.view.number);
-        let has_room = self.transfers.committing.len() < Limit::CommittingMoves.get(COMMITTING_MAX)
-            && !ctx.is_write_backlog_full();
-        if is_current && has_room { Ok(()) } else { Err(Refused::NotReady) }
+/// Checks that a message belongs in this partition now. The entry shard retries it otherwise.
+pub(super) fn check_slot(
+    filter: &SlotFilter,
+    key: Option<&[u8]>,
+    slot: u64,
+    view: &View,
+    log: &PartitionLog,
+) -> Result<(), Refused> {
+    if !log.replica.serving() {
+        // The uncommitted end of the log may hold `Ceded`, or inherited ids.
+        return Err(if log.view.frozen { Refused::Frozen } else { Refused::NotReady });
     }
+    let is_routed_here = view.partition_for(&log.view.topic, key, || slot) == Some(log.view.id);
+    let is_ceded = filter.ceded.as_ref().is_some_and(|keys| keys.contains(key, slot));
+    if is_routed_here && !is_ceded { Ok(()) } else { Err(Refused::NotReady) }
+}
 
-    /// Returns the record that gives a mirrored partition its source's barriers, if they are new.
-    fn copied_barriers(
-        &self,
-        token: u64,
-        list: BarrierList,
-        ctx: &Context<'_>,
-    ) -> Result<Option<RangeRecord>, Refused> {
-        let state = &self.replica.state;
-        if self.write_mode(ctx) != WriteMode::Mirror(token) {
-            return Err(Refused::Append(AppendError::NotMirrored));
-        }
-        if !list.fits(state.end) {
-            return Err(Refused::Append(AppendError::InvalidCopy));
-        }
-        if self.transfers.committing.len() >= Limit::CommittingMoves.get(COMMITTING_MAX)
-            || !ctx.may_write()
-        {
-            return Err(Refused::NotReady);
-        }
-        Ok((list != state.ranges.barrier_list()).then_some(RangeRecord::Copied(list)))
+/// Looks for a copy of a message that was stored before its range moved here (rule V4).
+///
+/// # Errors
+///
+/// [`Refused::NumberPassed`] if the producer had a higher sequence number there.
+pub(super) fn find_moved(
+    id: IdHash,
+    envelope: &Envelope,
+    log: &PartitionLog,
+) -> Result<Option<Original>, Refused> {
+    let state = &log.replica.state;
+    if state.ranges.is_empty() || state.dedup.find(id).is_some() {
+        return Ok(None);
     }
+    if let Some(original) = state.dedup.find_inherited(id) {
+        return Ok(Some(original));
+    }
+    let Some(sequence) = &envelope.sequence else { return Ok(None) };
+    let number = sequence.number;
+    let latest = state.ranges.producer(&sequence.producer);
+    match latest {
+        // A retry of a message that is still uncommitted here is a duplicate of that one.
+        Some(_) if log.replica.remembers(id) => Ok(None),
+        Some(latest) if latest.number == number => Ok(Some(latest.original)),
+        Some(MovedSequence { number: newest, .. }) if newest > number => {
+            Err(Refused::NumberPassed { number, newest })
+        }
+        Some(_) | None => Ok(None),
+    }
+}
 
-    /// Returns the record for the part of an inheritance that is new here, if any.
-    fn inherited(&self, mut inheritance: Inheritance) -> Result<Option<RangeRecord>, Refused> {
-        if !inheritance.is_within_limits() {
-            return Err(Refused::TooLargeToForward);
-        }
-        let dedup = &self.replica.state.dedup;
-        inheritance.ids.retain(|moved| !dedup.contains(moved.id));
-        Ok((inheritance != Inheritance::default()).then_some(RangeRecord::Inherited(inheritance)))
+/// Returns the record for the part of an inheritance that is new here, if any.
+fn inherited_record(
+    mut inheritance: Inheritance,
+    log: &PartitionLog,
+) -> Result<Option<RangeRecord>, Refused> {
+    if !inheritance.is_within_limits() {
+        return Err(Refused::TooLargeToForward);
     }
+    let dedup = &log.replica.state.dedup;
+    inheritance.ids.retain(|moved| !dedup.contains(moved.id));
+    Ok((inheritance != Inheritance::default()).then_some(RangeRecord::Inherited(inheritance)))
+}
 
-    /// Builds the commands that follow a committed `Ceded`.
-    fn commands_after(
-        &self,
-        donation: &Donation,
-        cession: Cession,
-        ctx: &Context<'_>,
-    ) -> Vec<RangeCommand> {
-        let state = &self.replica.state;
-        let transfer = &donation.transfer;
-        let number = self.view.number as u16;
-        let count_max = MOVED_IDS_MAX / donation.receivers.len();
-        let mut ids: Vec<MovedId> = match ctx.resources.view.moved_keys(transfer) {
-            MovedKeys::Slots(slots) => {
-                state.dedup.newest_in(slots, number).take(count_max).collect()
-            }
-            // The window does not know the keys of its ids, so every receiver gets the same ones.
-            // Those that other donors have just sent must not displace this partition's own.
-            MovedKeys::Remainder { .. } => {
-                let all = || state.dedup.newest_in(0..=u64::MAX, number);
-                let own = all().filter(|one| one.original.partition == number);
-                let inherited = all().filter(|one| one.original.partition != number);
-                own.chain(inherited).take(count_max).collect()
-            }
-        };
-        ids.reverse();
-        if is_planted("moved-ids-forgotten") {
-            ids.clear();
+/// Builds the commands that follow a committed `Ceded`.
+fn commands_after(
+    donation: &Donation,
+    cession: Cession,
+    log: &PartitionLog,
+    ctx: &Context<'_>,
+) -> Vec<RangeCommand> {
+    let state = &log.replica.state;
+    let transfer = &donation.transfer;
+    let number = log.view.number as u16;
+    let count_max = MOVED_IDS_MAX / donation.receivers.len();
+    let mut ids: Vec<MovedId> = match ctx.resources.view.moved_keys(transfer) {
+        MovedKeys::Slots(slots) => state.dedup.newest_in(slots, number).take(count_max).collect(),
+        // The window does not know the keys of its ids, so every receiver gets the same ones.
+        // Those that other donors have just sent must not displace this partition's own.
+        MovedKeys::Remainder { .. } => {
+            let all = || state.dedup.newest_in(0..=u64::MAX, number);
+            let own = all().filter(|one| one.original.partition == number);
+            let inherited = all().filter(|one| one.original.partition != number);
+            own.chain(inherited).take(count_max).collect()
         }
-        // A producer may use any key, so all of them are sent. The receiver keeps the last ones.
-        let own = state.producers.least_recent_first().map(|(id, latest)| {
-            let original = Original { partition: number, offset: latest.offset };
-            (id, MovedSequence { number: latest.number, original })
-        });
-        let producers = state.ranges.producers().chain(own);
-        let producers: Vec<_> = producers.map(|(id, latest)| (id.clone(), latest)).collect();
-        let mut ids = ids.chunks(Limit::InheritedIds.applied_to(ids.len(), INHERITANCE_IDS_MAX));
-        let mut producers = producers.chunks(
-            Limit::InheritedProducers.applied_to(producers.len(), INHERITANCE_PRODUCERS_MAX),
-        );
-        let parts = std::iter::from_fn(|| {
-            let ids = ids.next().unwrap_or_default().to_vec();
-            let part =
-                Inheritance { ids, producers: producers.next().unwrap_or_default().to_vec() };
-            (part != Inheritance::default()).then(|| RangeCommand::Inherit(transfer.clone(), part))
-        });
-        parts.chain([RangeCommand::Acquire(transfer.clone(), cession)]).collect()
+    };
+    ids.reverse();
+    if is_planted("moved-ids-forgotten") {
+        ids.clear();
     }
+    // A producer may use any key, so all of them are sent. The receiver keeps the last ones.
+    let own = state.producers.least_recent_first().map(|(id, latest)| {
+        let original = Original { partition: number, offset: latest.offset };
+        (id, MovedSequence { number: latest.number, original })
+    });
+    let producers = state.ranges.producers().chain(own);
+    let producers: Vec<_> = producers.map(|(id, latest)| (id.clone(), latest)).collect();
+    let mut ids = ids.chunks(Limit::InheritedIds.applied_to(ids.len(), INHERITANCE_IDS_MAX));
+    let mut producers = producers
+        .chunks(Limit::InheritedProducers.applied_to(producers.len(), INHERITANCE_PRODUCERS_MAX));
+    let parts = std::iter::from_fn(|| {
+        let ids = ids.next().unwrap_or_default().to_vec();
+        let part = Inheritance { ids, producers: producers.next().unwrap_or_default().to_vec() };
+        (part != Inheritance::default()).then(|| RangeCommand::Inherit(transfer.clone(), part))
+    });
+    parts.chain([RangeCommand::Acquire(transfer.clone(), cession)]).collect()
 }
 
 fn range_response(response: RangeResponse) -> Response {

@@ -34,14 +34,14 @@ impl Shard {
         // In simulation, a round is shorter than the least replay.
         let small = Limit::CheckpointBytes.get(ROUND_BYTES) / 4;
         let due = self.partitions.iter().filter(|(_, partition)| {
-            let least = REPLAY_STATES_MIN * partition.replica.state_bytes();
-            partition.replica.bytes_since_checkpoint() >= least.max(REPLAY_BYTES_MIN.min(small))
+            let least = REPLAY_STATES_MIN * partition.log.replica.state_bytes();
+            partition.log.replica.bytes_since_checkpoint() >= least.max(REPLAY_BYTES_MIN.min(small))
         });
         for id in due.map(|(id, _)| id).collect::<Vec<_>>() {
             self.with_partition(id, ctx, |partition, ctx| {
-                partition.replica.checkpoint_past(partition.replica.commit());
+                partition.log.replica.checkpoint_past(partition.log.replica.commit());
                 partition.list_ids(true, ctx);
-                partition.release_space(ctx);
+                partition.log.release_space(ctx);
             });
         }
     }

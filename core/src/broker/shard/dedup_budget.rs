@@ -106,6 +106,6 @@ impl Shard {
     }
 
     fn window_sizes(&self) -> impl Iterator<Item = (usize, PartitionId)> {
-        self.partitions.iter().map(|(id, partition)| (partition.replica.state.dedup.len(), id))
+        self.partitions.iter().map(|(id, partition)| (partition.log.replica.state.dedup.len(), id))
     }
 }

@@ -46,7 +46,8 @@ impl Partitions {
             && let Some(&id) = budget.evictions.front()
         {
             let partition = self.get_mut(id);
-            let oldest = partition.as_ref().and_then(|partition| partition.oldest_cached_time());
+            let oldest =
+                partition.as_ref().and_then(|partition| partition.log.oldest_cached_time());
             let is_fresh = cutoff.zip(oldest).is_some_and(|(cutoff, oldest)| oldest.0 >= cutoff);
             if budget.cached <= capacity && is_fresh {
                 break;
@@ -62,7 +63,9 @@ impl Partitions {
                 continue;
             }
             let keep_pinned = budget.cached <= capacity || skipped < PINNED_SKIPPED_MAX;
-            match partition.map_or(EvictOutcome::Empty, |partition| partition.evict(keep_pinned)) {
+            match partition
+                .map_or(EvictOutcome::Empty, |partition| partition.log.evict(keep_pinned))
+            {
                 EvictOutcome::Freed(bytes) => {
                     budget.cached -= bytes;
                     self.mark_touched(id);
@@ -79,7 +82,7 @@ impl Partitions {
     /// Removes the queue items of entries that are no longer cached, mostly of deleted topics.
     fn compact_eviction_queue(&self, budget: &mut MemoryBudget) {
         let mut cached: BTreeMap<PartitionId, usize> =
-            self.iter().map(|(id, partition)| (id, partition.cached_entries())).collect();
+            self.iter().map(|(id, partition)| (id, partition.log.cached_entries())).collect();
         let mut live = VecDeque::new();
         // A partition caches its newest entries, so keep its newest items.
         for id in budget.evictions.drain(..).rev() {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use super::{InputContext, Shard};
 use crate::broker::event::ShardEffect;
-use crate::broker::partition::Partition;
 use crate::broker::request::Response;
 use crate::cluster::event::Report;
 use crate::cluster::message::{LogEnds, LogEndsQuery};
@@ -24,7 +23,7 @@ impl Shard {
         let is_shutdown = requester == self.node.0 && request.number == LogEndsQuery::DRAIN;
         let mut ends = Vec::new();
         for &id in &request.partitions {
-            if self.partitions.get(id).is_some_and(Partition::has_delivery_state) {
+            if self.partitions.get(id).is_some_and(|it| it.log.has_delivery_state()) {
                 self.with_partition(id, ctx, |partition, ctx| {
                     partition.begin_handover(is_shutdown, ctx);
                 });
@@ -33,7 +32,7 @@ impl Shard {
                 if is_shutdown {
                     partition.log_end_at_shutdown(ctx)
                 } else {
-                    partition.log_end(ctx)
+                    partition.log.log_end(ctx)
                 }
             });
             let is_cold = self.tasks.cold.contains(&id);

@@ -25,7 +25,7 @@ impl Shard {
     /// Returns the next run of entries from `from` on that a replica must be able to read.
     #[must_use]
     pub fn stored_entries(&self, of: PartitionId, from: EntryIndex) -> Option<Range<EntryIndex>> {
-        let replica = &self.partitions.get(of)?.replica;
+        let replica = &self.partitions.get(of)?.log.replica;
         let first = replica.next_stored(from)?;
         let lacks = replica.lacks().filter(|lacks| *lacks > first);
         Some(first..lacks.unwrap_or(replica.persisted().next()))
@@ -35,28 +35,28 @@ impl Shard {
     /// Returns whether the replica had no known damage before.
     pub fn report_damage(&mut self, failure: ReadFailure) -> bool {
         let Some(partition) = self.partitions.wake(failure.partition) else { return false };
-        let was_intact = partition.replica.holes.is_empty();
-        partition.replica.report_hole(failure);
-        was_intact && !partition.replica.holes.is_empty()
+        let was_intact = partition.log.replica.holes.is_empty();
+        partition.log.replica.report_hole(failure);
+        was_intact && !partition.log.replica.holes.is_empty()
     }
 
     /// Replaces the stored checkpoint of a partition by the state in memory.
     pub fn rewrite_checkpoint(&mut self, of: PartitionId) {
         if let Some(partition) = self.partitions.wake(of) {
-            partition.replica.request_checkpoint();
+            partition.log.replica.request_checkpoint();
         }
     }
 
     /// Replaces lost entries by substitutes, unless a copy turns up first. Returns `false` unless
     /// [`Shard::damage`] lists exactly these entries as lost.
     pub fn accept_loss(&mut self, of: PartitionId, entries: &Range<EntryIndex>) -> bool {
-        self.partitions.wake(of).is_some_and(|it| it.accept_loss(entries))
+        self.partitions.wake(of).is_some_and(|it| it.log.accept_loss(entries))
     }
 
     /// Returns the damaged replicas.
     #[must_use]
     pub fn damage(&self) -> Vec<ReplicaDamage> {
-        self.partitions.iter().filter_map(|(_, partition)| partition.damage()).collect()
+        self.partitions.iter().filter_map(|(_, partition)| partition.log.damage()).collect()
     }
 
     /// Returns the totals of all repairs.

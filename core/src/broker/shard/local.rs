@@ -42,7 +42,7 @@ impl LogWatches {
     /// Ends the wait of a partition's readers that are no longer caught up. `partition` is `None`
     /// if this shard no longer has it.
     pub(super) fn on_change(&mut self, id: PartitionId, partition: Option<&Partition>) {
-        let [for_leader, for_replica] = [false, true].map(|accepts| partition?.bounds(accepts));
+        let [for_leader, for_replica] = [false, true].map(|accepts| partition?.log.bounds(accepts));
         let readers = self.positions.range((id, 0)..=(id, u64::MAX));
         let ready = readers.filter(|(_, (offset, isolation, accepts_follower))| {
             let bounds = if *accepts_follower { for_replica } else { for_leader };
@@ -112,7 +112,7 @@ impl Shard {
             }
             LocalRequest::Resume(id, batch) => self.admit_produced(reply, id, batch, true, ctx),
             LocalRequest::Producers(id) => {
-                match self.partitions.get(id).and_then(|it| it.producers()) {
+                match self.partitions.get(id).and_then(|it| it.log.producers()) {
                     Some(all) => {
                         self.respond(
                             reply,
@@ -248,6 +248,6 @@ impl Shard {
     }
 
     fn bounds_of(&self, id: PartitionId, accepts_follower: bool) -> Option<LogBounds> {
-        self.partitions.get(id)?.bounds(accepts_follower)
+        self.partitions.get(id)?.log.bounds(accepts_follower)
     }
 }

@@ -210,7 +210,7 @@ impl Shard {
 
     /// Returns the replicas that the last input touched, for invariant checkers.
     pub fn touched(&self) -> impl Iterator<Item = &Replica> {
-        self.partitions.touched().map(|partition| &partition.replica)
+        self.partitions.touched().map(|partition| &partition.log.replica)
     }
 
     /// Returns the shard's partition states, counters and memory usage.
@@ -232,7 +232,7 @@ impl Shard {
     /// Returns the approximate bytes that each replica has on disk.
     #[must_use]
     pub fn replica_sizes(&self) -> Vec<(PartitionId, u64)> {
-        self.partitions.iter().map(|(id, one)| (id, one.replica.local_bytes())).collect()
+        self.partitions.iter().map(|(id, one)| (id, one.log.replica.local_bytes())).collect()
     }
 
     /// Returns the traffic since the previous call, and the current backlogs. The shard starts
@@ -257,14 +257,14 @@ impl Shard {
     ) -> Option<R> {
         let mut context = self.resources.context(ctx.now, ctx.effects);
         let (result, partition) = self.partitions.update(id, &mut context, work)?;
-        self.tasks.set_epoch(id, partition.task_epoch(), &self.view, ctx.effects);
+        self.tasks.set_epoch(id, partition.log.task_epoch(), &self.view, ctx.effects);
         if !self.log_watches.is_empty() {
             self.log_watches.on_change(id, Some(partition));
         }
         if partition.has_leases() {
             self.keepalive.track(id);
         }
-        self.watchers.set_offline(id, partition.offline_error().is_some());
+        self.watchers.set_offline(id, partition.log.offline_error().is_some());
         for (subscription, is_available) in partition.refresh() {
             self.watchers.set_available(subscription, id, is_available, ctx.now.since_start);
         }

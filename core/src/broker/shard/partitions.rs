@@ -125,14 +125,14 @@ impl Partitions {
             self.touched.push(id);
         }
         ctx.meter(|meter| meter.on_changed(id));
-        let log_version = partition.log_version();
-        let before = partition.replica.bytes_since_checkpoint();
-        let ids = partition.replica.state.dedup.len();
+        let log_version = partition.log.log_version();
+        let before = partition.log.replica.bytes_since_checkpoint();
+        let ids = partition.log.replica.state.dedup.len();
         let result = work(partition, ctx);
-        self.window_ids += partition.replica.state.dedup.len().saturating_sub(ids);
-        self.replay_bytes += partition.replica.bytes_since_checkpoint().saturating_sub(before);
-        if partition.log_version() != log_version {
-            ctx.resources.read_ahead.drop_outdated(partition.log_version());
+        self.window_ids += partition.log.replica.state.dedup.len().saturating_sub(ids);
+        self.replay_bytes += partition.log.replica.bytes_since_checkpoint().saturating_sub(before);
+        if partition.log.log_version() != log_version {
+            ctx.resources.read_ahead.drop_outdated(partition.log.log_version());
         }
         let wakeup = partition.wakeup(
             ctx.now.since_start,
@@ -140,7 +140,7 @@ impl Partitions {
             &ctx.resources.clock,
         );
         self.timers.arm(id, &mut partition.timer, wakeup);
-        if !partition.keeps_spare_queues && partition.replica.has_spare_queues() {
+        if !partition.keeps_spare_queues && partition.log.replica.has_spare_queues() {
             partition.keeps_spare_queues = true;
             self.with_spare_queues.push_back(id);
         }

@@ -238,7 +238,7 @@ impl Shard {
             let subscription = self.view.subscriptions.get(&consumer.subscription)?;
             let offline = self.view.partitions_of(subscription).find(|one| one.id == id)?;
             if self.view.partitions_of(subscription).nth(1).is_none() {
-                return self.partitions.get(id)?.offline_error();
+                return self.partitions.get(id)?.log.offline_error();
             }
             // Clients retry this error, and so go on with the other partitions.
             Some(Refused::Unread(format!(

@@ -66,7 +66,7 @@ impl Shard {
     /// Whether a move may reject a publish that this shard sends to a partition of this node now.
     pub(super) fn may_move_away(&self, id: PartitionId, topic: &TopicName) -> bool {
         self.view.has_moved_ranges(topic)
-            && !self.partitions.get(id).is_some_and(|local| local.keeps_its_range(&self.view))
+            && !self.partitions.get(id).is_some_and(|local| local.log.keeps_its_range(&self.view))
     }
 
     /// Registers a publish with the forwarder, and makes its first attempt on this node.

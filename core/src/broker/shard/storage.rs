@@ -28,7 +28,7 @@ impl Shard {
         subscriptions.iter().for_each(|id| self.init_cursors(id, ctx));
         for id in self.partitions.ids() {
             self.with_partition(id, ctx, |partition, ctx| {
-                partition.release_space(ctx);
+                partition.log.release_space(ctx);
                 partition.plan_archiving(ctx);
                 partition.start_dead_letters(ctx);
             });
@@ -48,7 +48,9 @@ impl Shard {
             Some(block) => partition.on_block_read(block, purpose, result, ctx),
             None => {
                 let result = match page {
-                    Some(page) => result.and_then(|entries| partition.page_of(entries, page, ctx)),
+                    Some(page) => {
+                        result.and_then(|entries| partition.log.page_of(entries, page, ctx))
+                    }
                     None => result,
                 };
                 partition.on_read_done(purpose, is_remote, result, ctx);

@@ -140,8 +140,9 @@ impl Shard {
         };
         let now = ctx.now.since_start;
         task.confirmation.take_if(|(_, at)| now.since(*at) >= CONFIRMATION_AGE_MAX);
-        let (index, _) = *task.confirmation.get_or_insert((partition.replica.last().next(), now));
-        if freshness == Freshness::Recent && index <= partition.replica.commit() {
+        let (index, _) =
+            *task.confirmation.get_or_insert((partition.log.replica.last().next(), now));
+        if freshness == Freshness::Recent && index <= partition.log.replica.commit() {
             return self.respond(call.reply, response, ctx);
         }
         self.with_partition(call.partition, ctx, |partition, ctx| {

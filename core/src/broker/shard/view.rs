@@ -157,7 +157,7 @@ impl Shard {
             return self.remove_partition(id, ctx);
         }
         // The restore of a whole cluster takes over the ids of the partitions that it replaces.
-        if self.partitions.get(id).is_some_and(|open| open.origin() != metadata.origin) {
+        if self.partitions.get(id).is_some_and(|open| open.log.origin() != metadata.origin) {
             self.remove_partition(id, ctx);
         }
         if self.partitions.discard_replaced(metadata) {
