@@ -2,13 +2,15 @@
 //!
 //! DirectoryFormatCoversData: a directory's format is raised before it holds a newer encoding.
 //!
+//! NoDataBelowOldestLevel: shards and tasks get no view until the level is one that a node writes.
+//!
 //! Simulated old nodes run the current code and can read every encoding, so only these checks
 //! detect one that a real old node could not read.
 
 use sprawl_core::broker::event::ShardEffect;
 use sprawl_core::cluster::event::ControlEffect;
 use sprawl_core::cluster::metadata::Change;
-use sprawl_core::level::{BASE_LEVEL, Versioned as _};
+use sprawl_core::level::{BASE_LEVEL, OLDEST_LEVEL, Versioned as _};
 use sprawl_io::data_dir::{format_of, format_of_level};
 
 use super::Findings;
@@ -51,6 +53,14 @@ impl FeatureLevels {
         let allowed = *committed;
         drop(state);
         check("a control machine", used, allowed, findings);
+        for effect in effects {
+            if let ControlEffect::Show(view) = effect
+                && view.level < OLDEST_LEVEL
+            {
+                let detail = format!("a node serves data at feature level {}", view.level);
+                findings.violated("NoDataBelowOldestLevel", detail);
+            }
+        }
     }
 
     pub(crate) fn on_shard_effects(effects: &[ShardEffect], findings: &Findings) {
@@ -112,13 +122,28 @@ mod tests {
     use super::*;
     use crate::invariants::fixtures::{HOLDS, violations_of};
 
+    fn view_at(level: u32) -> Arc<View> {
+        let mut view = View::default();
+        view.level = level;
+        Arc::new(view)
+    }
+
+    #[test]
+    fn node_may_meet_its_peers_below_the_oldest_level_but_not_serve() {
+        let check = |effect| {
+            violations_of(|findings| FeatureLevels::on_control_effects(&[effect], findings))
+        };
+        assert_eq!(check(ControlEffect::Meet(view_at(BASE_LEVEL))), HOLDS);
+        assert_eq!(check(ControlEffect::Show(view_at(OLDEST_LEVEL))), HOLDS);
+        let early = ControlEffect::Show(view_at(OLDEST_LEVEL - 1));
+        assert_eq!(check(early), ["NoDataBelowOldestLevel"]);
+    }
+
     #[test]
     fn a_change_needs_a_view_of_its_level() {
         let propose_at = |level| {
-            let mut view = View::default();
-            view.level = level;
             let change = Change::Set { updates: Vec::new() };
-            let effects = [ControlEffect::Show(Arc::new(view)), ControlEffect::Propose(change)];
+            let effects = [ControlEffect::Meet(view_at(level)), ControlEffect::Propose(change)];
             violations_of(|findings| FeatureLevels::on_control_effects(&effects, findings))
         };
         assert_eq!(propose_at(SETTINGS_LEVEL), HOLDS);

@@ -222,8 +222,7 @@ pub(super) const STREAMS: &[Invariant] = &[
     safety("JobResultsOnce"),
     // A job's results equal those of a batch evaluation over the stored input messages that are not
     // in its errors topic. For a table, the newest row of each key counts. A late row counts in
-    // its open hopping windows, or in none if the job was planned below feature level 9 during an
-    // upgrade. Checked: streams, final check.
+    // its open hopping windows. Checked: streams, final check.
     // Exempt: Where the order between partitions decides, the job world accepts each possible
     // result.
     safety("JobMatchesBatch"),

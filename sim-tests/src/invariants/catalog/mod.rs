@@ -506,6 +506,9 @@ const NODES: &[Invariant] = &[
     // Nothing is stored or sent in a format above the cluster's feature level. Checked: each effect
     // and disk write.
     safety("FormsFitLevel"),
+    // A node serves no data until the cluster has reached the oldest feature level that it writes.
+    // Checked: each effect.
+    safety("NoDataBelowOldestLevel"),
     // A data directory's format number is raised before it holds data in a newer format. Checked:
     // each disk write.
     safety("DirectoryFormatCoversData"),
@@ -697,8 +700,8 @@ const SECURITY: &[Invariant] = &[
     // markers and wrapped keys. No file or object contains the canary. Checked: security, each
     // write and upload.
     safety("NothingStoredInClear"),
-    // A node with a cluster key encrypts each gossip datagram under a new nonce, from feature level
-    // 5 on or once it dials TLS. The canary is on no connection that must use TLS. Checked:
+    // A node with a cluster key encrypts each gossip datagram under a new nonce, once the cluster
+    // serves data or the node dials TLS. The canary is on no connection that must use TLS. Checked:
     // security, each send.
     safety("NothingSentInClear"),
     // The durable keys file has the key of every write, and each new version of the file keeps the

@@ -227,17 +227,6 @@ impl Query {
             Self::TableJoin | Self::ChainedJoin => table_join(&orders, topics),
         }
     }
-
-    /// Computes the result of a job that was planned below feature level 9. Such a job leaves a
-    /// late row out of all its hopping windows, including the open ones.
-    pub(crate) fn evaluate_old_plan(self, topics: &Topics, excluded: &Excluded) -> Vec<Value> {
-        if self != Self::Hopping {
-            return self.evaluate(topics, excluded);
-        }
-        let orders = included_events(ORDERS, topics, excluded);
-        let large = orders.iter().filter(|order| self.keeps(order));
-        aggregate(hopping_windows(large, WINDOW_SLIDE))
-    }
 }
 
 fn included_events(topic: &'static str, topics: &Topics, excluded: &Excluded) -> Vec<Event> {
@@ -348,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn late_row_counts_in_its_open_windows_unless_the_plan_is_old() {
+    fn late_row_counts_in_its_open_windows() {
         let error = "the event time 2600 is too far behind the watermark 3800".to_owned();
         let late = ExtendedMessage {
             headers: [("sprawl-error".to_owned(), Some(error.into()))].into(),
@@ -359,10 +348,9 @@ mod tests {
         topics.insert(&Query::Hopping.errors_topic(), (0, 0), late);
         let excluded = Excluded::from([(ORDERS, (0, 1))]);
 
-        let current = Query::Hopping.evaluate(&topics, &excluded);
-        let ends: Value = current.iter().map(|row| row["window_end"].clone()).collect();
+        let rows = Query::Hopping.evaluate(&topics, &excluded);
+        let ends: Value = rows.iter().map(|row| row["window_end"].clone()).collect();
         assert_eq!(ends, json!([4_000, 5_000, 5_500, 6_000]));
-        assert_eq!(Query::Hopping.evaluate_old_plan(&topics, &excluded), &current[1..]);
     }
 
     #[test]

@@ -241,8 +241,6 @@ impl Nodes {
         self.wait_until_healthy();
         for at in self.all() {
             self.wait_until_ready(at);
-            // The list of offsets is refused until the cluster has raised its feature level.
-            self.eventually("the feature level", || self.client(at).get("/offsets").status == 200);
         }
     }
 

@@ -313,6 +313,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "FormsFitLevel",
         &["few-nodes", "snapshots", "upgrade"],
     ),
+    // A new cluster serves data before it has raised its feature level.
+    cluster("serves-below-oldest-level", "U3", "NoDataBelowOldestLevel", &["few-nodes"]),
     // The data directory keeps its old format number when data in a newer format is first written
     // to it.
     cluster(

@@ -237,7 +237,7 @@ impl BackupWorkload {
 /// Picks a machine that serves HTTP.
 fn pick_server(endpoints: &Endpoints, rng: &mut SimRng) -> Option<Machine> {
     let mut all = endpoints.all();
-    all.retain(|machine| machine.handle().is_some() && !machine.is_old());
+    all.retain(|machine| machine.handle().is_some());
     let last = all.len().checked_sub(1)?;
     Some(all.swap_remove(rng.range(0, last as u64) as usize))
 }

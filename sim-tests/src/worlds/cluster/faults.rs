@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{Leaving, Partition, REPLICATION_LEVEL};
+use sprawl_core::cluster::metadata::{Leaving, Partition};
 use sprawl_core::ids::{DiskId, NodeId, PartitionId};
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_io::handle::NodeHandle;
 use tokio::sync::oneshot;
 
@@ -376,15 +377,14 @@ impl World {
     /// every corrupt partition, must also be held elsewhere.
     ///
     /// False while partitions are being created, because their placement is not known yet. Also
-    /// false below the replication feature level, where a partition's only replica may be placed on
-    /// the machine before its loss is detected.
+    /// false until the cluster serves data, because the requests that wait for that create some.
     fn may_lose(&self, machine: usize) -> bool {
         let view = self.observer.newest_view();
         let corrupt = self.observer.corrupt_partitions();
         let disk = self.observer.raft_id(machine).and_then(|member| view.disk_of(member));
         let in_isr = |one: &Partition| disk.is_some_and(|disk| one.member(disk).is_some());
         let mut held = view.partitions.values().filter(|one| in_isr(one));
-        view.level >= REPLICATION_LEVEL
+        view.level >= OLDEST_LEVEL
             && !self.observer.is_creating_partitions()
             && held.all(|one| self.is_held_elsewhere(one.id, machine, corrupt.contains(&one.id)))
             && corrupt.iter().all(|partition| self.is_held_elsewhere(*partition, machine, true))
@@ -447,10 +447,7 @@ impl World {
         }
         self.destroy(machine)?;
         machine.roll_back();
-        // Earlier releases compare only boot numbers.
-        if !self.machines.iter().any(Machine::is_old) {
-            (0..down.as_millis() % 3).for_each(|_| machine.fail_a_start());
-        }
+        (0..down.as_millis() % 3).for_each(|_| machine.fail_a_start());
         machine.start_after(down);
         Some(())
     }

@@ -10,7 +10,7 @@ const STREAM: u64 = 12_000;
 /// RNG stream of the keyed topic's routing.
 const ROUTING_STREAM: u64 = 12_001;
 
-/// The clients of the features of level 4.
+/// The clients of groups, moves, appends and compaction.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct GroupsPlan {

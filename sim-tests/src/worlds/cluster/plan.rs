@@ -116,8 +116,8 @@ pub(crate) struct ClusterPlan {
     pub(crate) bucket: Option<ObjectStorePlan>,
     /// Maximum clock drift of a machine, fast or slow, in parts per million.
     pub(crate) drift_ppm: u64,
-    /// Time at which each initial node is upgraded from an older version. Nodes without an entry
-    /// run the current version from the start.
+    /// Time at which each initial node is upgraded from the previous release. Nodes without an
+    /// entry run the current version from the start.
     pub(crate) upgrades_ms: Vec<u64>,
     /// Number of clients that change the metadata, and their mean pause between two changes.
     pub(crate) clients: u32,
@@ -320,9 +320,7 @@ impl ClusterPlan {
 
     /// Turns on authentication and encryption, and adds their clients.
     pub(crate) fn with_security(mut self) -> Self {
-        let has_faults = !self.faults.is_empty();
-        let is_upgraded = !self.upgrades_ms.is_empty();
-        self.security = Some(SecurityPlan::of_seed(self.seed, has_faults, is_upgraded));
+        self.security = Some(SecurityPlan::of_seed(self.seed, !self.faults.is_empty()));
         self
     }
 
@@ -356,13 +354,11 @@ impl ClusterPlan {
         self.with_faster_backfill()
     }
 
-    /// Makes the subscribers prefetch and drop some pulls, unless some nodes start old.
+    /// Makes the subscribers prefetch and drop some pulls.
     pub(crate) fn with_prefetch(mut self) -> Self {
-        if self.upgrades_ms.is_empty() {
-            for one in &mut self.subscribers {
-                one.prefetches = true;
-                one.forgets_percent = one.forgets_percent.max(10);
-            }
+        for one in &mut self.subscribers {
+            one.prefetches = true;
+            one.forgets_percent = one.forgets_percent.max(10);
         }
         self
     }

@@ -41,10 +41,10 @@ pub(crate) struct SecurityPlan {
 }
 
 impl SecurityPlan {
-    /// Samples the settings of a seed. A cluster that `is_upgraded` starts without TLS.
-    pub(super) fn of_seed(seed: u64, has_faults: bool, is_upgraded: bool) -> Self {
+    /// Samples the settings of a seed.
+    pub(super) fn of_seed(seed: u64, has_faults: bool) -> Self {
         let rng = &mut SimRng::new(seed, STREAM);
-        let tls_step = rng.pick(&[0, 0, 1, 2, TLS_STEPS]) * u64::from(!is_upgraded);
+        let tls_step = rng.pick(&[0, 0, 1, 2, TLS_STEPS]);
         Self {
             tokens: rng.range(1, 3),
             pause_ms: rng.log_range(100, 500),

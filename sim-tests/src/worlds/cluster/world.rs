@@ -168,9 +168,7 @@ impl World {
         let streams = plan.streams.as_ref().map(|streams| {
             let endpoints = endpoints.clone();
             let findings = findings.clone();
-            let has_upgrades = !plan.upgrades_ms.is_empty();
-            let observer = observer.clone();
-            StreamsWorkload::new(streams, plan.seed, has_upgrades, endpoints, findings, observer)
+            StreamsWorkload::new(streams, plan.seed, endpoints, findings, observer.clone())
         });
         let connectors = plan.connectors.as_ref().map(|connectors| {
             let endpoints = endpoints.clone();
@@ -356,8 +354,7 @@ impl World {
     /// as soon as that is safe.
     fn upgrade(&self) {
         let passed = self.began.elapsed();
-        // Old nodes compare only boot numbers, so a restart could hide a rollback from them. Like
-        // a fault, it waits until the cluster has rejected that disk.
+        // Like a fault, a restart waits until the cluster has rejected a rolled-back disk.
         let awaits_rejection = self.machines.iter().any(Machine::is_rolled_back);
         for (machine, at_ms) in self.machines.iter().zip(&self.plan.upgrades_ms) {
             if passed < Duration::from_millis(self.plan.age_ms + at_ms) {

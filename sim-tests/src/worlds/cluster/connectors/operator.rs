@@ -163,7 +163,7 @@ impl Operator {
 
     pub(super) async fn call(&mut self, method: &str, path: &str, body: &Value) -> HttpResult {
         let mut machines = self.shared.endpoints.all();
-        machines.retain(|machine| machine.handle().is_some() && !machine.is_old());
+        machines.retain(|machine| machine.handle().is_some());
         let Some(last) = machines.len().checked_sub(1) else { return HttpResult::NoResponse };
         let number = machines[self.rng.range(0, last as u64) as usize].number;
         let mut http = self.shared.endpoints.admin_client(number);

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use sprawl_core::broker::log::WINDOW_MILLIS_MAX;
-use sprawl_core::level::QUEUES_LEVEL;
 use tokio::time::sleep;
 
 use super::operator::Operator;
@@ -23,9 +22,6 @@ const TOPIC: &str = "/topics/repeated";
 const REDRIVE: &str = "/topics/repeated-rejected/redrive";
 
 pub(super) async fn repeat_failed_redrive(client: &mut Operator) {
-    if client.shared.observer.newest_view().level < QUEUES_LEVEL {
-        return;
-    }
     let config =
         json!({"partitions": 1, "routing": "modulo", "max_message_bytes": 1024, "retention": null});
     client.insist("PUT", TOPIC, &config).await;

@@ -9,7 +9,7 @@ use sprawl_core::cluster::event::ControlResponse;
 use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::cluster::remote::RemotePartition;
 use sprawl_core::ids::{Offset, PartitionId};
-use sprawl_core::level::BASE_LEVEL;
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_io::archive::ArchiveClient;
 use sprawl_io::handle::NodeHandle;
 
@@ -145,9 +145,9 @@ async fn restore_and_compare(
     if !node.settled(RESTORE_LIMIT).await {
         return Some("the new cluster did not become ready".to_owned());
     }
-    // Like the service, wait for the first feature level, which a topic's settings need.
+    // A new cluster serves no data until it has raised its feature level.
     let limit = world.began.elapsed() + RESTORE_LIMIT;
-    while node.view().level == BASE_LEVEL && world.began.elapsed() < limit {
+    while node.view().level < OLDEST_LEVEL && world.began.elapsed() < limit {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let own = node.view().cluster;

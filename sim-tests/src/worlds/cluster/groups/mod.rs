@@ -1,7 +1,6 @@
 //! The workload of `--groups` plans, which runs beside the ordinary one.
 //!
-//! Its clients start before the cluster may have reached feature level 4. They go on for a few
-//! seconds after healing, so that every run exercises every feature.
+//! Its clients go on for a few seconds after healing, so that every run exercises every feature.
 
 mod aimed_faults;
 mod appending;

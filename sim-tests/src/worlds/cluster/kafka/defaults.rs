@@ -4,7 +4,6 @@
 //! It sets each value once, so an attempt with an unknown outcome can undo nothing.
 
 use sprawl_core::cluster::topic::RETENTION_DEFAULT;
-use sprawl_core::level::DEFAULTS_LEVEL;
 
 use super::administrator::{TOPIC_RESOURCE, configs_request};
 use super::client::{Client, Target};
@@ -25,10 +24,7 @@ const GROUP_EXPIRY_MINUTES: &str = "100000";
 impl Client {
     pub(super) async fn change_defaults(mut self) {
         while self.next_round().await {
-            // Topics that are created during a rolling upgrade have no marks for their own values.
-            if self.shared.has_topics()
-                && self.shared.observer.newest_view().level >= DEFAULTS_LEVEL
-            {
+            if self.shared.has_topics() {
                 self.raise_retention().await;
                 return;
             }

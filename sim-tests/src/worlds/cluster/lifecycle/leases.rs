@@ -7,7 +7,6 @@ use sprawl_core::broker::request::{AckToken, PrefetchOptions, Request, Settlemen
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::subscription::StartFrom;
 use sprawl_core::ids::Offset;
-use sprawl_core::level::OWNERS_LEVEL;
 
 use super::client::{Client, Leaders, PULL_WAIT, Timer, pull_request};
 use super::positions::delivery;
@@ -40,7 +39,7 @@ impl Client {
         }
         for _ in 0..3 {
             let offset = self.publish(topic).await.offset;
-            let streams = self.view().level >= OWNERS_LEVEL && self.rng.percent(40);
+            let streams = self.rng.percent(40);
             let stream_number = self.rng.range(1, 1 << 60);
             let stream = if streams { StreamId::new(stream_number) } else { None };
             let mut lease = self.lease(topic, offset, stream, ack_wait).await;
@@ -118,10 +117,7 @@ impl Client {
             (_, Some(stream)) => {
                 (Settlement::Disconnect(stream), Duration::ZERO, "leases given back")
             }
-            (_, None) if self.view().level >= OWNERS_LEVEL => {
-                (Settlement::Release, Duration::ZERO, "leases given back")
-            }
-            (_, None) => return self.shared.count("leases expired"),
+            (_, None) => (Settlement::Release, Duration::ZERO, "leases given back"),
         };
         let sent = elapsed();
         let is_accepted = self.settle(&subscription, lease.token, settlement).await;

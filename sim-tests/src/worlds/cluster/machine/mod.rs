@@ -113,9 +113,10 @@ struct Inner {
     decommissioning: bool,
     /// Whether the process was asked to shut down, and no new one has started.
     shutting_down: bool,
-    /// Whether an older software version is used by (the running process, the next process to
-    /// start).
-    old: (bool, bool),
+    /// Whether the running process is of the previous release.
+    is_old: bool,
+    /// Whether the next process is of the previous release.
+    starts_old: bool,
     /// Whether the disk has been replaced.
     was_wiped: bool,
     /// Whether a process has started at another address than the initial one.
@@ -151,7 +152,8 @@ impl Machine {
             disk_defect: None,
             decommissioning: false,
             shutting_down: false,
-            old: (false, plan.upgrades_ms.len() > number),
+            is_old: false,
+            starts_old: plan.upgrades_ms.len() > number,
             was_wiped: false,
             has_moved: false,
             disruptions: 0,
@@ -281,7 +283,7 @@ impl Machine {
             reason,
             cause,
             decommissioning: inner.decommissioning,
-            is_old: inner.old.0,
+            is_old: inner.is_old,
             was_wiped: inner.was_wiped,
             has_moved: inner.has_moved,
         })
@@ -296,7 +298,7 @@ impl Machine {
             inner.state = MachineState::Up;
             inner.exit = None;
             inner.shutting_down = false;
-            inner.old.0 = inner.old.1;
+            inner.is_old = inner.starts_old;
             inner.has_moved |= has_moved;
             inner.disruptions += 1;
             inner.disk_at_boot = inner.disk.image();
@@ -466,12 +468,13 @@ impl Machine {
 
     /// Makes every later process run the current version.
     pub(super) fn upgrade(&self) {
-        self.lock().old.1 = false;
+        self.lock().starts_old = false;
     }
 
-    /// Whether the running process uses an older version.
+    /// Whether the running process is of the previous release. Such a process runs the current code
+    /// with all its features, but registers the feature level of that release.
     pub(super) fn is_old(&self) -> bool {
-        self.lock().old.0
+        self.lock().is_old
     }
 
     pub(super) fn is_decommissioning(&self) -> bool {

@@ -7,9 +7,7 @@ use std::sync::Arc;
 
 use sprawl_core::broker::ShardOptions;
 use sprawl_core::cluster::metadata::FEATURE_LEVEL;
-use sprawl_core::level::{
-    GROUPS_LEVEL, KAFKA_LEVEL, MQTT_LEVEL, SECURITY_LEVEL, SETTINGS_LEVEL, STREAMS_LEVEL,
-};
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_io::call::ExitReason;
 use sprawl_io::data_dir::Name;
 use sprawl_io::encryption::EncryptedDisk;
@@ -56,21 +54,12 @@ impl Machine {
     fn options(&self, address: SocketAddr) -> Options {
         let seeds = if self.bootstraps { BTreeSet::new() } else { self.seeds() };
         let alone = Cluster::alone(address, (address.ip(), HTTP_PORT).into());
-        // Each earlier level is the starting point of some upgrades.
-        let old_level = match self.plan.groups {
-            Some(_) => GROUPS_LEVEL - 1,
-            None if self.plan.security.is_some() => SECURITY_LEVEL - 1,
-            None if self.plan.kafka.is_some() => KAFKA_LEVEL - 1,
-            None if self.plan.mqtt.is_some() => MQTT_LEVEL - 1,
-            None if self.plan.streams.is_some() || self.plan.schemas.is_some() => STREAMS_LEVEL - 1,
-            None => 1 + (self.plan.seed % u64::from(SETTINGS_LEVEL - 1)) as u32,
-        };
         let cluster = Cluster {
             seeds,
             zone: format!("z{}", self.number % self.plan.zones.max(1) as usize),
             snapshot_entries: self.plan.snapshot_entries,
             compresses: self.plan.compresses,
-            level: if self.is_old() { old_level } else { FEATURE_LEVEL },
+            level: if self.is_old() { OLDEST_LEVEL } else { FEATURE_LEVEL },
             ..alone
         };
         let name = Name::Given(self.name());
@@ -86,7 +75,7 @@ impl Machine {
             due_kept: RETENTION_AFTER_DUE,
             ..ShardOptions::default()
         };
-        let is_encrypted = self.deployment.is_some() && !self.is_old();
+        let is_encrypted = self.deployment.is_some();
         let archive = self.object_store.as_ref().map(|store| store.archive(is_encrypted));
         Options { name, shards: plan.shards, cluster, budget, archive, entropy }
     }
@@ -101,15 +90,10 @@ impl Machine {
         if let Some(overrides) = &overrides {
             (overrides.configure)(&mut options);
         }
-        // The old version has only the cluster key.
-        let secure = if let Some(deployment) = &self.deployment
-            && !self.is_old()
-        {
+        let secure = self.deployment.as_ref().map(|deployment| {
             let trace = self.observer.for_machine(self.number);
-            Some(SecureProcess::new(deployment, trace, &options, self.disk_defect()))
-        } else {
-            None
-        };
+            SecureProcess::new(deployment, trace, &options, self.disk_defect())
+        });
         let mut bound = self.net.bind(address);
         if bound.is_err() {
             // The runtime drops a killed task only at its next turn, which may come after this one.
@@ -132,7 +116,7 @@ impl Machine {
             }
         };
         self.lock().handle = Some(node.clone());
-        if self.plan.routing && !self.is_old() {
+        if self.plan.routing {
             tokio::spawn(node.clone().bypass_congested_links());
         }
         let has_clients = protocol_process::is_needed(&self.plan)
@@ -141,7 +125,7 @@ impl Machine {
         let features = overrides.map(|overrides| overrides.features).unwrap_or_default();
         let ended = match &secure {
             Some(secure) => secure.serve(&node, &self.plan, features).await,
-            None if has_clients && !self.is_old() => {
+            None if has_clients => {
                 let entropy = self.lock().rng.entropy();
                 protocol_process::serve(&node, &self.plan, ip(self.number), entropy, features).await
             }

@@ -13,7 +13,6 @@ use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
 use sprawl_core::cluster::topic::dead_letters;
 use sprawl_core::ids::{Epoch, Offset, PartitionId, SubscriptionId, TopicName};
-use sprawl_core::level::OWNERS_LEVEL;
 use sprawl_core::state_machine::InvariantViolation;
 use sprawl_io::handle::NodeHandle;
 
@@ -311,10 +310,7 @@ impl SubscriberClient {
     /// Creates the subscription, retrying until that succeeds.
     async fn create_subscription(&mut self) {
         while !self.shared.lock().finished {
-            // A node that knows the subscription must know the level at which pulls prefetch.
-            let level = if self.plan.prefetches { OWNERS_LEVEL } else { 0 };
-            let picked = self.pick_machine().filter(|(_, node)| node.view().level >= level);
-            let Some((_, node)) = picked else {
+            let Some((_, node)) = self.pick_machine() else {
                 tokio::time::sleep(PAUSE).await;
                 continue;
             };

@@ -8,7 +8,7 @@ use sprawl_core::broker::log::Record;
 use sprawl_core::broker::request::{LocalRequest, ProducerBatch, Request, Response};
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
-use sprawl_core::level::MIRRORS_LEVEL;
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_io::handle::NodeHandle;
 use sprawl_io::raft::recover::recover;
 use tokio::time::{Instant, sleep, timeout};
@@ -45,14 +45,14 @@ impl Cluster {
         self.machines.iter().for_each(|machine| machine.kill(false));
     }
 
-    /// Waits until all nodes vote, at a feature level that can restore to a point in time.
+    /// Waits until all nodes vote, and the cluster serves data.
     pub(super) async fn await_ready(&self) -> Result<(), String> {
         retry("form a cluster", || async move {
             let view = self.node()?.view();
             let count = self.machines.len();
             let voters = self.observer.voters();
             let do_all_vote = voters.iter().all(|set| set.len() == count);
-            if view.nodes.len() == count && do_all_vote && view.level >= MIRRORS_LEVEL {
+            if view.nodes.len() == count && do_all_vote && view.level >= OLDEST_LEVEL {
                 return Ok(());
             }
             Err(format!(

@@ -195,7 +195,7 @@ impl Client {
     /// Picks a random machine that serves the HTTP API.
     fn pick_machine(&mut self) -> Option<Machine> {
         let mut all = self.shared.endpoints.all();
-        all.retain(|machine| machine.handle().is_some() && !machine.is_old());
+        all.retain(|machine| machine.handle().is_some());
         let last = all.len().checked_sub(1)?;
         Some(all.swap_remove(self.rng.range(0, last as u64) as usize))
     }

@@ -121,7 +121,7 @@ impl Deployment {
         step
     }
 
-    /// Sets the options that nodes of every version have.
+    /// Sets the zone and the cluster key of a starting process.
     pub(crate) fn configure(&self, options: &mut Options) {
         // Gossip carries the zone.
         options.cluster.zone.insert_str(0, CANARY);

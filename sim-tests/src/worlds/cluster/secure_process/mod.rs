@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use sprawl_core::cluster::access::SecretHash;
-use sprawl_core::level::SECURITY_LEVEL;
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_io::call::ExitReason;
 use sprawl_io::data_dir::is_encrypted;
 use sprawl_io::encryption::{EncryptedDisk, EncryptionError};
@@ -208,7 +208,7 @@ impl SecureProcess {
     async fn follow_cluster_keys(&self, node: &NodeHandle) -> Infallible {
         let mut reloads = 0;
         loop {
-            reloads += u32::from(self.load_cluster_keys() && node.view().level >= SECURITY_LEVEL);
+            reloads += u32::from(self.load_cluster_keys() && node.view().level >= OLDEST_LEVEL);
             self.must_encrypt_gossip.fetch_or(reloads > GOSSIP_RELOADS_MAX, Ordering::Relaxed);
             tokio::time::sleep(RELOAD_INTERVAL).await;
         }

@@ -57,7 +57,6 @@ impl SecurityWorkload {
         }
         let machine = self.endpoints.up().into_iter().find(|machine| {
             machine.handle().is_some()
-                && !machine.is_old()
                 && !self.deployment.is_applied(Setting::Tls, machine.number)
                 && is_safe(machine)
         })?;

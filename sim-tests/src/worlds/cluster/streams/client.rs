@@ -169,9 +169,9 @@ impl Client {
         Some(all.swap_remove(self.rng.range(0, last as u64) as usize))
     }
 
-    /// Returns an HTTP client of a random machine; `None` if that one has the old version.
+    /// Returns an HTTP client of a random machine.
     fn pick_server(&mut self) -> Option<HttpClient> {
-        let machine = self.pick_machine().filter(|machine| !machine.is_old())?;
+        let machine = self.pick_machine()?;
         Some(self.shared.endpoints.admin_client(machine.number))
     }
 }

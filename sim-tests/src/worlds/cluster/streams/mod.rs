@@ -20,7 +20,6 @@ use madsim::task::JoinHandle;
 use serde_json::Value;
 use sprawl_core::cluster::metadata::Partition;
 use sprawl_core::ids::TopicName;
-use sprawl_core::tasks::jobs::{JobDefinition, job_topic};
 
 use client::Client;
 
@@ -62,8 +61,6 @@ const COUNTED: [&str; 10] = [
 pub(super) struct StreamsWorkload {
     plan: Arc<StreamsPlan>,
     seed: u64,
-    /// Whether some nodes start with an older version.
-    has_upgrades: bool,
     endpoints: Endpoints,
     findings: Findings,
     observer: ClusterObserver,
@@ -99,7 +96,6 @@ impl StreamsWorkload {
     pub(super) fn new(
         plan: &StreamsPlan,
         seed: u64,
-        has_upgrades: bool,
         endpoints: Endpoints,
         findings: Findings,
         observer: ClusterObserver,
@@ -111,7 +107,6 @@ impl StreamsWorkload {
         Self {
             plan: Arc::new(plan.clone()),
             seed,
-            has_upgrades,
             endpoints,
             findings,
             observer,
@@ -155,13 +150,6 @@ impl StreamsWorkload {
         let view = self.observer.newest_view();
         let topic = topic_name(topic);
         (0..).map_while(|number| view.partition_number(&topic, number).cloned()).collect()
-    }
-
-    /// Whether a job was planned below feature level 9, which only an upgrade justifies.
-    fn has_old_plan(&self, query: Query) -> bool {
-        let topic = job_topic(query.name()).expect("the job name is valid");
-        let definition = JobDefinition::of(&self.observer.newest_view(), &topic);
-        self.has_upgrades && definition.is_some_and(|job| !job.plan.is_revised)
     }
 
     /// Returns the number of input rows that each job has reported, if that number keeps rising.

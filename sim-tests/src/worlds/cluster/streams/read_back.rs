@@ -114,11 +114,7 @@ impl Client {
         let topics = &reading.topics;
         let grace_ms = self.shared.plan.grace_ms;
         let excluded = check_error_rows(query, grace_ms, topics, findings);
-        let batch = if self.shared.has_old_plan(query) {
-            query.evaluate_old_plan(topics, &excluded)
-        } else {
-            query.evaluate(topics, &excluded)
-        };
+        let batch = query.evaluate(topics, &excluded);
         check_results(query, topics, &batch, findings);
         if matches!(query, Query::Keyed | Query::Merged) {
             self.check_order_of(name, topics, findings).await?;
