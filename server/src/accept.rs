@@ -88,7 +88,7 @@ impl AcceptLoop {
     ) -> std::io::Result<(TcpStream, SocketAddr, OwnedSemaphorePermit)> {
         if matches!(self.protocol, ClientProtocol::Mqtt) {
             let open = || self.slots.count - self.slots.free.available_permits();
-            self.service.await_memory_for_mqtt(open).await;
+            self.service.memory().await_room_for_mqtt(open).await;
         }
         let free = self.slots.free.clone();
         if free.available_permits() == 0 {
@@ -121,7 +121,7 @@ impl AcceptLoop {
     ) -> Option<ConnectionPermit> {
         let Self { service, protocol, slots, proxies, hosts } = self;
         let others = slots.count - slots.free.available_permits() - 1;
-        if !service.admit_connection(client.ip(), others, slots.count) {
+        if !service.pools().admit_connection(client.ip(), others, slots.count) {
             let detail = "the address has used its share of the unauthenticated connections";
             service.clients().refuse(protocol.name(), client.ip(), Refusal::Limit, &detail);
             return None;

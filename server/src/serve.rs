@@ -150,7 +150,7 @@ pub async fn serve_with_options(
     let slots = ConnectionSlots::new(limits.connections_max);
     let mqtt_slots =
         ConnectionSlots::new(protocols.mqtt_connections_max.unwrap_or(MQTT_CONNECTIONS_DEFAULT));
-    service.limit_mqtt_connections(mqtt_slots.count);
+    service.pools().limit_mqtt_connections(mqtt_slots.count);
     let accepting = acceptor.http(
         listeners.api,
         &slots,
@@ -177,7 +177,7 @@ pub async fn serve_with_options(
         never = if_on(mqtt) => match never {},
         never = if_on(grpc) => match never {},
         never = service.clients().run() => match never {},
-        never = service.meter_dead_letters() => match never {},
+        never = service.quotas().meter_dead_letters() => match never {},
     }
     shutdown.cancel();
     drain(&service, &slots, &mqtt_slots).await;
@@ -192,17 +192,17 @@ fn start_features(
     shown: Vec<StartOption>,
 ) -> ApiState {
     let jobs = Jobs::start(service.clone());
-    service.register_actors(Arc::new(Service::dead_letter_actors));
-    service.start_monitor();
-    service.start_audit();
-    service.start_insight();
+    service.actors().register(Arc::new(|service, view| service.topics().dead_letter_actors(view)));
+    service.monitoring().start();
+    service.audit().start();
+    service.insights().start();
     let connectors = Connectors::start(service.clone());
     let mirrors = Mirrors::start(service.clone());
     let readers = (jobs.clone(), connectors.clone(), mirrors.clone());
     let features = (jobs, connectors, mirrors, Backups::start(service.clone()));
     let warnings = Warnings::start(service.clone(), readers);
     let state = ApiState::new(service.clone(), features, warnings, ports, shown, crate::COMMIT);
-    service.log_credentials();
+    service.authentication().log_credentials();
     state
 }
 
@@ -211,12 +211,13 @@ async fn drain(service: &Service, slots: &ConnectionSlots, mqtt_slots: &Connecti
     let closed = futures_util::future::join(slots.drained(), mqtt_slots.drained());
     let closed = tokio::time::timeout(service.limits().drain_wait_max, closed);
     // The handover of leadership waits for both, so they overlap.
-    let (drained, ()) = futures_util::future::join(closed, service.save_history()).await;
+    let (drained, ()) =
+        futures_util::future::join(closed, service.monitoring().save_history()).await;
     if drained.is_err() {
         tracing::warn!("timed out draining connections; closing the remaining ones");
     }
     service.clients().summarize();
-    service.flush_audit().await;
+    service.audit().flush().await;
 }
 
 /// Lists the ports for clients.
@@ -298,7 +299,7 @@ impl Acceptor<'_> {
             ..KafkaListener::new(DEFAULT_LISTENER.to_owned(), socket, address)
         });
         let all: Vec<_> = default.into_iter().chain(options.listeners).collect();
-        self.service.advertise_kafka(
+        self.service.cluster().advertise_kafka(
             all.iter().map(|one| (one.name.clone(), one.advertised.clone())).collect(),
         );
         if all.is_empty() {

@@ -86,7 +86,7 @@ impl Backups {
 
     /// Returns the recorded operations, oldest first.
     pub async fn list_operations(&self, caller: &Caller) -> Result<Vec<Operation>, ServiceError> {
-        self.service.authorize(caller, Need::MONITOR)?;
+        self.service.access().authorize(caller, Need::MONITOR)?;
         self.service.catch_up_view().await;
         Ok(Operation::all(&self.service.view()).collect())
     }
@@ -107,7 +107,7 @@ impl Backups {
         new: NewBackup,
         skips_archive: bool,
     ) -> Result<Operation, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let NewBackup { name, location, is_full } = new;
         let repository = Repository::open(&self.service, location.as_deref())?;
         let cluster = self.own_cluster()?;
@@ -127,8 +127,8 @@ impl Backups {
 
     /// Makes a backup in the cluster's object store once no other operation runs, and waits for it.
     pub async fn back_up(&self, caller: &Caller) -> Result<Summary, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
-        self.service.archive()?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
+        self.service.archives().client()?;
         let result = tokio::select! {
             biased;
             result = timeout(BACKUP_WAIT_MAX, self.await_backup(caller).boxed()) => result.ok(),
@@ -166,7 +166,7 @@ impl Backups {
         from: BackupAddress,
         plan: RestorePlan,
     ) -> Result<Operation, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         check_lifetime("retention", plan.retention)?;
         if sprawl_core::wire::length(&plan.topics) > RESTORED_TOPICS_BYTES_MAX {
             return Err(ServiceError::invalid(
@@ -235,7 +235,7 @@ impl Backups {
         address: BackupAddress,
         kind: OperationKind,
     ) -> Result<Operation, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let repository = Repository::open(&self.service, address.location.as_deref())?;
         let backup = self.find(&repository, address).await?;
         let requester = Requester { caller: caller.clone(), skips_archive: false };
@@ -249,6 +249,7 @@ impl Backups {
         location: Option<&str>,
     ) -> Result<Repository, ServiceError> {
         self.service
+            .access()
             .authorize(caller, if location.is_some() { Need::ADMIN } else { Need::MONITOR })?;
         Repository::open(&self.service, location)
     }

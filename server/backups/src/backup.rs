@@ -33,8 +33,10 @@ impl OperationRunner {
         // What the archive has need not be read from the leaders, and no backup copies it twice.
         let time = match service.node().archive() {
             // A restore trusts the archive for the metadata and the cluster's own topics.
-            Some(_) if self.skips_archive => service.archive_topics(is_own_topic).boxed().await?,
-            Some(_) => service.archive_everything().boxed().await?,
+            Some(_) if self.skips_archive => {
+                service.archives().archive_topics(is_own_topic).boxed().await?
+            }
+            Some(_) => service.archives().archive_everything().boxed().await?,
             None => service.control_status().await?.time,
         };
         let previous = if is_full { None } else { self.previous_manifest().await? };
@@ -60,7 +62,7 @@ impl OperationRunner {
         // A later operation may have deleted the objects of one that was given up (rule BK4).
         self.check_current().await?;
         self.repository.publish(&summary).await?;
-        service.record_backup(time).await;
+        service.archives().record_backup(time).await;
         Ok(())
     }
 

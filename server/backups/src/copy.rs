@@ -201,7 +201,7 @@ impl<'a> Copier<'a> {
         {
             return Ok(content);
         }
-        let archive = self.runner.service.archive().map_err(AttemptError::Fatal)?;
+        let archive = self.runner.service.archives().client().map_err(AttemptError::Fatal)?;
         match archive.download_segment(home, segment).await {
             // Retention or compaction may have deleted it since the cut, or the store has lost it.
             Err(ArchiveReadError::Damaged(reason)) => {

@@ -105,7 +105,7 @@ impl OperationRunner {
         let cluster = self.service.view().cluster.ok_or_else(ServiceError::timed_out)?;
         let home = RemotePartition { cluster, partition: load.target.id };
         for copy in &load.copy.segments {
-            let archive = self.service.archive()?;
+            let archive = self.service.archives().client()?;
             let content = self.repository.read(&copy.object).await?;
             sizes.push(
                 archive.adopt_segment((copy.home.partition, home), &copy.segment, content).await?,

@@ -68,8 +68,8 @@ impl Backups {
         topics: &[TopicName],
         until: Option<WallTime>,
     ) -> Result<RestoreSources, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
-        let client = self.service.archive()?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
+        let client = self.service.archives().client()?;
         let repository = Repository::open(&self.service, None)?;
         let Some(cluster) = self.choose_cluster(&repository, from, topics).await? else {
             return Ok(RestoreSources { has_archive: true, ..RestoreSources::default() });
@@ -130,8 +130,13 @@ impl Backups {
         let own = self.own_cluster()?;
         let names = repository.names().await?;
         let with_backups: BTreeSet<ClusterId> = names.into_iter().map(|(id, _)| id).collect();
-        let archived =
-            self.service.archive()?.clusters().await.map_err(ServiceError::Unavailable)?;
+        let archived = self
+            .service
+            .archives()
+            .client()?
+            .clusters()
+            .await
+            .map_err(ServiceError::Unavailable)?;
         Ok(intended_cluster(own, from, topics, &with_backups, &archived))
     }
 

@@ -77,7 +77,12 @@ impl OperationRunner {
         }
         // The denials of ACLs must be there before the data that they protect.
         if plan.has_access {
-            match self.service.add_access(self.caller.as_ref(), source.view.access()).await {
+            match self
+                .service
+                .archives()
+                .add_access(self.caller.as_ref(), source.view.access())
+                .await
+            {
                 Err(ServiceError::Conflict(reason))
                     if self.service.view().is_restored_from(&source.view) =>
                 {
@@ -166,7 +171,9 @@ impl OperationRunner {
 
     /// Checks that partitions can be loaded, before anything changes.
     async fn check_data(&self, copies: Vec<&PartitionCopy>) -> Result<(), ServiceError> {
-        if copies.iter().any(|copy| !copy.segments.is_empty()) && self.service.archive().is_err() {
+        if copies.iter().any(|copy| !copy.segments.is_empty())
+            && self.service.archives().client().is_err()
+        {
             return Err(conflict(
                 "the backup has archived segments, so the cluster needs an object store",
             ));
@@ -179,7 +186,9 @@ impl OperationRunner {
             return Err(ServiceError::Corrupt(detail));
         }
         // Reading a large backup takes long enough for a revocation.
-        self.caller.iter().try_for_each(|caller| self.service.authorize(caller, Need::ADMIN))
+        self.caller
+            .iter()
+            .try_for_each(|caller| self.service.access().authorize(caller, Need::ADMIN))
     }
 
     async fn create_topic(
@@ -200,7 +209,7 @@ impl OperationRunner {
         let commit = self.commit(request, |view| source.is_restored(name, view, target));
         match &self.caller {
             Some(caller) => {
-                self.service.within_topic_quota(caller, vec![target.clone()], commit).await
+                self.service.quotas().within_topic_quota(caller, vec![target.clone()], commit).await
             }
             None => commit.await,
         }

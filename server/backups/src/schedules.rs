@@ -38,7 +38,7 @@ pub struct NewSchedule {
 impl Backups {
     /// Returns the schedules, sorted by name.
     pub async fn list_schedules(&self, caller: &Caller) -> Result<Vec<Schedule>, ServiceError> {
-        self.service.authorize(caller, Need::MONITOR)?;
+        self.service.access().authorize(caller, Need::MONITOR)?;
         self.service.catch_up_view().await;
         Ok(Schedule::all(&self.service.view()).collect())
     }
@@ -50,7 +50,7 @@ impl Backups {
         name: BackupName,
         NewSchedule { every, keep, location }: NewSchedule,
     ) -> Result<Schedule, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         check_schedule(&name, every, keep.unwrap_or(KEEP_DEFAULT))?;
         self.service.catch_up_view().await;
         let location_in = |view: &View| match &location {
@@ -86,7 +86,7 @@ impl Backups {
         caller: &Caller,
         name: &BackupName,
     ) -> Result<(), ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let plan = |view: &View| {
             let missing = || ServiceError::NotFound(format!("there is no schedule '{name}'"));
             let (key, _) = Schedule::find(view, name).ok_or_else(missing)?.to_update();

@@ -79,6 +79,7 @@ async fn ask(service: &Service, request: Request) -> Result<TaskReply, ServiceEr
         Ok(reply)
     };
     service
+        .groups()
         .run_command(Instant::now() + REQUEST_TIME, &|_: &View| Ok(request.clone()), decode)
         .await
 }

@@ -68,7 +68,7 @@ pub(crate) async fn audited<T>(
 impl Drop for PendingEvent<'_> {
     fn drop(&mut self) {
         if let Some(event) = self.event.take() {
-            self.call.service.audit(&self.call.caller, event);
+            self.call.service.audit().record(&self.call.caller, event);
         }
     }
 }

@@ -12,7 +12,7 @@ pub(crate) async fn status(
     call: &Call,
     _: pb::GetClusterStatusRequest,
 ) -> CallResult<pb::GetClusterStatusResponse> {
-    let ClusterStatus { cluster, control } = call.service.cluster_status(&call.caller).await?;
+    let ClusterStatus { cluster, control } = call.service.cluster().status(&call.caller).await?;
     let view = &cluster.view;
     let nodes = view.nodes.iter().map(|(disk, node)| pb::Node {
         node_id: node.name.clone(),
@@ -24,7 +24,7 @@ pub(crate) async fn status(
         voter: cluster.raft.voters.contains(&node.id),
         partitions: view.partitions_held(*disk) as u64,
     });
-    let observed = call.service.observed_view(&control.raft);
+    let observed = call.service.cluster().observed_view(&control.raft);
     let count = |predicate: fn(&View, &Partition) -> bool| {
         observed.partitions.values().filter(|one| predicate(&observed, one)).count() as u64
     };

@@ -23,8 +23,11 @@ pub(crate) async fn pull(call: &Call, request: pb::PullRequest) -> CallResult<pb
     let count_max = count_max(request.max);
     let wait = wait(call, request.wait)?;
     let prefetch = call.prefetch.unwrap_or(false);
-    let deliveries =
-        call.service.pull_or_prefetch(&call.caller, &id, count_max, wait, prefetch).await?;
+    let deliveries = call
+        .service
+        .messages()
+        .pull_or_prefetch(&call.caller, &id, count_max, wait, prefetch)
+        .await?;
     let mut messages = message::delivered(&deliveries)?;
     let fitting = message::count_fitting(&messages);
     if fitting < messages.len() {
@@ -32,7 +35,7 @@ pub(crate) async fn pull(call: &Call, request: pb::PullRequest) -> CallResult<pb
         // The omitted messages are leased already. Without a release, no consumer would get them
         // until their leases expire.
         let rest = deliveries.messages[fitting..].iter().map(|one| one.token).collect();
-        call.service.release(&id, rest).await;
+        call.service.messages().release(&id, rest).await;
     }
     Ok(pb::PullResponse { messages, generation: deliveries.generation.map(|one| one.0) })
 }
@@ -84,8 +87,8 @@ pub(crate) async fn fetch(call: &Call, request: pb::FetchRequest) -> CallResult<
         count_max: count_max(request.max),
         wait: wait(call, request.wait)?,
     };
-    let page = call.service.fetch(&call.caller, read).await?;
-    call.service.count_fetched(page.partition_id, &page.records);
+    let page = call.service.messages().fetch(&call.caller, read).await?;
+    call.service.monitoring().count_fetched(page.partition_id, &page.records);
     let messages = page.records.iter().map(|one| message::fetched(&topic, page.partition, one));
     let mut messages: Vec<_> = messages.collect::<Result<_, _>>()?;
     let fitting = message::count_fitting(&messages);
@@ -104,7 +107,7 @@ pub(crate) async fn fetch(call: &Call, request: pb::FetchRequest) -> CallResult<
 /// Returns the number of accepted tokens, and the expired ones.
 async fn settle(call: &Call, id: &str, request: SettleRequest) -> CallResult<(u32, Vec<String>)> {
     let id = fields::consumer("subscription", id)?;
-    let outcome = call.service.settle(&call.caller, &id, request).await?;
+    let outcome = call.service.messages().settle(&call.caller, &id, request).await?;
     Ok((outcome.accepted, fields::texts(outcome.expired)))
 }
 

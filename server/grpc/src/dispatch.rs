@@ -116,14 +116,14 @@ async fn begin(
         let mut caller = connection.caller(Protocol::Grpc);
         if class != MethodClass::Probe {
             caller = metadata::authenticate(service, connection, &head.headers).await?;
-            if service.has_quotas() || caller.identity.is_some() {
+            if service.quotas().has_quotas() || caller.identity.is_some() {
                 let is_management = matches!(class, MethodClass::Manage | MethodClass::Reflect);
-                service.claim_connection(&caller, connection, is_management)?;
+                service.quotas().claim_connection(&caller, connection, is_management)?;
             }
         }
         if class == MethodClass::Publish {
             // A client that may publish nowhere is rejected before its request is buffered.
-            service.authorize(&caller, Need::AnyGrant(Action::Publish))?;
+            service.access().authorize(&caller, Need::AnyGrant(Action::Publish))?;
         }
         let prefetch = metadata::prefetch(&head.headers)?;
         let liveness = head.extensions.get().cloned().expect("every HTTP/2 connection is watched");

@@ -22,7 +22,10 @@ pub(crate) fn name<T: FromStr<Err: Display>>(field: &str, text: &str) -> CallRes
 
 /// Parses the field `topic` of a call that reads or manages the topic.
 pub(crate) fn topic(call: &Call, text: &str) -> CallResult<TopicName> {
-    call.service.topic_name(&call.caller, text).map_err(|error| CallError::invalid("topic", error))
+    call.service
+        .topics()
+        .topic_name(&call.caller, text)
+        .map_err(|error| CallError::invalid("topic", error))
 }
 
 /// Parses the id of a subscription or of a group's member.

@@ -26,7 +26,7 @@ pub(crate) async fn create(
     let create = async {
         let id = Some(request.group).filter(|id| !id.is_empty());
         let settings = parse_settings(request.settings, &Cleared::NONE)?;
-        Ok(call.service.create_group(&call.caller, id, settings).await?)
+        Ok(call.service.groups().create(&call.caller, id, settings).await?)
     };
     let info = audited(call, action, create, audit_detail).await?;
     Ok(pb::CreateGroupResponse { group: Some(describe(info)) })
@@ -41,7 +41,7 @@ pub(crate) async fn put(
         let id = fields::name("group", &request.group)?;
         let cleared = Cleared::new(&request.clear, &CLEARABLE)?;
         let settings = parse_settings(request.settings, &cleared)?;
-        Ok(call.service.configure_group(&call.caller, &id, settings).await?)
+        Ok(call.service.groups().configure(&call.caller, &id, settings).await?)
     };
     let info = audited(call, action, change, audit_detail).await?;
     Ok(pb::PutGroupResponse { group: Some(describe(info)) })
@@ -52,7 +52,7 @@ pub(crate) async fn get(
     request: pb::GetGroupRequest,
 ) -> CallResult<pb::GetGroupResponse> {
     let id = fields::name("group", &request.group)?;
-    let info = call.service.describe_group(&call.caller, &id).await?;
+    let info = call.service.groups().describe(&call.caller, &id).await?;
     Ok(pb::GetGroupResponse { group: Some(describe(info)) })
 }
 
@@ -60,7 +60,7 @@ pub(crate) async fn list(
     call: &Call,
     _: pb::ListGroupsRequest,
 ) -> CallResult<pb::ListGroupsResponse> {
-    let all = call.service.list_groups(&call.caller).await?;
+    let all = call.service.groups().list(&call.caller).await?;
     Ok(pb::ListGroupsResponse { groups: all.into_iter().map(describe).collect() })
 }
 
@@ -70,7 +70,7 @@ pub(crate) async fn delete(
 ) -> CallResult<pb::DeleteGroupResponse> {
     let delete = async {
         let id = fields::name("group", &request.group)?;
-        call.service.delete_group(&call.caller, &id).await?;
+        call.service.groups().delete(&call.caller, &id).await?;
         Ok(pb::DeleteGroupResponse {})
     };
     let action = AuditedAction::new("group.delete", resource(&request.group));
@@ -89,7 +89,7 @@ pub(crate) async fn join(
             session_timeout: optional_duration("session_timeout", request.session_timeout)?,
             settings: parse_settings(request.settings, &Cleared::NONE)?,
         };
-        Ok(call.service.join_group(&call.caller, join).await?)
+        Ok(call.service.groups().join(&call.caller, join).await?)
     };
     let detail = |(info, _): &(MemberInfo, Vec<&str>)| {
         Some(Detail::Subscription {
@@ -109,7 +109,7 @@ pub(crate) async fn heartbeat(
 ) -> CallResult<pb::HeartbeatResponse> {
     let id = fields::consumer("member", &request.member)?;
     let MemberInfo { group, generation, member } =
-        call.service.heartbeat(&call.caller, &id).await?;
+        call.service.groups().heartbeat(&call.caller, &id).await?;
     let member = Some(describe_member(&group.id, member));
     Ok(pb::HeartbeatResponse { member, generation: generation.0 })
 }
@@ -120,7 +120,7 @@ pub(crate) async fn leave(
 ) -> CallResult<pb::LeaveGroupResponse> {
     let leave = async {
         let id = fields::consumer("member", &request.member)?;
-        call.service.leave_group(&call.caller, &id).await?;
+        call.service.groups().leave(&call.caller, &id).await?;
         Ok(pb::LeaveGroupResponse {})
     };
     let action =

@@ -50,6 +50,6 @@ async fn status(call: &Call, service: &str) -> ServingStatus {
     if !service.is_empty() && !services::OWN.contains(&service) {
         return ServingStatus::ServiceUnknown;
     }
-    let ready = call.service.check_ready().await;
+    let ready = call.service.probes().check_ready().await;
     if ready.is_ok() { ServingStatus::Serving } else { ServingStatus::NotServing }
 }

@@ -74,9 +74,9 @@ pub(crate) async fn authenticate(
     connection: &ConnectionPermit,
     metadata: &HeaderMap,
 ) -> CallResult<Caller> {
-    service.check_joined()?;
+    service.probes().check_joined()?;
     let caller = connection.caller(Protocol::Grpc);
-    if !service.requires_authentication() {
+    if !service.authentication().requires_authentication() {
         return Ok(caller);
     }
     let authorization = Authorization::single(Authorization::all(metadata));
@@ -87,7 +87,7 @@ pub(crate) async fn authenticate(
         Some(Authorization::Unusable(reason)) => Presented::Nothing(reason),
         None => certificate.map_or(Presented::Nothing(MISSING), Presented::Certificate),
     };
-    Ok(service.authenticate(caller, presented).await?)
+    Ok(service.authentication().authenticate(caller, presented).await?)
 }
 
 fn parse_timeout(text: &str) -> Option<Duration> {

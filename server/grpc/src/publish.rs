@@ -55,12 +55,13 @@ struct Headers {
 
 pub(crate) async fn single(call: Call, request: RawRequest) -> CallResult<Bytes> {
     let Call { service, caller, .. } = &call;
-    let permit = service.admit(caller, request.bytes.len()).await?;
+    let permit = service.messages().admit(caller, request.bytes.len()).await?;
     check_counts(&request.bytes)?;
     let pb::PublishRequest { message } = decode(&request.bytes)?;
     let message = message.ok_or_else(|| CallError::invalid("message", "is required"))?;
     let message = prepare(&call, message)?;
-    let PublishOutcome { id, result, .. } = service.publish(caller, &permit, message).await;
+    let PublishOutcome { id, result, .. } =
+        service.messages().publish(caller, &permit, message).await;
     let id = id.to_string();
     match result {
         Ok(StoredAt { partition, offset, duplicate }) => {
@@ -72,11 +73,11 @@ pub(crate) async fn single(call: Call, request: RawRequest) -> CallResult<Bytes>
 
 pub(crate) async fn batch(call: Call, request: RawRequest) -> CallResult<Bytes> {
     let Call { service, caller, .. } = &call;
-    let permit = service.admit(caller, request.bytes.len()).await?;
+    let permit = service.messages().admit(caller, request.bytes.len()).await?;
     check_counts(&request.bytes)?;
     let pb::PublishBatchRequest { messages } = decode(&request.bytes)?;
     let (valid, rejections) = prepare_all(&call, messages);
-    let outcomes = service.publish_batch(caller, &permit, valid).await?;
+    let outcomes = service.messages().publish_batch(caller, &permit, valid).await?;
     Ok(encode(&pb::PublishBatchResponse {
         results: merge(rejections, outcomes.into_iter().map(result)),
     }))
@@ -92,11 +93,10 @@ pub(crate) async fn stream(
     let window = Semaphore::new(IN_FLIGHT_BYTES_MAX);
     let (submitted, mut unanswered) = mpsc::channel(IN_FLIGHT_MAX);
     let submitting = async {
+        let need = Need::AnyGrant(Action::Publish);
         let result = tokio::select! {
             biased;
-            error = call.service.access_lost(&call.caller, Need::AnyGrant(Action::Publish)) => {
-                Err(error.into())
-            }
+            error = call.service.access().access_lost(&call.caller, need) => Err(error.into()),
             result = call.until_shutdown(submit_all(&call, &mut requests, &window, submitted)) => {
                 result
             }
@@ -133,17 +133,17 @@ async fn submit_all<'a>(
 
 /// Enqueues one request of a stream. A rejection of the whole batch becomes that of each message.
 async fn submit(call: &Call, request: RawRequest) -> CallResult<PendingResults> {
-    let admitted = call.service.admit(&call.caller, request.bytes.len()).await;
+    let admitted = call.service.messages().admit(&call.caller, request.bytes.len()).await;
     let pb::PublishStreamRequest { messages } = decode(&request.bytes)?;
     let (mut valid, rejections) = prepare_all(call, messages);
     if admitted.is_ok() {
-        call.service.check_schemas(&mut valid).await;
+        call.service.messages().check_schemas(&mut valid).await;
     }
     let Call { service, caller, .. } = call.clone();
     let mut pending: PendingResults = Box::pin(async move {
         let _request = request;
         let outcomes = match admitted {
-            Ok(permit) => service.publish_batch(&caller, &permit, valid).await,
+            Ok(permit) => service.messages().publish_batch(&caller, &permit, valid).await,
             Err(error) => Err(error),
         };
         Ok(match outcomes {
@@ -190,7 +190,7 @@ fn prepare(call: &Call, message: pb::NewMessage) -> CallResult<PreparedMessage> 
         expected_offset: message.expected_offset,
     };
     let message = message.scheduled(call.deliver_at.as_deref(), &call.service)?;
-    Ok(call.service.prepare(&call.caller, message)?)
+    Ok(call.service.messages().prepare(&call.caller, message)?)
 }
 
 /// Returns the valid messages and, for every message, the reason if it was rejected.

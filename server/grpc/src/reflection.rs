@@ -47,7 +47,7 @@ pub(crate) async fn reflect(
     let credential = Need::Cluster(ClusterAccess::None);
     tokio::select! {
         biased;
-        error = call.service.access_lost(&call.caller, credential) => Err(error.into()),
+        error = call.service.access().access_lost(&call.caller, credential) => Err(error.into()),
         result = call.until_shutdown(serve) => result,
     }
 }

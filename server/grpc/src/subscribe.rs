@@ -43,8 +43,8 @@ pub(crate) async fn subscribe(
     let open = async {
         let first: pb::SubscribeRequest = decode(&requests.first().await?.bytes)?;
         let id = fields::consumer("subscription", &first.subscription)?;
-        let source = call.service.consumer_source(&call.caller, &id).await?;
-        let consumer = call.service.consume(&call.caller, source);
+        let source = call.service.messages().consumer_source(&call.caller, &id).await?;
+        let consumer = call.service.messages().consume(&call.caller, source);
         let stream = DeliveryStream {
             consumer: match call.prefetch {
                 Some(prefetch) => consumer.with_prefetch(prefetch),

@@ -19,10 +19,10 @@ pub(crate) async fn create(
     let action = AuditedAction::new("subscription.create", resource(&request.subscription));
     let create = async {
         let id = Some(request.subscription).filter(|id| !id.is_empty());
-        let new = service.prepare_subscription(caller, id, &request.topics)?;
+        let new = service.subscriptions().prepare(caller, id, &request.topics)?;
         let from = parse_position("start", request.start)?.unwrap_or(StartFrom::Latest);
         let settings = delivery_settings::parse(request.delivery, &Cleared::NONE)?;
-        let outcome = service.subscribe(caller, new, from, settings).await?;
+        let outcome = service.subscriptions().subscribe(caller, new, from, settings).await?;
         let subscription = outcome.id.to_string();
         let topics = fields::texts(outcome.topics);
         Ok(pb::CreateSubscriptionResponse { subscription, topics })
@@ -42,7 +42,7 @@ pub(crate) async fn update(
         let id = fields::name("subscription", &request.subscription)?;
         let cleared = Cleared::new(&request.clear, &CLEARABLE)?;
         let settings = delivery_settings::parse(request.delivery, &cleared)?;
-        let info = call.service.update_subscription(&call.caller, &id, settings).await?;
+        let info = call.service.subscriptions().update(&call.caller, &id, settings).await?;
         Ok(pb::UpdateSubscriptionResponse { subscription: Some(describe(&info)) })
     };
     audited(call, action, update, |_| None).await
@@ -53,7 +53,7 @@ pub(crate) async fn get(
     request: pb::GetSubscriptionRequest,
 ) -> CallResult<pb::GetSubscriptionResponse> {
     let id = fields::name("subscription", &request.subscription)?;
-    let info = call.service.describe_subscription(&call.caller, &id).await?;
+    let info = call.service.subscriptions().describe(&call.caller, &id).await?;
     Ok(pb::GetSubscriptionResponse { subscription: Some(describe(&info)) })
 }
 
@@ -61,7 +61,7 @@ pub(crate) async fn list(
     call: &Call,
     _: pb::ListSubscriptionsRequest,
 ) -> CallResult<pb::ListSubscriptionsResponse> {
-    let all = call.service.list_subscriptions(&call.caller).await?;
+    let all = call.service.subscriptions().list(&call.caller).await?;
     Ok(pb::ListSubscriptionsResponse { subscriptions: all.iter().map(describe).collect() })
 }
 
@@ -71,7 +71,7 @@ pub(crate) async fn delete(
 ) -> CallResult<pb::DeleteSubscriptionResponse> {
     let delete = async {
         let id = fields::name("subscription", &request.subscription)?;
-        call.service.delete_subscription(&call.caller, &id).await?;
+        call.service.subscriptions().delete(&call.caller, &id).await?;
         Ok(pb::DeleteSubscriptionResponse {})
     };
     let action = AuditedAction::new("subscription.delete", resource(&request.subscription));
@@ -83,7 +83,7 @@ pub(crate) async fn list_offsets(
     request: pb::ListOffsetsRequest,
 ) -> CallResult<pb::ListOffsetsResponse> {
     let filter = select(&request.subscription, request.topic.as_deref(), None)?;
-    let listing = call.service.read_offsets(&call.caller, &filter).await?;
+    let listing = call.service.groups().read_offsets(&call.caller, &filter).await?;
     let offsets = listing.cursors.into_iter().map(describe_offset).collect();
     Ok(pb::ListOffsetsResponse { offsets, truncated: listing.is_truncated })
 }
@@ -98,7 +98,7 @@ pub(crate) async fn seek(call: &Call, request: pb::SeekRequest) -> CallResult<pb
         let to = parse_position("to", request.to)?;
         let to = to.ok_or_else(|| CallError::invalid("to", "is required"))?;
         let position = ResetPosition { field: "to", to };
-        let cursors = call.service.reset_offsets(&call.caller, &filter, position).await?;
+        let cursors = call.service.groups().reset_offsets(&call.caller, &filter, position).await?;
         Ok(pb::SeekResponse { offsets: cursors.into_iter().map(describe_offset).collect() })
     };
     audited(call, action, seek, |_| None).await

@@ -50,7 +50,7 @@ pub(crate) async fn get(
     request: pb::GetTopicRequest,
 ) -> CallResult<pb::GetTopicResponse> {
     let name = fields::topic(call, &request.topic)?;
-    let info = call.service.describe_topic(&call.caller, &name).await?;
+    let info = call.service.topics().describe(&call.caller, &name).await?;
     Ok(pb::GetTopicResponse { topic: Some(describe(&info)) })
 }
 
@@ -58,7 +58,7 @@ pub(crate) async fn list(
     call: &Call,
     request: pb::ListTopicsRequest,
 ) -> CallResult<pb::ListTopicsResponse> {
-    let all = call.service.list_topics(&call.caller, request.internal).await?;
+    let all = call.service.topics().list(&call.caller, request.internal).await?;
     Ok(pb::ListTopicsResponse { topics: all.iter().map(describe).collect() })
 }
 
@@ -69,7 +69,7 @@ pub(crate) async fn purge(
     let purge = async {
         let name = fields::topic(call, &request.topic)?;
         let before = request.before.map(|before| fields::offset("before", before)).transpose()?;
-        Ok(call.service.purge_topic(&call.caller, &name, request.partition, before).await?)
+        Ok(call.service.topics().purge(&call.caller, &name, request.partition, before).await?)
     };
     let action = AuditedAction::new("topic.purge", format!("/topics/{}/messages", request.topic));
     let range = Some(Detail::Purge { partition: request.partition, before: request.before });
@@ -84,7 +84,7 @@ pub(crate) async fn delete(
 ) -> CallResult<pb::DeleteTopicResponse> {
     let delete = async {
         let name = fields::topic(call, &request.topic)?;
-        call.service.delete_topic(&call.caller, &name).await?;
+        call.service.topics().delete(&call.caller, &name).await?;
         Ok(pb::DeleteTopicResponse {})
     };
     let action = AuditedAction::new("topic.delete", format!("/topics/{}", request.topic));
@@ -102,10 +102,11 @@ async fn configure(
 ) -> CallResult<(pb::TopicSettings, Vec<String>)> {
     let Call { service, caller, .. } = call;
     let change = async {
-        let mut target = service.prepare_configure(caller, fields::topic(call, topic)?, mode)?;
+        let mut target =
+            service.topics().prepare_configure(caller, fields::topic(call, topic)?, mode)?;
         target.reset = reset;
         let (settings, partitioning) = parse_settings(given.unwrap_or_default(), &cleared)?;
-        Ok(service.configure_topic(caller, target, settings, partitioning, None).await?)
+        Ok(service.topics().configure(caller, target, settings, partitioning, None).await?)
     };
     let action = AuditedAction::new("topic.update", format!("/topics/{topic}"));
     let detail =

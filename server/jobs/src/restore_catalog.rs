@@ -35,18 +35,18 @@ impl Jobs {
         cluster: ClusterId,
         until: Option<WallTime>,
     ) -> Result<CatalogOutcome, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         if self.service.view().cluster == Some(cluster) {
             let detail = "cluster_id: this is the id of this cluster, which has its catalog";
             return Err(ServiceError::Conflict(detail.to_owned()));
         }
-        let backup = read_backup(self.service.archive()?, cluster).await?;
+        let backup = read_backup(self.service.archives().client()?, cluster).await?;
         self.service.await_first_level().await;
         self.service.sync_catalog().await?;
         // Reading a large backup takes long enough for a revocation.
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let schema_problem =
-            self.service.restore_schemas(&backup).await.err().map(refusal).transpose()?;
+            self.service.schemas().restore_schemas(&backup).await.err().map(refusal).transpose()?;
         Ok(CatalogOutcome {
             schemas: count_schemas(&backup),
             schema_problem,

@@ -293,9 +293,10 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
             return Err(Closed::Unauthenticated);
         };
         service
+            .access()
             .permissions(caller)
             .inspect_err(|error| connection.refuse(Refusal::Authentication, error))?;
-        service.claim_connection(caller, self.permit, false)?;
+        service.quotas().claim_connection(caller, self.permit, false)?;
         let kafka = self.kafka;
         let version = head.version;
         Ok(RequestContext { service, kafka, caller, version, client_id: &head.client_id })

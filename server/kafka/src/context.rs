@@ -35,7 +35,7 @@ impl RequestContext<'_> {
     /// Returns whether the client may learn a topic's name. Ids are easy to guess, so a response
     /// about a topic that was given by its id must not name it otherwise.
     pub(crate) fn may_see(&self, topic: &str) -> bool {
-        self.service.permits(self.caller, Need::DescribeTopic(topic))
+        self.service.access().permits(self.caller, Need::DescribeTopic(topic))
     }
 
     /// Parses a partition, and checks the leader epoch that the client has for it. A client that

@@ -31,8 +31,9 @@ pub(crate) fn authorized(
     name: &str,
 ) -> i32 {
     use Operation as O;
-    let permits =
-        |operation| ctx.service.permits(ctx.caller, Need::Operation(operation, resource, name));
+    let permits = |operation| {
+        ctx.service.access().permits(ctx.caller, Need::Operation(operation, resource, name))
+    };
     if !is_wanted {
         return OMITTED;
     }

@@ -324,7 +324,7 @@ impl Submitter<'_> {
         let RequestContext { service, kafka, caller, .. } = *self.ctx;
         let bytes = records.footprint();
         let _reservation = self.quota.reserve(bytes)?;
-        let permit = service.admit(caller, bytes).await?;
+        let permit = service.messages().admit(caller, bytes).await?;
         let rejected = kafka.check_record_schemas(target, &records).await;
         if let Some((_, error)) = rejected.first() {
             *invalid = rejected.iter().take(RECORD_ERRORS_MAX).map(|(at, _)| *at as i32).collect();

@@ -65,7 +65,7 @@ impl Mirrors {
         caller: &Caller,
         new: NewMirror,
     ) -> Result<MirrorInfo, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let mirror =
             self.new_mirror(caller, new.name, parse_patterns(&new.topics)?, new.connection)?;
         let stored = self.service.edit_catalog(|view| match Mirror::find(view, &mirror.name) {
@@ -91,7 +91,7 @@ impl Mirrors {
         name: &str,
         patch: MirrorPatch,
     ) -> Result<MirrorInfo, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let patterns = patch.topics.as_deref().map(parse_patterns).transpose()?;
         let edited = self.edit_mirror(name, |mirror| {
             let Connection { urls, token_secret, ca_pem, rate_limit, compresses } =
@@ -127,7 +127,7 @@ impl Mirrors {
         name: &str,
         is_paused: bool,
     ) -> Result<MirrorInfo, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let edited = self.edit_mirror(name, |mirror| {
             mirror.is_paused = is_paused;
             if !is_paused {
@@ -156,9 +156,9 @@ impl Mirrors {
         caller: &Caller,
         name: &str,
     ) -> Result<MirrorInfo, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let edited = self.edit_mirror(name, |mirror| {
-            mirror.owner = Some(self.service.new_owner(caller)?);
+            mirror.owner = Some(self.service.actors().new_owner(caller)?);
             Ok(())
         });
         Ok(self.mirror_info(edited.await?).await)
@@ -171,7 +171,7 @@ impl Mirrors {
         name: &str,
         is_forced: bool,
     ) -> Result<(), ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         self.service.sync_catalog().await?;
         let view = self.service.view();
         if let Some(record) = FailbackRecord::find(&view, name) {
@@ -236,7 +236,7 @@ impl Mirrors {
             failure: None,
             phase: Phase::Following,
             reverses: None,
-            owner: self.service.owner_for(caller)?,
+            owner: self.service.actors().owner_for(caller)?,
         })
     }
 

@@ -78,7 +78,7 @@ impl Mirrors {
         view: &View,
         topics: &[Arc<Topic>],
     ) -> Result<Vec<SourceConsumer>, ServiceError> {
-        let visible = self.service.visibility(caller)?;
+        let visible = self.service.access().visibility(caller)?;
         let mut cursors: BTreeMap<&SubscriptionId, Vec<(TopicName, u32)>> = BTreeMap::new();
         let mut count = 0;
         for topic in topics {
@@ -278,7 +278,10 @@ impl Mirrors {
         let command = cursor_command(subscription, action);
         let command = Command::Mirror(MirrorCommand::Cursor { token: mirror.token, command });
         let change = self.position_after(topic, partition, command);
-        self.service.move_cursor(&subscription.id, (topic, partition), deadline, change).await
+        self.service
+            .groups()
+            .move_cursor(&subscription.id, (topic, partition), deadline, change)
+            .await
     }
 
     /// Whether the offsets of a local topic mean the same as those of its source.

@@ -173,7 +173,7 @@ async fn fetch(
 /// Returns the bytes of a topic that the mirror's owner may copy now; `None` if it must wait.
 fn allowed_bytes(worker: &Worker, topic: &TopicName) -> Option<u64> {
     let actor = worker.mirror.actor(vec![topic.clone()]);
-    let Traffic { messages, bytes, .. } = worker.mirrors.service.admit_actor(&actor).ok()?.write;
+    let Traffic { messages, bytes, .. } = worker.mirrors.service.actors().admit(&actor).ok()?.write;
     Some(bytes.min(messages.saturating_mul(ASSUMED_MESSAGE_BYTES)).max(ASSUMED_MESSAGE_BYTES))
 }
 
@@ -190,7 +190,7 @@ async fn store(
     let partition = &partitions[index];
     // The fetch may have waited at the source since before a revocation.
     let actor = worker.mirror.actor(vec![partition.topic.clone()]);
-    if mirrors.service.actor_status(actor.clone(), false).suspension.is_some() {
+    if mirrors.service.actors().status(actor.clone(), false).suspension.is_some() {
         return Some((index, Some(from)));
     }
     let records = page.entries.iter().map(|entry| Record::open(page.partition, entry.clone()));
@@ -224,7 +224,7 @@ async fn store(
     }
     let mut used = Traffic::of(records.iter().map(Record::len));
     used.messages = records.iter().map(Record::count).sum();
-    mirrors.service.charge_actor(&actor, Action::Publish, &partition.topic, used);
+    mirrors.service.quotas().charge_actor(&actor, Action::Publish, &partition.topic, used);
     (end != page.next).then_some((index, Some(end)))
 }
 

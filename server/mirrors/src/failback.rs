@@ -81,7 +81,7 @@ impl Mirrors {
         (name, connection): (String, Connection),
         policy: DivergedPolicy,
     ) -> Result<Failback, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let mut mirror = self.new_mirror(caller, name, Vec::new(), connection)?;
         let (record, _) = self.read_promotion(&mut mirror).await?;
         self.service.sync_catalog().await?;

@@ -163,7 +163,7 @@ impl Mirrors {
         let command = Command::Mirror(MirrorCommand::Cursor { token: mirror.token, command });
         let change = self.command_partition(topic, *number, command);
         let deadline = Instant::now() + CHANGE_WAIT;
-        self.service.move_cursor(id, (topic, *number), deadline, change).await.map(drop)
+        self.service.groups().move_cursor(id, (topic, *number), deadline, change).await.map(drop)
     }
 
     async fn call_offsets(
@@ -173,7 +173,7 @@ impl Mirrors {
     ) -> Result<OffsetsReply, ServiceError> {
         let request =
             GroupAction::Offsets(OffsetsRequest { view: self.service.view().version, action });
-        let reply = self.service.call_group(id, request, Instant::now() + CHANGE_WAIT).await?;
+        let reply = self.service.groups().call(id, request, Instant::now() + CHANGE_WAIT).await?;
         if let GroupReply::Offsets(reply) = reply { Ok(reply) } else { Err(bad_reply()) }
     }
 }

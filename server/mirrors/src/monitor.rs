@@ -35,7 +35,12 @@ pub(crate) async fn run(worker: Arc<Worker>) {
     let mut synced = SyncedVersions::default();
     while worker.mirror.failure.is_none() {
         let syncs = worker.mirror.is_active()
-            && worker.mirrors.service.check_actor_grants(&worker.mirror.actor(Vec::new())).is_ok()
+            && worker
+                .mirrors
+                .service
+                .actors()
+                .check_grants(&worker.mirror.actor(Vec::new()))
+                .is_ok()
             && worker.mirrors.coordinates_mirrors(&worker.mirrors.service.view());
         match worker.list().await {
             Ok(listing) if syncs && worker.mirrors.is_in_phase(&worker.mirror) => {
@@ -126,19 +131,19 @@ impl Worker {
             return Err(LinkError::malformed().into());
         };
         let mut copied = Ok(());
-        for id in self.mirrors.service.missing_schemas(&subjects) {
+        for id in self.mirrors.service.schemas().missing_schemas(&subjects) {
             let request =
                 SourceRequest { action: SourceAction::Schema, number: id, ..Default::default() };
             let ReplyBody::Schema(schema) = self.link.ask(&request).await?.body else {
                 return Err(LinkError::malformed().into());
             };
-            match self.mirrors.service.import_schema(id, &schema).await {
+            match self.mirrors.service.schemas().import_schema(id, &schema).await {
                 // A schema that this cluster refuses must not hold up the others.
                 refused @ Err(ServiceError::Conflict(_)) => copied = copied.and(refused),
                 other => other?,
             }
         }
-        copied.and(self.mirrors.service.import_subjects(&subjects).await)
+        copied.and(self.mirrors.service.schemas().import_subjects(&subjects).await)
     }
 
     /// Asks the source how far ahead of this cluster each partition is.

@@ -67,7 +67,7 @@ impl Mirrors {
         name: &str,
         options: PromotionOptions,
     ) -> Result<Promotion, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let limit = options.timeout.unwrap_or(TIMEOUT_DEFAULT);
         if limit.is_zero() || limit > TIMEOUT_MAX {
             return Err(ServiceError::invalid("timeout", "must be positive, and at most 1h"));
@@ -88,7 +88,7 @@ impl Mirrors {
         caller: &Caller,
         name: &str,
     ) -> Result<Comparison, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         self.service.sync_catalog().await?;
         let worker = Worker::new(self, Mirror::find(&self.service.view(), name)?);
         if !worker.mirror.follows() {

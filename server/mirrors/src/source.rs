@@ -62,7 +62,7 @@ impl Mirrors {
         caller: &Caller,
         request: &SourceRequest,
     ) -> Result<Vec<u8>, ServiceError> {
-        self.service.authorize(caller, Need::AnyGrant(Action::Consume))?;
+        self.service.access().authorize(caller, Need::AnyGrant(Action::Consume))?;
         let view = self.service.view();
         let not_ready =
             || ServiceError::Unavailable("the node has not joined a cluster".to_owned());
@@ -87,9 +87,11 @@ impl Mirrors {
                 let topics = self.offered_topics(caller, &view, request)?;
                 ReplyBody::Consumers(self.export_consumers(caller, &view, &topics).await?)
             }
-            SourceAction::Subjects => ReplyBody::Subjects(self.service.export_subjects(caller)?),
+            SourceAction::Subjects => {
+                ReplyBody::Subjects(self.service.schemas().export_subjects(caller)?)
+            }
             SourceAction::Schema => {
-                ReplyBody::Schema(self.service.export_schema(caller, request.number)?)
+                ReplyBody::Schema(self.service.schemas().export_schema(caller, request.number)?)
             }
             SourceAction::Promotion => {
                 ReplyBody::Promotion(self.promotion_record(caller, request).await?)
@@ -111,7 +113,7 @@ impl Mirrors {
         caller: &Caller,
         request: &SealRequest,
     ) -> Result<(), ServiceError> {
-        self.service.authorize(caller, Need::AnyGrant(Action::Manage))?;
+        self.service.access().authorize(caller, Need::AnyGrant(Action::Manage))?;
         if request.topics.len() > TOPICS_MAX || request.promotion.iter().any(|id| id.len() > 64) {
             return Err(ServiceError::invalid(
                 "topics",
@@ -120,7 +122,7 @@ impl Mirrors {
         }
         let mut topics = Vec::new();
         for name in &request.topics {
-            self.service.authorize(caller, Need::Topics(Action::Manage, name))?;
+            self.service.access().authorize(caller, Need::Topics(Action::Manage, name))?;
             topics.push(parse_mirrored(name)?);
         }
         self.service
@@ -157,7 +159,10 @@ impl Mirrors {
                 let letters = view.topics.get(&name)?;
                 let is_offered = origin_of(&name).as_ref() == Some(&topic.name)
                     && !matches!(view.write_mode(&name), WriteMode::Mirror(_))
-                    && self.service.permits(caller, Need::Topics(Action::Consume, name.as_str()));
+                    && self
+                        .service
+                        .access()
+                        .permits(caller, Need::Topics(Action::Consume, name.as_str()));
                 is_offered.then(|| letters.clone())
             };
             let letters: Vec<_> = topics.iter().filter_map(letters_of).collect();
@@ -179,7 +184,7 @@ impl Mirrors {
         patterns: &[TopicPattern],
     ) -> Result<(), ServiceError> {
         patterns.iter().try_for_each(|one| {
-            self.service.authorize(caller, Need::Topics(Action::Consume, one.as_str()))
+            self.service.access().authorize(caller, Need::Topics(Action::Consume, one.as_str()))
         })
     }
 
@@ -200,7 +205,7 @@ impl Mirrors {
         Ok(Listing {
             version: view.version,
             topics,
-            schema_revision: self.service.schema_revision(),
+            schema_revision: self.service.schemas().schema_revision(),
         })
     }
 
@@ -214,7 +219,9 @@ impl Mirrors {
             return Err(ServiceError::invalid("positions", format!("at most {max} are allowed")));
         }
         let check = |position: &Position| {
-            self.service.authorize(caller, Need::Topics(Action::Consume, &position.topic))?;
+            self.service
+                .access()
+                .authorize(caller, Need::Topics(Action::Consume, &position.topic))?;
             let topic = parse_mirrored(&position.topic)?;
             Ok((topic, position.partition, Offset(position.offset.min(NUMBER_MAX))))
         };
@@ -229,7 +236,7 @@ impl Mirrors {
     ) -> Result<Vec<Option<SourcePage>>, ServiceError> {
         let positions = self.readable(caller, &request.positions, FETCH_PARTITIONS_MAX)?;
         for (topic, ..) in &positions {
-            self.service.fetch_allowance(caller, topic, 1)?;
+            self.service.quotas().fetch_allowance(caller, topic, 1)?;
         }
         let bytes_max = u64::from(request.number).clamp(1, FETCH_BYTES_MAX) as usize;
         let form: FetchKind = if request.packs { FetchFrom::packs } else { FetchFrom::offset };
@@ -302,7 +309,9 @@ impl Mirrors {
             };
             let (taken, rest) =
                 page.records.split_at(page.records.iter().take_while(has_room).count());
-            self.service.charge_consumed(caller, taken.iter().map(|record| (&position.0, record)));
+            self.service
+                .quotas()
+                .charge_consumed(caller, taken.iter().map(|record| (&position.0, record)));
             entries.extend(taken.iter().map(|record| record.bytes().clone()));
             let next = rest.first().map_or(page.next, |record| record.header().offset);
             let more = (position.0.clone(), position.1, next);

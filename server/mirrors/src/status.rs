@@ -105,7 +105,7 @@ impl TopicInfo {
 impl Mirrors {
     /// Returns all mirrors with their progress.
     pub async fn list_mirrors(&self, caller: &Caller) -> Result<Vec<MirrorInfo>, ServiceError> {
-        self.service.authorize(caller, Need::Cluster(ClusterAccess::Monitor))?;
+        self.service.access().authorize(caller, Need::Cluster(ClusterAccess::Monitor))?;
         let all: Vec<Mirror> = Mirror::all(&self.service.view()).collect();
         Ok(join_all(all.into_iter().map(|mirror| self.fresh_mirror_info(mirror))).await)
     }
@@ -122,7 +122,7 @@ impl Mirrors {
         caller: &Caller,
         name: &str,
     ) -> Result<MirrorInfo, ServiceError> {
-        self.service.authorize(caller, Need::Cluster(ClusterAccess::Monitor))?;
+        self.service.access().authorize(caller, Need::Cluster(ClusterAccess::Monitor))?;
         if Mirror::find(&self.service.view(), name).is_err() {
             // Another node may have created it a moment ago.
             drop(timeout(REFRESH_TIMEOUT, self.service.sync_catalog()).await);

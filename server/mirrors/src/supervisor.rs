@@ -79,8 +79,8 @@ impl MirrorWorkers {
         let topics = mirror.links(view).into_iter().map(|link| link.topic);
         let actor = mirror.actor(topics.filter(|topic| mirror.owns(view, topic)).collect());
         let missing = self.of(mirror).latest().missing.clone();
-        let waiting = service.topics_over_quota(&actor, missing.iter()).into_iter().next();
-        let status = service.actor_status(actor, mirror.is_paused);
+        let waiting = service.quotas().topics_over_quota(&actor, missing.iter()).into_iter().next();
+        let status = service.actors().status(actor, mirror.is_paused);
         let suspension = status.suspension.or(waiting.map(|(_, cause)| cause));
         ActorStatus { suspension: if mirror.follows() { suspension } else { None }, ..status }
     }
@@ -112,7 +112,7 @@ impl Mirrors {
     pub fn start(service: Service) -> Self {
         let started = Self { service, state: Arc::default(), workflows: Arc::default() };
         let workers = started.state.clone();
-        started.service.register_actors(Arc::new(move |service, view| {
+        started.service.actors().register(Arc::new(move |service, view| {
             let following = Mirror::all(view).filter(Mirror::follows);
             following.map(|mirror| workers.ownership(service, view, &mirror)).collect()
         }));

@@ -45,14 +45,14 @@ impl Mirrors {
         }
         let view = self.service.view();
         let listing = self.list_for_mirror(caller, &view, request)?;
-        let visible = self.service.visibility(caller)?;
+        let visible = self.service.access().visibility(caller)?;
         for topic in &listing.topics {
             let name = &topic.name;
             let ids = view.subscribers.get(name);
             if ids.is_some_and(|ids| ids.iter().any(|id| !visible.has_group(id))) {
                 survey.with_hidden_consumers.push(name.clone());
             }
-            if !self.service.permits(caller, Need::Topics(Action::Manage, name.as_str())) {
+            if !self.service.access().permits(caller, Need::Topics(Action::Manage, name.as_str())) {
                 survey.unmanaged.push(name.clone());
             }
             for target in dead_letters(name).iter().chain(&topic.config.dead_letter_topic) {

@@ -37,8 +37,9 @@ impl Mirrors {
             |topic: &&SourceTopic| !plan_topic(mirror, &view, topic, listing.version).is_empty();
         let mut stale: Vec<&SourceTopic> = listing.topics.iter().filter(is_stale).collect();
         let names = stale.iter().map(|topic| &topic.name);
-        let waiting =
-            BTreeMap::from_iter(self.service.topics_over_quota(&mirror.actor(Vec::new()), names));
+        let waiting = BTreeMap::from_iter(
+            self.service.quotas().topics_over_quota(&mirror.actor(Vec::new()), names),
+        );
         stale.retain(|topic| !waiting.contains_key(&topic.name));
         for topics in stale.chunks(Limit::MirrorChangeTopics.get(CHANGE_TOPICS_MAX)) {
             self.edit_following(mirror, |view, change| {

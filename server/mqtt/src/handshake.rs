@@ -102,7 +102,7 @@ async fn open(
         return Err(ConnectAckReason::BadAuthenticationMethod);
     }
     let caller = authenticate(&connect, permit, mqtt).await?;
-    let claimed = mqtt.service.claim_connection(&caller, permit, false);
+    let claimed = mqtt.service.quotas().claim_connection(&caller, permit, false);
     claimed.map_err(|error| reasons::for_connect(&error.into()))?;
     let is_assigned = connect.client_id.is_empty();
     let client =
@@ -157,7 +157,7 @@ async fn authenticate(
     mqtt: &Mqtt,
 ) -> Result<Caller, ConnectAckReason> {
     let anonymous = permit.caller(Protocol::Mqtt);
-    if !mqtt.service.requires_authentication() {
+    if !mqtt.service.authentication().requires_authentication() {
         return Ok(anonymous);
     }
     let text = connect.password.as_deref().map(|bytes| str::from_utf8(bytes).unwrap_or_default());
@@ -168,10 +168,12 @@ async fn authenticate(
         (_, None, Some(certificate)) => Presented::Certificate(certificate),
         (_, None, None) => Presented::Nothing("send a password, a token or a client certificate"),
     };
-    mqtt.service.authenticate(anonymous, presented).await.map_err(|error| match error {
-        ServiceError::Unauthenticated(_) if password.is_some() => {
-            ConnectAckReason::BadUserNameOrPassword
+    mqtt.service.authentication().authenticate(anonymous, presented).await.map_err(|error| {
+        match error {
+            ServiceError::Unauthenticated(_) if password.is_some() => {
+                ConnectAckReason::BadUserNameOrPassword
+            }
+            error => reasons::for_connect(&error.into()),
         }
-        error => reasons::for_connect(&error.into()),
     })
 }

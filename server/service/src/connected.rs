@@ -38,10 +38,11 @@ impl Service {
         node: Option<&str>,
         query: ClientQuery,
     ) -> Result<(ClientResponse, Vec<String>), ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
+        self.access().authorize(caller, Need::MONITOR)?;
         let view = self.view();
         let only = node.map(|name| find_node(&view, name)).transpose()?;
-        let (found, missing) = self.ask_clients(only, ClientRequest::List(Box::new(query))).await;
+        let (found, missing) =
+            self.monitoring().ask_clients(only, ClientRequest::List(Box::new(query))).await;
         Ok((found, missing.into_iter().map(|disk| node_name(&view, disk)).collect()))
     }
 
@@ -51,13 +52,13 @@ impl Service {
         caller: &Caller,
         id: &str,
     ) -> Result<ClientInfo, ServiceError> {
-        self.authorize(caller, Need::ADMIN)?;
+        self.access().authorize(caller, Need::ADMIN)?;
         let absent = || ServiceError::NotFound(format!("connection '{id}' does not exist"));
         let view = self.view();
         let disk = view.nodes.keys().copied().find(|disk| id.starts_with(&id_prefix(*disk)));
         let disk = disk.ok_or_else(absent)?;
         let request = ClientRequest::Close(id.to_owned());
-        let (mut found, missing) = self.ask_clients(Some(disk), request).await;
+        let (mut found, missing) = self.monitoring().ask_clients(Some(disk), request).await;
         if !missing.is_empty() {
             let detail = format!("the client's node {} did not respond", node_name(&view, disk));
             return Err(ServiceError::Unavailable(detail));
@@ -77,7 +78,9 @@ impl Service {
             return hosts;
         }
         let ids = members.iter().map(|member| id.member(member.id).to_string()).collect();
-        let found = timeout(HOSTS_WAIT, self.ask_clients(None, ClientRequest::Hosts(ids))).await;
+        let found =
+            timeout(HOSTS_WAIT, self.monitoring().ask_clients(None, ClientRequest::Hosts(ids)))
+                .await;
         let hosts = found.unwrap_or_default().0.hosts.into_iter();
         hosts.map(|(member, (_, address))| (member, address.to_string())).collect()
     }
@@ -97,7 +100,7 @@ impl Service {
         let classic = GroupAction::Classic(ClassicAction::Describe { with_members: true });
         let consumer = GroupAction::Consumer(ConsumerAction::Describe { with_members: true });
         for action in [classic, consumer] {
-            match self.call_group(group, action, deadline).await {
+            match self.groups().call(group, action, deadline).await {
                 Ok(GroupReply::Classic(ClassicReply::Group(found))) => {
                     found.members.iter().for_each(|one| add(&one.id, &one.client_host));
                 }

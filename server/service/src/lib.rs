@@ -1,14 +1,13 @@
 //! The protocol-neutral service layer: every operation that a client can request of a node.
 //!
-//! Front ends decode a request, call a method of [`Service`], and encode the result. Validation,
-//! quotas, admission and deadlines live here, and only this layer sends requests to the node.
-//! Each module adds the operations of one area. A feature with state of its own, such as Kafka or
-//! mirrors, is a crate above this one, with a type that holds a [`Service`].
+//! Front ends decode a request, call an operation, and encode the result. Validation, quotas,
+//! admission and deadlines live here, and only this layer sends requests to the node.
 //!
-//! This crate is internal. The stable paths are those of `sprawl-server`.
+//! [`Service`] has what all operations share: the node, its view, and its clients. Each area has a
+//! handle with its own state and operations, as in `service.topics().list(..)`. A larger feature,
+//! such as Kafka or mirrors, is a crate above this one, with a type that holds a [`Service`].
 
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use sprawl_core::time::WallTime;
 use sprawl_io::handle::NodeHandle;
@@ -16,10 +15,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::host::Host;
-use crate::settings::{AdvertisedAddress, Features, Limits, SecuritySettings, Settings};
+use crate::settings::{Features, Limits, SecuritySettings, Settings};
 
 pub mod access;
 pub mod archive;
+mod areas;
 pub mod audit;
 pub mod auth;
 pub mod authentication;
@@ -65,15 +65,13 @@ pub use sprawl_server_telemetry as telemetry;
 
 use access::budget::ByteBudget;
 use access::quota::ClientQuotas;
-use groups::sessions::MemberSessions;
+use areas::Areas;
 use id_generator::IdGenerator;
-use messages::admission::AdmissionGate;
-use monitor::Monitor;
 
 /// The version of this build, as reported by `--version`, `/health` and the metrics.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The operations of one node. Clones share their state.
+/// The service layer of one node. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Service(Arc<Shared>);
 
@@ -85,39 +83,17 @@ struct Shared {
     host: Option<Arc<dyn Host>>,
     limits: Limits,
     in_memory: bool,
-    /// Whether a readiness probe has found the node's replicas complete.
-    has_caught_up: AtomicBool,
-    /// Whether a request has found the node registered.
-    has_joined: AtomicBool,
     ids: IdGenerator,
-    authenticator: authentication::Authenticator,
     clients: Arc<clients::Registry>,
-    members: MemberSessions,
-    gate: AdmissionGate,
     quotas: Arc<ClientQuotas>,
     read_budget: ByteBudget,
     frame_budget: ByteBudget,
     large_request_budget: ByteBudget,
-    memory: memory::MemoryState,
-    quota_state: quotas::QuotaState,
-    pools: pools::PoolState,
-    actors: owners::ActorSources,
-    monitor: Option<Arc<Monitor>>,
     shutdown: CancellationToken,
-    resizes: topics::resize::ResizeCounters,
-    stray_keys: messages::tombstones::StrayKeyCache,
-    insight: Option<insight::Insight>,
     security: SecuritySettings,
-    authorization: authorization::AuthorizationCounters,
-    access_edits: tokio::sync::Mutex<()>,
-    audit: audit::AuditLog,
+    areas: Areas,
     kafka: statistics::kafka::KafkaStatistics,
-    /// The address at which clients reach the Kafka listener; unset if it is off.
-    kafka_listeners: OnceLock<Vec<(String, AdvertisedAddress)>>,
     mqtt: statistics::mqtt::MqttStatistics,
-    /// Unset if the MQTT listener is off.
-    mqtt_mapping: OnceLock<Box<dyn mqtt::TopicMapping>>,
-    schemas: schemas::SchemaState,
     #[cfg(not(madsim))]
     grpc: statistics::grpc::GrpcStatistics,
 }
@@ -130,8 +106,9 @@ impl Service {
         features: Features,
         shutdown: CancellationToken,
     ) -> Self {
-        let Settings { address, entropy, host, limits, in_memory } = settings;
         let Features { insight, monitor, security, .. } = features;
+        let areas = Areas::new(&settings, insight, monitor);
+        let Settings { address, entropy, host, limits, in_memory } = settings;
         let me = node.identity();
         let prefix = format!("{}{}-", connected::id_prefix(me.disk), me.boot.0);
         let clients = clients::Registry::new(me.name.clone(), prefix);
@@ -142,35 +119,17 @@ impl Service {
             host,
             limits,
             in_memory,
-            has_joined: AtomicBool::new(false),
-            has_caught_up: AtomicBool::new(false),
             ids: IdGenerator::new(entropy),
-            authenticator: authentication::Authenticator::new(&entropy),
             clients,
-            members: MemberSessions::default(),
-            gate: AdmissionGate::new(limits.bodies_bytes_max / 4),
             quotas: ClientQuotas::new(limits.bodies_bytes_max),
             read_budget: ByteBudget::new(limits.bodies_bytes_max / 2),
             frame_budget: ByteBudget::new(limits.body_bytes_max.max(limits.bodies_bytes_max / 2)),
             large_request_budget: ByteBudget::new(limits.bodies_bytes_max),
-            memory: memory::MemoryState::default(),
-            quota_state: quotas::QuotaState::default(),
-            pools: pools::PoolState::default(),
-            actors: owners::ActorSources::default(),
-            monitor: monitor.map(Monitor::new),
             shutdown,
-            resizes: topics::resize::ResizeCounters::default(),
-            stray_keys: messages::tombstones::StrayKeyCache::default(),
-            insight: insight.map(insight::Insight::new),
             security,
-            authorization: authorization::AuthorizationCounters::default(),
-            access_edits: tokio::sync::Mutex::new(()),
-            audit: audit::AuditLog::default(),
+            areas,
             kafka: statistics::kafka::KafkaStatistics::default(),
-            kafka_listeners: OnceLock::new(),
             mqtt: statistics::mqtt::MqttStatistics::default(),
-            mqtt_mapping: OnceLock::new(),
-            schemas: schemas::SchemaState::default(),
             #[cfg(not(madsim))]
             grpc: statistics::grpc::GrpcStatistics::default(),
         }))
@@ -199,6 +158,21 @@ impl Service {
     /// Returns the handle of the node. It checks no permission or quota.
     pub fn node(&self) -> &NodeHandle {
         &self.0.node
+    }
+
+    /// Returns the source of the host's statistics; `None` in simulation.
+    pub fn host(&self) -> Option<&Arc<dyn Host>> {
+        self.0.host.as_ref()
+    }
+
+    /// Returns whether the node runs without a data directory.
+    pub(crate) fn is_in_memory(&self) -> bool {
+        self.0.in_memory
+    }
+
+    /// Returns the counts of the clients' connections and request bodies.
+    pub(crate) fn client_quotas(&self) -> &ClientQuotas {
+        &self.0.quotas
     }
 
     /// Returns the node's security settings.

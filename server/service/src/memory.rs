@@ -76,32 +76,37 @@ struct ReadPacer {
     next_at: Option<Instant>,
 }
 
-impl Service {
-    /// Returns the size of the largest body or batch for which the memory limit has room.
-    #[must_use]
-    pub fn memory_for_one_body() -> usize {
-        memory::limit() / BODY_DIVISOR
+/// Admission by the use of memory.
+#[derive(Clone, Copy, Debug)]
+pub struct Memory<'a> {
+    service: &'a Service,
+    state: &'a MemoryState,
+}
+
+impl<'a> Memory<'a> {
+    pub(crate) fn new(service: &'a Service, state: &'a MemoryState) -> Self {
+        Self { service, state }
     }
 
     /// Checks that there is memory for something that lasts, such as a topic or a query.
-    pub fn check_memory_for_state(&self) -> Result<(), ServiceError> {
+    pub fn check_for_state(self) -> Result<(), ServiceError> {
         if pressure() == Pressure::Normal { Ok(()) } else { Err(self.lack_of_memory(NO_ROOM)) }
     }
 
     /// Checks that there is memory for a publish. Waiting would keep its body in memory.
-    pub(crate) fn check_memory_for_publish(&self) -> Result<(), ServiceError> {
+    pub(crate) fn check_for_publish(self) -> Result<(), ServiceError> {
         if pressure() < Pressure::Exhausted { Ok(()) } else { Err(self.lack_of_memory(EXHAUSTED)) }
     }
 
     /// Checks that a read may start. MQTT sends messages that it holds already.
-    pub(crate) fn check_memory_for_read(&self, caller: &Caller) -> Result<(), ServiceError> {
+    pub(crate) fn check_for_read(self, caller: &Caller) -> Result<(), ServiceError> {
         if caller.protocol == Protocol::Mqtt { Ok(()) } else { self.pace_read(0) }
     }
 
     /// Checks that there is memory to send messages of these sizes. The check before the read is
     /// not enough, because thousands of waiting reads can complete at once.
-    pub fn check_memory_for_response(
-        &self,
+    pub fn check_for_response(
+        self,
         sizes: impl Iterator<Item = usize>,
     ) -> Result<(), ServiceError> {
         match sizes.sum::<usize>() {
@@ -112,7 +117,7 @@ impl Service {
 
     /// Records the new size of a query in bytes. After an error the query must end: if it waited,
     /// it would keep the memory that the others wait for.
-    pub fn charge_query(&self, charge: &mut Charge, bytes: usize) -> Result<(), ServiceError> {
+    pub fn charge_query(self, charge: &mut Charge, bytes: usize) -> Result<(), ServiceError> {
         let has_grown = bytes > charge.bytes();
         charge.set(bytes);
         let others = QUERIES.bytes().saturating_sub(bytes);
@@ -123,7 +128,7 @@ impl Service {
     }
 
     /// Waits until there is memory for another MQTT connection. `open` counts the present ones.
-    pub async fn await_memory_for_mqtt(&self, open: impl Fn() -> usize) {
+    pub async fn await_room_for_mqtt(self, open: impl Fn() -> usize) {
         loop {
             match pressure() {
                 Pressure::Normal => return,
@@ -134,24 +139,28 @@ impl Service {
     }
 
     /// Returns the use by part, or `None` if the process is not measured.
-    pub async fn memory_report(&self, shards: &[ShardStatus]) -> Option<MemoryReport> {
+    pub async fn report(self, shards: &[ShardStatus]) -> Option<MemoryReport> {
         let used = memory::used()?;
         let pressure = pressure();
-        let dedup = timeout(SHARDS_WAIT_MAX, self.node().dedup_usage()).await;
+        let dedup = timeout(SHARDS_WAIT_MAX, self.service.node().dedup_usage()).await;
         let dedup = dedup.ok().flatten().unwrap_or_default();
         let cached: u64 = shards.iter().map(|shard| shard.cached_bytes).sum();
         let replicas: usize = shards.iter().map(|shard| shard.partitions.len()).sum();
-        let frames = self.frame_budget().used() + self.large_request_budget().used();
-        let mqtt = self.mqtt_statistics().connections.load(Ordering::Relaxed) as usize;
-        let others = self.0.quotas.connections().saturating_sub(mqtt);
+        let frames =
+            self.service.frame_budget().used() + self.service.large_request_budget().used();
+        let mqtt = self.service.mqtt_statistics().connections.load(Ordering::Relaxed) as usize;
+        let others = self.service.client_quotas().connections().saturating_sub(mqtt);
         let mut parts = vec![
             ("log_cache", cached as usize),
-            ("archive_cache", self.node().archive().map_or(0, |client| client.cached_bytes())),
+            (
+                "archive_cache",
+                self.service.node().archive().map_or(0, |client| client.cached_bytes()),
+            ),
             ("dedup", dedup.bytes as usize),
             ("task_tables", TASK_TABLES.bytes()),
-            ("requests", self.0.quotas.reserved() + frames),
+            ("requests", self.service.client_quotas().reserved() + frames),
             ("reads", READS.bytes()),
-            ("responses", self.read_budget().used()),
+            ("responses", self.service.read_budget().used()),
             ("peer_queues", PEER_INBOXES.bytes() + PEER_OUTBOXES.bytes()),
             ("backups", BACKUPS.bytes()),
             ("connectors", CONNECTORS.bytes()),
@@ -163,30 +172,36 @@ impl Service {
         let known: usize = parts.iter().map(|(_, bytes)| bytes).sum();
         parts.push(("other", used.saturating_sub(known)));
         parts.sort_by_key(|(_, bytes)| Reverse(*bytes));
-        let rejections = self.0.memory.rejections.load(Ordering::Relaxed);
+        let rejections = self.state.rejections.load(Ordering::Relaxed);
         Some(MemoryReport { limit: memory::limit(), used, pressure, parts, rejections })
     }
 
-    pub(crate) async fn check_memory(&self, shards: &[ShardStatus]) -> Option<HealthFinding> {
+    pub(crate) async fn check_memory(self, shards: &[ShardStatus]) -> Option<HealthFinding> {
         if pressure() == Pressure::Normal {
             return None;
         }
-        self.memory_report(shards).await?.finding()
+        self.report(shards).await?.finding()
     }
 
-    fn pace_read(&self, bytes: usize) -> Result<(), ServiceError> {
+    fn pace_read(self, bytes: usize) -> Result<(), ServiceError> {
         if pressure() < Pressure::Exhausted {
             return Ok(());
         }
         let rate = memory::limit() / READ_RATE_DIVISOR;
-        let is_admitted = lock(&self.0.memory.reads).admit(bytes, rate, Instant::now());
+        let is_admitted = lock(&self.state.reads).admit(bytes, rate, Instant::now());
         if is_admitted { Ok(()) } else { Err(self.lack_of_memory(EXHAUSTED)) }
     }
 
-    fn lack_of_memory(&self, reason: &'static str) -> ServiceError {
-        self.0.memory.rejections.fetch_add(1, Ordering::Relaxed);
+    fn lack_of_memory(self, reason: &'static str) -> ServiceError {
+        self.state.rejections.fetch_add(1, Ordering::Relaxed);
         Refused::Overloaded(reason).into()
     }
+}
+
+/// Returns the size of the largest body or batch for which the memory limit has room.
+#[must_use]
+pub fn room_for_one_body() -> usize {
+    memory::limit() / BODY_DIVISOR
 }
 
 impl MemoryReport {

@@ -52,33 +52,52 @@ pub struct WeakService(Weak<Shared>);
 pub(crate) struct ActorSources(Mutex<Vec<ActorSource>>);
 
 impl Service {
+    /// Returns a reference that does not keep the service alive.
+    pub fn downgrade(&self) -> WeakService {
+        WeakService(Arc::downgrade(&self.0))
+    }
+}
+
+/// The checks of actors against the grants and quotas of their owners.
+#[derive(Clone, Copy, Debug)]
+pub struct Actors<'a> {
+    service: &'a Service,
+    sources: &'a ActorSources,
+}
+
+impl<'a> Actors<'a> {
+    pub(crate) fn new(service: &'a Service, sources: &'a ActorSources) -> Self {
+        Self { service, sources }
+    }
+
     /// Returns the owner of whatever the caller creates; `None` if authentication is off.
-    pub fn owner_for(&self, caller: &Caller) -> Result<Option<Owner>, ServiceError> {
-        if self.permissions(caller)?.is_none() {
+    pub fn owner_for(self, caller: &Caller) -> Result<Option<Owner>, ServiceError> {
+        if self.service.access().permissions(caller)?.is_none() {
             return Ok(None);
         }
-        let owner = caller.identity.as_ref().and_then(|one| Owner::of(one, self.view().access()));
+        let owner =
+            caller.identity.as_ref().and_then(|one| Owner::of(one, self.service.view().access()));
         let revoked = || ServiceError::Unauthenticated("the credential was revoked".to_owned());
         owner.map(Some).ok_or_else(revoked)
     }
 
     /// Returns the caller as the new owner of an existing actor.
-    pub fn new_owner(&self, caller: &Caller) -> Result<Owner, ServiceError> {
+    pub fn new_owner(self, caller: &Caller) -> Result<Owner, ServiceError> {
         let detail = "authentication is off, so there is no principal that could be the owner";
         self.owner_for(caller)?.ok_or_else(|| ServiceError::Conflict(detail.to_owned()))
     }
 
     /// Returns whether the caller has a valid credential of `owner`.
-    pub fn is_owner(&self, caller: &Caller, owner: Option<&Owner>) -> bool {
+    pub fn is_owner(self, caller: &Caller, owner: Option<&Owner>) -> bool {
         let own = self.owner_for(caller).ok().flatten();
         own.zip(owner).is_some_and(|(own, owner)| own.is_same_as(owner))
     }
 
     /// Returns the caller whose quotas an actor uses: the anonymous one if authentication is off,
     /// and otherwise its owner, if it has one.
-    pub fn acting_caller(&self, owner: Option<&Owner>) -> Option<Caller> {
-        let identity = match self.checks_permissions() {
-            true => Some(Arc::new(owner?.identity(self.view().access())?)),
+    pub fn acting_caller(self, owner: Option<&Owner>) -> Option<Caller> {
+        let identity = match self.service.access().checks_permissions() {
+            true => Some(Arc::new(owner?.identity(self.service.view().access())?)),
             false => None,
         };
         let address = Ipv4Addr::UNSPECIFIED.into();
@@ -94,23 +113,23 @@ impl Service {
 
     /// Checks an actor's grants against this node's newest view. A check between reading messages
     /// and passing them on stops all that were published after a revocation.
-    pub fn check_actor_grants(&self, actor: &Actor) -> Result<(), Suspension> {
-        match self.checks_permissions() {
-            true => actor.check_grants(self.view().access(), self.now()),
+    pub fn check_grants(self, actor: &Actor) -> Result<(), Suspension> {
+        match self.service.access().checks_permissions() {
+            true => actor.check_grants(self.service.view().access(), self.service.now()),
             false => Ok(()),
         }
     }
 
     /// Checks an actor's grants and quotas before a step.
-    pub fn admit_actor(&self, actor: &Actor) -> Result<Allowance, Hold> {
-        self.check_actor_grants(actor).map_err(Hold::Suspended)?;
-        self.actor_allowance(actor)
+    pub fn admit(self, actor: &Actor) -> Result<Allowance, Hold> {
+        self.check_grants(actor).map_err(Hold::Suspended)?;
+        self.service.quotas().actor_allowance(actor)
     }
 
     /// Waits until an actor may take a step.
-    pub async fn actor_admitted(&self, actor: &Actor) -> Allowance {
+    pub async fn admitted(self, actor: &Actor) -> Allowance {
         loop {
-            match self.admit_actor(actor) {
+            match self.admit(actor) {
                 Ok(allowance) => return allowance,
                 Err(_) => tokio::time::sleep(RECHECK_INTERVAL).await,
             }
@@ -118,36 +137,38 @@ impl Service {
     }
 
     /// Checks an actor for a report. This charges and counts nothing.
-    pub fn actor_status(&self, actor: Actor, is_paused: bool) -> ActorStatus {
-        let (exhausted, rate_quotas) = self.actor_quotas(&actor);
-        let suspension = self.check_actor_grants(&actor).err().or(exhausted);
+    pub fn status(self, actor: Actor, is_paused: bool) -> ActorStatus {
+        let (exhausted, rate_quotas) = self.service.quotas().actor_quotas(&actor);
+        let suspension = self.check_grants(&actor).err().or(exhausted);
         ActorStatus { actor, suspension, rate_quotas, is_paused }
     }
 
     /// Adds a kind of actors to the listing, the health checks and the metrics. `source` must not
     /// hold the service, which would then never be dropped.
-    pub fn register_actors(&self, source: ActorSource) {
-        lock(&self.0.actors.0).push(source);
+    pub fn register(self, source: ActorSource) {
+        lock(&self.sources.0).push(source);
     }
 
     /// Returns all actors. Checks no permission.
-    pub fn actors(&self) -> Vec<ActorStatus> {
-        let sources = lock(&self.0.actors.0).clone();
-        let view = self.view();
-        sources.iter().flat_map(|source| source(self, &view)).collect()
+    pub fn all(self) -> Vec<ActorStatus> {
+        let sources = lock(&self.sources.0).clone();
+        let view = self.service.view();
+        sources.iter().flat_map(|source| source(self.service, &view)).collect()
     }
 
     /// Lists the actors that the caller owns, or that use a topic that it may see; with `topic`,
     /// only those that use it. The other topics of another owner's actor stay hidden.
-    pub async fn list_actors(
-        &self,
+    pub async fn list(
+        self,
         caller: &Caller,
         topic: Option<&TopicName>,
     ) -> Result<Vec<ActorStatus>, ServiceError> {
-        topic.map_or(Ok(()), |name| self.authorize(caller, Need::DescribeTopic(name.as_str())))?;
-        let visible = self.visibility(caller)?;
-        self.catch_up_view().await;
-        let mut all = self.actors();
+        topic.map_or(Ok(()), |name| {
+            self.service.access().authorize(caller, Need::DescribeTopic(name.as_str()))
+        })?;
+        let visible = self.service.access().visibility(caller)?;
+        self.service.catch_up_view().await;
+        let mut all = self.all();
         all.retain_mut(|status| {
             let is_open =
                 visible.is_complete() || self.is_owner(caller, status.actor.owner.as_ref());
@@ -162,11 +183,6 @@ impl Service {
             }
         });
         Ok(all)
-    }
-
-    /// Returns a reference that does not keep the service alive.
-    pub fn downgrade(&self) -> WeakService {
-        WeakService(Arc::downgrade(&self.0))
     }
 }
 

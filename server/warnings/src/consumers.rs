@@ -197,7 +197,7 @@ async fn explain_groups(service: &Service, stalled: &mut [Warning]) {
     groups.retain(|id| view.is_group(id));
     let mut calls = Vec::new();
     for id in groups.iter().take(CONCURRENT_COMMANDS_MAX) {
-        calls.push(service.group_membership(id, deadline));
+        calls.push(service.groups().membership(id, deadline));
     }
     let found = join_all(calls).await;
     for (id, group) in groups.iter().zip(found) {

@@ -55,15 +55,15 @@ pub(crate) async fn run(service: &Service, features: &Features, copy: watch::Sen
     let mut round = started;
     let mut copied = started;
     let mut source = None::<DiskId>;
-    service.offer_warnings(Scope::Node, wire::encode(&Report::default()));
-    service.offer_warnings(Scope::Cluster, wire::encode(&Report::default()));
+    service.insights().offer_warnings(Scope::Node, wire::encode(&Report::default()));
+    service.insights().offer_warnings(Scope::Cluster, wire::encode(&Report::default()));
     loop {
         sleep_until(round + SAMPLE_INTERVAL).await;
         round = Instant::now();
         let now = round.duration_since(started);
         let earlier: Arc<Report> = copy.borrow().clone();
         let own = Report::new(checks.check(service, now).await, &earlier);
-        service.offer_warnings(Scope::Node, wire::encode(&own));
+        service.insights().offer_warnings(Scope::Node, wire::encode(&own));
         let view = service.view();
         let up: Vec<DiskId> = view.nodes.keys().copied().filter(|disk| view.is_up(*disk)).collect();
         let watchers = &up[..up.len().min(WATCHERS)];
@@ -129,7 +129,7 @@ impl Watcher {
         watcher.hold(now, &view, &stats, &reporters[..], earlier, &mut all);
         let report = Report::new(all, earlier);
         let report = Report { is_partial: is_partial || report.is_partial, watched, ..report };
-        service.offer_warnings(Scope::Cluster, wire::encode(&report));
+        service.insights().offer_warnings(Scope::Cluster, wire::encode(&report));
         Some(watcher)
     }
 
@@ -175,7 +175,8 @@ impl Watcher {
 
 /// Returns the lists of the nodes that respond.
 async fn collect(service: &Service, nodes: &[DiskId], scope: Scope) -> Vec<(DiskId, Report)> {
-    let calls: Vec<_> = nodes.iter().map(|disk| service.warnings_of(*disk, scope)).collect();
+    let calls: Vec<_> =
+        nodes.iter().map(|disk| service.insights().warnings_of(*disk, scope)).collect();
     let lists = join_all(calls).await;
     let lists = nodes.iter().zip(lists);
     lists.filter_map(|(disk, list)| Some((*disk, wire::decode::<Report>(&list?).ok()?))).collect()

@@ -40,7 +40,7 @@ impl Warnings {
     /// Starts the checks, unless the node runs without prediction. They end at shutdown.
     pub fn start(service: Service, features: (Jobs, Connectors, Mirrors)) -> Self {
         let (sender, report) = watch::channel(Arc::default());
-        if service.insight_metrics().is_some() {
+        if service.insights().metrics().is_some() {
             let service = service.clone();
             tokio::spawn(async move {
                 tokio::select! {
@@ -55,7 +55,7 @@ impl Warnings {
 
     /// Returns the warnings that the caller may see, the most urgent first.
     pub fn list(&self, caller: &Caller) -> Result<Report, ServiceError> {
-        let visible = self.service.visibility(caller)?;
+        let visible = self.service.access().visibility(caller)?;
         let all: Arc<Report> = self.report.borrow().clone();
         let shown = all.warnings.iter().filter(|one| {
             one.topic.as_ref().map_or(visible.is_complete(), |topic| visible.has_topic(topic))
@@ -63,7 +63,7 @@ impl Warnings {
                 && (one.reader.is_none() || visible.is_complete())
         });
         // The other nodes may have warnings that a starting node has not copied yet.
-        let is_starting = all.watched.is_zero() && self.service.insight_metrics().is_some();
+        let is_starting = all.watched.is_zero() && self.service.insights().metrics().is_some();
         let is_partial = all.is_partial || is_starting && self.service.view().nodes.len() > 1;
         Ok(Report { warnings: shown.cloned().collect(), is_partial, ..*all })
     }

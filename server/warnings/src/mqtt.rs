@@ -74,7 +74,7 @@ fn is_leader(service: &Service, number: u32) -> bool {
 
 async fn read_total(service: &Service, number: u32) -> Option<u64> {
     let request = SessionRequest::Statistics(number);
-    let reply = timeout(READ_WAIT, service.call_session_task(&request)).await.ok()?.ok()?;
+    let reply = timeout(READ_WAIT, service.mqtt().call_session_task(&request)).await.ok()?.ok()?;
     let SessionReply::Statistics(statistics) = reply else { return None };
     Some(statistics.counters.lost)
 }

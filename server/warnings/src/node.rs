@@ -45,7 +45,7 @@ struct DiskSpace {
 impl NodeChecks {
     pub(crate) async fn check(&mut self, service: &Service, now: Duration) -> Vec<Warning> {
         let name = service.node_id();
-        let host = service.host_source();
+        let host = service.host().cloned();
         let reading = blocking(move || host.map(|host| host.read())).await.flatten();
         let shards = service.shard_statuses().await.ok();
         let mut warnings: Vec<Warning> = Vec::new();

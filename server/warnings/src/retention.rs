@@ -64,7 +64,7 @@ impl Retention {
         let all = self.candidates(&view, shards, service.cluster_time());
         let keys: Vec<CursorKey> =
             all.iter().filter(|one| one.age_max.is_some()).map(|one| one.key.clone()).collect();
-        let reports = service.read_cursors(keys, CursorAction::Report, READ_WAIT).await;
+        let reports = service.groups().read_cursors(keys, CursorAction::Report, READ_WAIT).await;
         // Only this round's candidates are put back, which keeps the map within `CURSORS_MAX`.
         let mut earlier = std::mem::take(&mut self.0);
         let mut warnings = Vec::new();

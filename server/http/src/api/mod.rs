@@ -175,7 +175,8 @@ fn connection(extensions: &Extensions) -> &ConnectionPermit {
 /// Builds the router for the full API.
 pub fn router(state: ApiState, origins: AllowedOrigins) -> Router {
     let router = routes::api_routes().fallback(no_endpoint);
-    let is_open = !state.service.requires_authentication() && !state.service.checks_permissions();
+    let is_open = !state.service.authentication().requires_authentication()
+        && !state.service.access().checks_permissions();
     let inner = middleware::from_fn_with_state(state.clone(), pipeline::inner);
     let router = if is_open { router } else { router.layer(inner) };
     let outer = pipeline::Outer { state, origins, includes_inner: is_open };
@@ -195,8 +196,11 @@ fn with_middleware(router: Router<ApiState>, outer: pipeline::Outer) -> Router {
     // Inside CORS, so that preflights need no credentials and a page can read a 401.
     let authenticate =
         middleware::from_fn_with_state(state.clone(), auth::middleware::authenticate);
-    let router =
-        if state.service.requires_authentication() { router.layer(authenticate) } else { router };
+    let router = if state.service.authentication().requires_authentication() {
+        router.layer(authenticate)
+    } else {
+        router
+    };
     let router = router.layer(middleware::from_fn_with_state(Arc::new(outer), pipeline::outer));
     #[cfg(not(madsim))]
     let router = request_spans::apply(router);

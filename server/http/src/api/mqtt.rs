@@ -136,7 +136,7 @@ impl From<MqttSessionInfo> for MqttSession {
 impl MqttRetainedMessage {
     fn new(info: RetainedInfo, service: &Service) -> Self {
         let RetainedInfo { name, topic, qos, bytes, expires } = info;
-        let mapped = service.mqtt_topic_of(&name).map(|mapped| mapped.to_string());
+        let mapped = service.mqtt().topic_of(&name).map(|mapped| mapped.to_string());
         let maps_to = mapped.filter(|mapped| *mapped != topic);
         Self { name, topic, qos, bytes, expires_at: expires.map(duration::rfc3339), maps_to }
     }
@@ -183,7 +183,7 @@ pub(super) async fn list_mqtt_sessions(
     let after = query.take("after");
     let limit = query.number("limit", MESSAGES_DEFAULT)?;
     query.finish("limit, after")?;
-    let page = service.mqtt_sessions(&caller, after.as_deref(), limit).await?;
+    let page = service.mqtt().sessions(&caller, after.as_deref(), limit).await?;
     let sessions = page.items.into_iter().map(Into::into).collect();
     Ok(json(StatusCode::OK, &MqttSessions { sessions, next: page.next }))
 }
@@ -205,7 +205,7 @@ pub(super) async fn get_mqtt_session(
     PathParam(client_id): PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let info = service.mqtt_session(&caller, &client_id).await?;
+    let info = service.mqtt().session(&caller, &client_id).await?;
     Ok(json(StatusCode::OK, &MqttSession::from(info)))
 }
 
@@ -226,7 +226,7 @@ pub(super) async fn delete_mqtt_session(
     PathParam(client_id): PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    service.delete_mqtt_session(&caller, &client_id).await?;
+    service.mqtt().delete_session(&caller, &client_id).await?;
     Ok(json(StatusCode::OK, &Deleted::named(client_id)))
 }
 
@@ -256,7 +256,7 @@ pub(super) async fn list_mqtt_retained(
     let after = query.take("after");
     let limit = query.number("limit", MESSAGES_DEFAULT)?;
     query.finish("filter, limit, after")?;
-    let page = service.mqtt_retained(&caller, &filter, after.as_deref(), limit).await?;
+    let page = service.mqtt().retained(&caller, &filter, after.as_deref(), limit).await?;
     let messages =
         page.items.into_iter().map(|info| MqttRetainedMessage::new(info, &service)).collect();
     Ok(json(StatusCode::OK, &MqttRetainedMessages { messages, next: page.next }))
@@ -287,7 +287,7 @@ pub(super) async fn get_mqtt_retained(
     let topic = query.take("topic");
     query.finish("name, topic")?;
     let name = name.ok_or_else(missing_name)?;
-    let retained = service.mqtt_retained_message(&caller, &name, topic.as_deref()).await?;
+    let retained = service.mqtt().retained_message(&caller, &name, topic.as_deref()).await?;
     Ok(json(StatusCode::OK, &MqttRetainedPayload::from(retained)))
 }
 
@@ -312,7 +312,7 @@ pub(super) async fn delete_mqtt_retained(
     let name = query.take("name");
     query.finish("name")?;
     let name = name.ok_or_else(missing_name)?;
-    service.delete_mqtt_retained(&caller, &name).await?;
+    service.mqtt().delete_retained(&caller, &name).await?;
     Ok(json(StatusCode::OK, &Deleted::named(name)))
 }
 

@@ -74,10 +74,11 @@ pub(crate) async fn list_owners(
     caller: Caller,
     mut query: Query,
 ) -> Result<Response, Problem> {
-    let topic = query.take("topic").map(|name| service.topic_name(&caller, &name)).transpose();
+    let topic =
+        query.take("topic").map(|name| service.topics().topic_name(&caller, &name)).transpose();
     let topic = topic.map_err(|error| ServiceError::invalid("topic", error))?;
     query.finish("topic")?;
-    let actors = service.list_actors(&caller, topic.as_ref()).await?.into_iter().map(|status| {
+    let actors = service.actors().list(&caller, topic.as_ref()).await?.into_iter().map(|status| {
         let (owner, suspension, rate_quotas) = owner_fields(&status);
         let ActorStatus { actor, is_paused: paused, .. } = status;
         let kind = actor.kind;
@@ -85,7 +86,7 @@ pub(crate) async fn list_owners(
         let writes = texts(&actor.writes);
         Actor { kind, name: actor.name, reads, writes, paused, owner, suspension, rate_quotas }
     });
-    let authentication = service.checks_permissions();
+    let authentication = service.access().checks_permissions();
     Ok(json(StatusCode::OK, &ActorList { authentication, actors: actors.collect() }))
 }
 

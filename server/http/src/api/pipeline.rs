@@ -86,7 +86,7 @@ pub(super) async fn inner_steps<F: Future<Output = Response>>(
     let service = &state.service;
     #[cfg(not(madsim))]
     let coding = super::compress::accepted_coding(request.headers());
-    let pending = if service.is_auditing()
+    let pending = if service.audit().is_enabled()
         && let Some(route) = route
         && let Some(action) = routes::audit_action(request.method(), route)
     {
@@ -94,7 +94,7 @@ pub(super) async fn inner_steps<F: Future<Output = Response>>(
     } else {
         None
     };
-    let joining = service.check_joined().err().filter(|_| route.is_some());
+    let joining = service.probes().check_joined().err().filter(|_| route.is_some());
 
     let mut response = match quotas::limit_connections(service, route, &request) {
         Some(rejection) => rejection,

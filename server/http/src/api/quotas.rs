@@ -173,7 +173,8 @@ pub(super) async fn list_quotas(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let quotas: Vec<_> = service.list_quotas(&caller).await?.into_iter().map(Into::into).collect();
+    let quotas: Vec<_> =
+        service.quotas().list(&caller).await?.into_iter().map(Into::into).collect();
     Ok(json(StatusCode::OK, &Quotas { count: quotas.len(), quotas }))
 }
 
@@ -199,7 +200,7 @@ pub(super) async fn create_quota(
     let mut settings: QuotaSettings = decode::parse(&buffered.bytes)?;
     let name = PathParam(settings.name.take().unwrap_or_default()).parse();
     let name = name.map_err(|problem| problem.about("name"))?;
-    let info = service.create_quota(&caller, name, settings.into()).await?;
+    let info = service.quotas().create(&caller, name, settings.into()).await?;
     Ok(json(StatusCode::CREATED, &Quota::from(info)))
 }
 
@@ -218,7 +219,7 @@ pub(super) async fn get_quota(
     name: PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let info = service.describe_quota(&caller, &name.parse()?).await?;
+    let info = service.quotas().describe(&caller, &name.parse()?).await?;
     Ok(json(StatusCode::OK, &Quota::from(info)))
 }
 
@@ -247,7 +248,7 @@ pub(super) async fn put_quota(
         let detail = format!("name: '{other}' differs from '{name}' in the path");
         return Err(Problem::new(Kind::Impossible, detail));
     }
-    let info = service.update_quota(&caller, name, settings.into()).await?;
+    let info = service.quotas().update(&caller, name, settings.into()).await?;
     Ok(json(StatusCode::OK, &Quota::from(info)))
 }
 
@@ -269,7 +270,7 @@ pub(super) async fn delete_quota(
     _: NoQuery,
 ) -> Result<Response, Problem> {
     let name: AccessName = name.parse()?;
-    service.delete_quota(&caller, &name).await?;
+    service.quotas().delete(&caller, &name).await?;
     Ok(json(StatusCode::OK, &Deleted::named(name)))
 }
 
@@ -280,7 +281,7 @@ pub(super) fn limit_connections(
     route: Option<&str>,
     request: &HttpRequest,
 ) -> Option<Response> {
-    if !service.has_quotas() && !service.checks_permissions() {
+    if !service.quotas().has_quotas() && !service.access().checks_permissions() {
         return None;
     }
     let caller = caller(request.extensions());
@@ -290,7 +291,8 @@ pub(super) fn limit_connections(
     let is_consume = request.method() == Method::GET
         && ["/messages", "/stream", "/ws"].iter().any(|end| route.ends_with(end));
     let permit = connection(request.extensions());
-    let error = service.claim_connection(&caller, permit, !is_publish && !is_consume).err()?;
+    let error =
+        service.quotas().claim_connection(&caller, permit, !is_publish && !is_consume).err()?;
     let problem = Problem::from(error);
     let problem = if is_publish { problem.of_publish(None, Stored::No) } else { problem };
     let mut response = problem.into_response();

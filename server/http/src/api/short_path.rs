@@ -63,10 +63,10 @@ async fn check_and_handle(
 ) -> Result<Response, Problem> {
     let service = &state.service;
     // The futures are boxed to keep them out of this one, which is copied for each request.
-    if service.requires_authentication() {
+    if service.authentication().requires_authentication() {
         Box::pin(attach_caller(service, route, &mut request)).await?;
     }
-    if service.checks_permissions() {
+    if service.access().checks_permissions() {
         request = Box::pin(permitted(service, route, request)).await?;
     }
     let handle = |request: Request| async move {

@@ -69,7 +69,7 @@ impl Connectors {
         caller: &Caller,
         new: &NewConnector,
     ) -> Result<ConnectorInfo, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let log = parse_name(&new.name)?;
         let (mut settings, config) = parse_settings(new)?;
         let config = self.with_column_prefix(&log, config).await?;
@@ -89,12 +89,15 @@ impl Connectors {
             is_paused: false,
             resumes: 0,
             accepted_version: None,
-            owner: self.service.owner_for(caller)?,
+            owner: self.service.actors().owner_for(caller)?,
         };
         let tables = self.describe_source(&definition).await;
         let create = self.service.edit_catalog(|view| plan_creation(view, &definition, &tables));
-        let created =
-            self.service.within_topic_quota(caller, definition.actor().writes, create).await?;
+        let created = self
+            .service
+            .quotas()
+            .within_topic_quota(caller, definition.actor().writes, create)
+            .await?;
         Ok(self.connector_info(created).await)
     }
 
@@ -106,7 +109,7 @@ impl Connectors {
         name: &str,
         changes: &ConnectorChanges,
     ) -> Result<ConnectorInfo, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let seen = self.edit_connector(name, |_| {}).await?;
         let mut edited = seen.clone();
         if let Some(options) = &changes.config {
@@ -137,7 +140,7 @@ impl Connectors {
             plan_definition(view, Some(&old), &new, &tables)
         });
         let updated =
-            self.service.within_topic_quota(caller, edited.actor().writes, update).await?;
+            self.service.quotas().within_topic_quota(caller, edited.actor().writes, update).await?;
         Ok(self.connector_info(updated).await)
     }
 
@@ -180,7 +183,7 @@ impl Connectors {
         caller: &Caller,
         name: &str,
     ) -> Result<ConnectorInfo, ServiceError> {
-        let visible = self.service.visibility(caller)?;
+        let visible = self.service.access().visibility(caller)?;
         let log = parse_name(name)?;
         if !self.service.catch_up_view().await {
             self.service.await_view(|view| view.topics.contains_key(&log)).await;
@@ -189,7 +192,7 @@ impl Connectors {
         let found = found.filter(|one| one.topics().iter().any(|topic| visible.has_topic(topic)));
         if found.is_none() {
             // A hidden connector and a missing one get the same answer.
-            self.service.authorize(caller, Need::DescribeTopic(name))?;
+            self.service.access().authorize(caller, Need::DescribeTopic(name))?;
         }
         Ok(self.connector_info(found.ok_or_else(|| no_connector(name))?).await.seen_with(&visible))
     }
@@ -200,9 +203,9 @@ impl Connectors {
         caller: &Caller,
         name: &str,
     ) -> Result<ConnectorInfo, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         self.edit_connector(name, |_| {}).await?;
-        let owner = self.service.new_owner(caller)?;
+        let owner = self.service.actors().new_owner(caller)?;
         let taken = self.edit_connector(name, |one| one.owner = Some(owner.clone())).await?;
         Ok(self.connector_info(taken).await)
     }
@@ -213,7 +216,7 @@ impl Connectors {
         caller: &Caller,
         name: &str,
     ) -> Result<ConnectorInfo, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let paused = self.edit_connector(name, |definition| definition.is_paused = true).await?;
         Ok(self.connector_info(paused).await)
     }
@@ -225,7 +228,7 @@ impl Connectors {
         caller: &Caller,
         name: &str,
     ) -> Result<ConnectorInfo, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let log = self.edit_connector(name, |_| {}).await?.log;
         let state = self.await_connector_state(&log).await;
         let resume = |definition: &mut Definition| {
@@ -247,7 +250,7 @@ impl Connectors {
         name: &str,
         is_forced: bool,
     ) -> Result<(), ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let paused = self.edit_connector(name, |definition| definition.is_paused = true).await?;
         if let Err(error) = self.release_connector(&paused).await {
             if !is_forced {

@@ -105,7 +105,12 @@ impl CheckpointStore {
         }))
         .await?;
         for (topic, used) in self.actor.writes.iter().zip(written) {
-            self.connectors.service.charge_actor(&self.actor, Action::Publish, topic, used);
+            self.connectors.service.quotas().charge_actor(
+                &self.actor,
+                Action::Publish,
+                topic,
+                used,
+            );
         }
         self.state.version += 1;
         self.state.checkpoint = checkpoint;

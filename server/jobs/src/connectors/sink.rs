@@ -340,7 +340,7 @@ impl<'a> Sink<'a> {
         let actor = self.definition.actor();
         let mut batching = self.config.batching();
         let allowed =
-            connectors.service.admit_actor(&actor).map_err(|_| Interruption::Suspended)?.read;
+            connectors.service.actors().admit(&actor).map_err(|_| Interruption::Suspended)?.read;
         let grant = CONNECTORS.grant(batching.bytes_max);
         let is_releasing = self.positions.is_releasing;
         let is_parked = match is_releasing {
@@ -372,7 +372,7 @@ impl<'a> Sink<'a> {
         match read {
             Ok(input) => {
                 let used = Traffic::of(input.originals.values().map(ExtendedMessage::bytes));
-                connectors.service.charge_actor(&actor, Action::Consume, topic, used);
+                connectors.service.quotas().charge_actor(&actor, Action::Consume, topic, used);
                 Ok(input)
             }
             Err(ReadFailure::Failed(error)) => Err(error.into()),
@@ -391,7 +391,7 @@ impl<'a> Sink<'a> {
         store: &mut CheckpointStore,
     ) -> Result<(), Interruption> {
         // After the read, so that nothing that was published after a revocation leaves the node.
-        let checked = self.connectors.service.check_actor_grants(&self.definition.actor());
+        let checked = self.connectors.service.actors().check_grants(&self.definition.actor());
         checked.map_err(|_| Interruption::Suspended)?;
         let rejections = match self.rejections.clone() {
             Some(rejections) => rejections,

@@ -272,8 +272,8 @@ impl Connectors {
                 None => body.clone(),
             };
             match is_exact {
-                true => self.service.schemas().to_exact_json(&view, &encoded),
-                false => self.service.schemas().to_json(&view, &encoded),
+                true => self.service.schemas().cache().to_exact_json(&view, &encoded),
+                false => self.service.schemas().cache().to_json(&view, &encoded),
             }
         };
         let decoded = decode(input.is_exact);

@@ -98,7 +98,7 @@ impl<'a> Source<'a> {
             sleep(POLL_INTERVAL).await;
         }
         let Destinations { connectors, actor, .. } = &self.destinations;
-        connectors.service.admit_actor(actor).map_err(|_| Interruption::Suspended)?;
+        connectors.service.actors().admit(actor).map_err(|_| Interruption::Suspended)?;
         let committed = store.state().checkpoint.clone();
         let changes = match self.uncommitted.take() {
             Some((changes, _)) => changes,
@@ -188,7 +188,7 @@ impl Destinations<'_> {
 
     fn output(&self, changes: &Changes) -> Result<Output, Interruption> {
         let service = &self.connectors.service;
-        service.check_actor_grants(&self.actor).map_err(|_| Interruption::Suspended)?;
+        service.actors().check_grants(&self.actor).map_err(|_| Interruption::Suspended)?;
         let view = service.view();
         let mut output = Output::default();
         for topic in &self.topics {

@@ -103,7 +103,7 @@ impl Sweeper<'_> {
             let message = ExtendedMessage { key: Some(key.into()), ..tombstone.clone() };
             output.messages.push(OutboxMessage { topic: self.topic.clone(), message });
         }
-        self.connectors.service.actor_admitted(&actor).await;
+        self.connectors.service.actors().admitted(&actor).await;
         let checkpoint = store.state().checkpoint.clone();
         store.commit(checkpoint, output).await
     }

@@ -111,7 +111,7 @@ impl Connectors {
         &self,
         caller: &Caller,
     ) -> Result<Vec<ConnectorInfo>, ServiceError> {
-        let visible = self.service.visibility(caller)?;
+        let visible = self.service.access().visibility(caller)?;
         self.service.catch_up_view().await;
         let mut definitions: Vec<Definition> = Definition::all(&self.service.view()).collect();
         definitions.retain(|one| one.topics().iter().any(|topic| visible.has_topic(topic)));
@@ -128,7 +128,7 @@ impl Connectors {
 
     async fn sink_progress(&self, definition: Definition) -> SinkProgress {
         let state = self.await_connector_state(&definition.log).await;
-        let ownership = self.service.actor_status(definition.actor(), definition.is_paused);
+        let ownership = self.service.actors().status(definition.actor(), definition.is_paused);
         let known = definition.start.as_ref().zip(state.as_ref());
         let mut positions = Vec::new();
         if let Some(mut all) = known.and_then(|(start, state)| committed(start, state)) {
@@ -179,7 +179,7 @@ impl Connectors {
                 ConnectorStatus::Failed => "has failed",
                 ConnectorStatus::Unavailable => "does not respond",
             };
-            let visible = service.visibility(caller);
+            let visible = service.access().visibility(caller);
             let is_visible =
                 visible.is_ok_and(|it| info.topics.iter().any(|one| it.has_topic(one)));
             return Some(match is_visible {
@@ -203,7 +203,7 @@ impl Connectors {
     pub(super) async fn connector_info(&self, definition: Definition) -> ConnectorInfo {
         let state = self.await_connector_state(&definition.log).await;
         let failure = state.as_ref().and_then(|state| definition.failure(state));
-        let ownership = self.service.actor_status(definition.actor(), definition.is_paused);
+        let ownership = self.service.actors().status(definition.actor(), definition.is_paused);
         // A suspended connector continues by itself, which a failed one does not.
         let has_failed = failure.is_some_and(|failure| failure.is_fatal);
         let obstacle = if has_failed { None } else { ownership.obstacle() };

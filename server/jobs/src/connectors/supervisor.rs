@@ -64,9 +64,9 @@ impl ConnectorWorkers {
 impl Connectors {
     /// Starts the supervisor, which follows the view, and ends at shutdown.
     pub fn start(service: Service) -> Self {
-        service.register_actors(Arc::new(|service, view| {
+        service.actors().register(Arc::new(|service, view| {
             Definition::all(view)
-                .map(|one| service.actor_status(one.actor(), one.is_paused))
+                .map(|one| service.actors().status(one.actor(), one.is_paused))
                 .collect()
         }));
         let started = Self { service, state: Arc::default() };
@@ -92,7 +92,7 @@ impl Connectors {
     pub fn connector_metrics(&self) -> ConnectorMetrics {
         let workers = &self.state;
         let is_admitted = |worker: &&RunningWorker| {
-            self.service.actor_status(worker.definition.actor(), false).suspension.is_none()
+            self.service.actors().status(worker.definition.actor(), false).suspension.is_none()
         };
         workers
             .counters
@@ -103,7 +103,7 @@ impl Connectors {
     pub fn failing_connectors(&self) -> Vec<(String, String)> {
         let describe = |worker: &RunningWorker| {
             let reason = worker.flags.failure()?;
-            let status = self.service.actor_status(worker.definition.actor(), false);
+            let status = self.service.actors().status(worker.definition.actor(), false);
             status.suspension.is_none().then(|| (worker.definition.name().to_owned(), reason))
         };
         self.state.lock().values().filter_map(describe).collect()

@@ -126,7 +126,7 @@ impl Worker {
                     sleep(pause.max(wait_min.min(RETRY_AFTER_MAX))).await;
                 }
                 Err(Interruption::Suspended) => {
-                    self.connectors.service.actor_admitted(&self.definition.actor()).await;
+                    self.connectors.service.actors().admitted(&self.definition.actor()).await;
                 }
                 Err(end @ (Interruption::Superseded | Interruption::Fatal(_))) => return Err(end),
             }

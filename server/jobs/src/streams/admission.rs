@@ -58,12 +58,12 @@ impl Extensions for JobAdmission {
     }
 
     fn admit(&self, job: &Actor) -> Option<Allowance> {
-        self.service.upgrade()?.admit_actor(job).ok()
+        self.service.upgrade()?.actors().admit(job).ok()
     }
 
     fn charge(&self, job: &Actor, action: Action, topic: &TopicName, used: Traffic) {
         if let Some(service) = self.service.upgrade() {
-            service.charge_actor(job, action, topic, used);
+            service.quotas().charge_actor(job, action, topic, used);
         }
     }
 }

@@ -21,7 +21,7 @@ pub(super) struct TopicColumns {
 
 /// Returns the columns of a topic, without checking access to its schema.
 pub(crate) fn topic_columns(service: &Service, view: &View, topic: &TopicName) -> Option<RowType> {
-    TopicColumns { schemas: service.schemas().clone(), granted: None }.of(view, topic)
+    TopicColumns { schemas: service.schemas().cache().clone(), granted: None }.of(view, topic)
 }
 
 /// Says so if a plan reads a typed column that its source's table does not have.
@@ -44,7 +44,10 @@ pub(super) fn missing_column(view: &View, plan: &Plan) -> Option<String> {
 
 impl TopicColumns {
     pub(super) fn new(service: &Service, caller: &Caller) -> Result<Self, ServiceError> {
-        Ok(Self { schemas: service.schemas().clone(), granted: service.permissions(caller)? })
+        Ok(Self {
+            schemas: service.schemas().cache().clone(),
+            granted: service.access().permissions(caller)?,
+        })
     }
 
     pub(super) fn of(&self, view: &View, topic: &TopicName) -> Option<RowType> {

@@ -93,7 +93,7 @@ impl Evaluator {
         .await?;
         let bytes = query.0.held_bytes();
         self.query = Some(query);
-        self.jobs.service.charge_query(&mut self.charge, bytes)?;
+        self.jobs.service.memory().charge_query(&mut self.charge, bytes)?;
         Ok(result)
     }
 }
@@ -120,8 +120,8 @@ fn push_some(
 
 impl CancellableExtensions {
     fn check_schema(&self, view: &View, payload: &[u8]) -> Result<(), FormatError> {
-        let granted = self.service.permissions(&self.caller);
-        let schemas = self.service.schemas();
+        let granted = self.service.access().permissions(&self.caller);
+        let schemas = self.service.schemas().cache();
         let checked =
             granted.and_then(|granted| schemas.check_payload(view, granted.as_ref(), payload));
         checked.map_err(|error| FormatError::Invalid(error.to_string()))

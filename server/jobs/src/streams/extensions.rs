@@ -29,8 +29,8 @@ struct NodeExtensions {
 /// Creates the extensions of a node.
 pub(super) fn create(service: &Service) -> Arc<dyn Extensions> {
     Arc::new(NodeExtensions {
-        schemas: service.schemas().clone(),
-        checks_permissions: service.checks_permissions(),
+        schemas: service.schemas().cache().clone(),
+        checks_permissions: service.access().checks_permissions(),
         functions: Mutex::default(),
     })
 }

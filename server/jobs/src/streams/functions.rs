@@ -57,7 +57,7 @@ impl Jobs {
         &self,
         caller: &Caller,
     ) -> Result<Vec<NamedFunction>, ServiceError> {
-        self.service.authorize(caller, Need::MONITOR)?;
+        self.service.access().authorize(caller, Need::MONITOR)?;
         self.service.catch_up_view().await;
         let view = self.service.view();
         Ok(FunctionDefinition::all(&view).map(|(name, one)| (name.to_owned(), one)).collect())
@@ -69,7 +69,7 @@ impl Jobs {
         caller: &Caller,
         name: &str,
     ) -> Result<NamedFunction, ServiceError> {
-        self.service.authorize(caller, Need::MONITOR)?;
+        self.service.access().authorize(caller, Need::MONITOR)?;
         check_name(name)?;
         self.service.catch_up_view().await;
         Ok((name.to_owned(), find_function(&self.service.view(), name)?))
@@ -82,7 +82,7 @@ impl Jobs {
         name: &str,
         request: FunctionRequest,
     ) -> Result<NamedFunction, ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let FunctionRequest { module, parameters, returns, export } = request;
         let export = export.unwrap_or_else(|| name.to_owned());
         check_signature(name, &parameters, &export)?;
@@ -113,7 +113,7 @@ impl Jobs {
 
     /// Deletes a function that no job uses.
     pub async fn delete_function(&self, caller: &Caller, name: &str) -> Result<(), ServiceError> {
-        self.service.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         check_name(name)?;
         self.service.await_first_level().await;
         let plan = |view: &View| {

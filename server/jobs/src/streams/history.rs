@@ -230,7 +230,7 @@ impl Jobs {
             let from = FetchFrom::offset(*next);
             let from = KeyOrder::guard(&self.service.view(), &topic, from);
             let partition_id = Some(id.0);
-            self.service.fetch(
+            self.service.messages().fetch(
                 caller,
                 FetchRequest { topic, partition, from, partition_id, count_max, wait },
             )

@@ -61,7 +61,7 @@ impl JobEntry {
 
     /// Checks the job against its owner's grants and quotas.
     pub(super) fn ownership(&self, service: &Service, view: &View) -> ActorStatus {
-        service.actor_status(self.definition.actor(view, &self.topic), self.control.is_paused)
+        service.actors().status(self.definition.actor(view, &self.topic), self.control.is_paused)
     }
 
     /// Returns the topics that the job reads, each once.
@@ -94,7 +94,7 @@ impl Jobs {
         check_name(name)?;
         let job = JobEntry::find(view, name);
         let topic = job.as_ref().map_or(name, |job| job.definition.output.as_str());
-        self.service.authorize_unnamed(caller, need(topic), topic, UNNAMED_TOPIC)?;
+        self.service.access().authorize_unnamed(caller, need(topic), topic, UNNAMED_TOPIC)?;
         Ok(job)
     }
 
@@ -105,7 +105,7 @@ impl Jobs {
         definition: &JobDefinition,
     ) -> Result<(), ServiceError> {
         for (action, topic) in uses(definition) {
-            self.service.authorize(caller, Need::Topics(action, topic))?;
+            self.service.access().authorize(caller, Need::Topics(action, topic))?;
         }
         Ok(())
     }
@@ -121,7 +121,7 @@ impl Jobs {
         for (action, topic) in uses(definition) {
             if with_inputs || action != Action::Consume {
                 let need = Need::Topics(action, topic);
-                self.service.authorize_unnamed(caller, need, topic, UNNAMED_TOPIC)?;
+                self.service.access().authorize_unnamed(caller, need, topic, UNNAMED_TOPIC)?;
             }
         }
         Ok(())

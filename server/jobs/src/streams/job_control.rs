@@ -74,7 +74,7 @@ impl Jobs {
     /// Makes the caller the owner of a job. It keeps its state and its positions.
     pub async fn take_job(&self, caller: &Caller, name: &str) -> Result<JobInfo, ServiceError> {
         self.job_to_change(caller, name, Intent::Run).await?.ok_or_else(|| no_job(name))?;
-        let owner = self.service.new_owner(caller)?;
+        let owner = self.service.actors().new_owner(caller)?;
         let take = |job: &mut JobEntry, _: &mut Vec<SettingUpdate>| job.owner = Some(owner.clone());
         Ok(self.inspect_job(self.change_job(caller, name, Intent::Run, take).await?).await)
     }
@@ -93,8 +93,8 @@ impl Jobs {
         intent: Intent,
     ) -> Result<Option<JobEntry>, ServiceError> {
         let owner = JobEntry::find(&self.service.view(), name).and_then(|job| job.owner);
-        if !self.service.is_owner(caller, owner.as_ref()) {
-            self.service.authorize(caller, Need::AnyGrant(Action::Manage))?;
+        if !self.service.actors().is_owner(caller, owner.as_ref()) {
+            self.service.access().authorize(caller, Need::AnyGrant(Action::Manage))?;
         }
         check_name(name)?;
         self.service.await_first_level().await;
@@ -160,7 +160,7 @@ impl Jobs {
     ) -> Result<Option<JobEntry>, ServiceError> {
         if let Some(job) = JobEntry::find(view, name)
             && intent != Intent::Run
-            && (self.service.is_owner(caller, job.owner.as_ref())
+            && (self.service.actors().is_owner(caller, job.owner.as_ref())
                 || intent == Intent::Drop && self.may_reclaim_name(caller, view, &job))
         {
             return Ok(Some(job));

@@ -46,14 +46,14 @@ impl Jobs {
         let mut job = self.define_job(caller, sql, statement).await?;
         let exists = basis.topics.contains_key(&job.topic);
         if !exists {
-            self.service.check_memory_for_state()?;
+            self.service.memory().check_for_state()?;
             job.revision.schema = self.schema_of_results(caller, &job).await?;
         }
         // Only jobs record a topic's columns, so these are the rows of a dropped one (rule F5a).
         let has_old_rows = RowType::of_topic(basis, &job.definition.output).is_some();
         job.revision.number = u64::from(job.definition.is_table && has_old_rows);
         let outputs = vec![job.definition.output.clone(), job.definition.errors.clone()];
-        let granted = self.service.permissions(caller)?;
+        let granted = self.service.access().permissions(caller)?;
         let mut is_over_share = false;
         let create = self.service.edit_catalog(|view| match JobEntry::find(view, &job.name) {
             Some(existing) if if_not_exists => Ok((CatalogChange::default(), (existing, false))),
@@ -70,13 +70,13 @@ impl Jobs {
                 Ok((change, (job.clone(), true)))
             }
         });
-        let created = self.service.within_topic_quota(caller, outputs, create).await;
+        let created = self.service.quotas().within_topic_quota(caller, outputs, create).await;
         if is_over_share && created.is_err() {
-            self.service.count_pool_rejection(Pool::JOBS);
+            self.service.pools().count_rejection(Pool::JOBS);
         }
         let (job, is_new) = created?;
         let output = job.definition.output.as_str();
-        self.service.authorize_unnamed(
+        self.service.access().authorize_unnamed(
             caller,
             Need::DescribeTopic(output),
             output,
@@ -112,14 +112,16 @@ impl Jobs {
             check_not_reserved(caller.protocol, &definition.errors)?;
         }
         let output = &definition.output;
-        if definition.plan.retains_for_mqtt && self.service.is_mqtt_topic(output) == Some(false) {
+        if definition.plan.retains_for_mqtt
+            && self.service.mqtt().is_mqtt_topic(output) == Some(false)
+        {
             return Err(ServiceError::Invalid(format!(
                 "mqtt_retain needs a topic that stores MQTT messages; add a rule for topic \
                  '{output}' to --mqtt-rules"
             )));
         }
         if definition.is_table {
-            self.service.check_compaction()?;
+            self.service.archives().check_compaction()?;
         }
         if options.start == Start::Latest {
             definition.starts = self.end_offsets(&definition.plan).await?;
@@ -134,7 +136,7 @@ impl Jobs {
             name,
             definition: Arc::new(definition),
             control: JobControl { state_bytes_max, ..JobControl::default() },
-            owner: self.service.owner_for(caller)?,
+            owner: self.service.actors().owner_for(caller)?,
             parallelism: options.parallelism,
             revision: JobRevision::default(),
         })
@@ -148,7 +150,7 @@ impl Jobs {
     ) -> Result<Option<u32>, ServiceError> {
         let JobDefinition { plan, output, .. } = &*job.definition;
         let Some(row_type) = plan.row_type.as_ref() else { return Ok(None) };
-        self.service.output_schema(caller, output, plan.format, row_type).await
+        self.service.schemas().output_schema(caller, output, plan.format, row_type).await
     }
 
     /// Returns the ends of a plan's sources, except those of a joined table, which is read whole.

@@ -76,7 +76,7 @@ impl Jobs {
             change.updates.extend(succession.to_update(view, &job.topic));
             Ok((change, job))
         });
-        let job = self.service.within_topic_quota(caller, outputs, replace).await?;
+        let job = self.service.quotas().within_topic_quota(caller, outputs, replace).await?;
         self.await_revision(&job).await;
         Ok((job, is_changed))
     }

@@ -115,12 +115,12 @@ pub fn input_lag(input: &InputProgress) -> u64 {
 impl Jobs {
     /// Describes the jobs that the caller owns, or whose output topic it may see, sorted by name.
     pub async fn list_jobs(&self, caller: &Caller) -> Result<Vec<JobInfo>, ServiceError> {
-        let visible = self.service.visibility(caller)?;
+        let visible = self.service.access().visibility(caller)?;
         self.service.catch_up_view().await;
         let view = self.service.view();
         let jobs = JobEntry::all(&view).filter(|job| {
             visible.has_topic(&job.definition.output)
-                || self.service.is_owner(caller, job.owner.as_ref())
+                || self.service.actors().is_owner(caller, job.owner.as_ref())
         });
         let jobs = jobs.map(with_all_tasks).collect();
         Ok(self.inspect_jobs(jobs, REPORT_WAIT).await)
@@ -137,7 +137,7 @@ impl Jobs {
         self.service.catch_up_view().await;
         let view = self.service.await_view(|view| JobEntry::find(view, name).is_some()).await;
         let job = match JobEntry::find(&view, name) {
-            Some(job) if self.service.is_owner(caller, job.owner.as_ref()) => Some(job),
+            Some(job) if self.service.actors().is_owner(caller, job.owner.as_ref()) => Some(job),
             Some(_) | None => {
                 self.authorized_job(caller, &view, name, |topic| Need::DescribeTopic(topic))?
             }
@@ -147,7 +147,7 @@ impl Jobs {
 
     /// Returns the progress of the tasks that this node leads. Sends no request if there is none.
     pub async fn led_jobs(&self, caller: &Caller) -> Result<Vec<JobInfo>, ServiceError> {
-        self.service.authorize(caller, Need::MONITOR)?;
+        self.service.access().authorize(caller, Need::MONITOR)?;
         let view = self.service.view();
         let node = self.service.identity().disk;
         let led = |topic: &TopicName| {
@@ -187,7 +187,7 @@ impl Jobs {
             let CommandResponse::Task(reply) = response else { return Err(bad_reply()) };
             JobReply::decode(&reply).map_err(|_| bad_reply())
         };
-        self.service.run_command(deadline, &build, decode).await
+        self.service.groups().run_command(deadline, &build, decode).await
     }
 
     async fn inspect_jobs(&self, jobs: Vec<(JobEntry, Vec<u32>)>, wait: Duration) -> Vec<JobInfo> {

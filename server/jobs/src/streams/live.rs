@@ -123,10 +123,7 @@ impl Jobs {
                 ended = run.follow(&jobs, &caller, cursors, &topics, table) => ended,
             };
             if ended.as_ref().is_err_and(ServiceError::is_access_error) {
-                jobs.service
-                    .authorization_counters()
-                    .revoked_streams
-                    .fetch_add(1, Ordering::Relaxed);
+                jobs.service.access().counters().revoked_streams.fetch_add(1, Ordering::Relaxed);
             }
             ended
         });
@@ -156,7 +153,7 @@ impl Jobs {
         let mut watches = Vec::new();
         for topic in topics {
             let need = Need::Topics(Action::Consume, topic.as_str());
-            watches.push(Box::pin(self.service.access_lost(caller, need)));
+            watches.push(Box::pin(self.service.access().access_lost(caller, need)));
         }
         future::select_all(watches).await.0
     }

@@ -74,7 +74,7 @@ impl Jobs {
         let admission =
             admission::JobAdmission { service: service.downgrade(), inner: extensions.clone() };
         service.node().set_extensions(Arc::new(admission));
-        service.register_actors(Arc::new(|service, view| {
+        service.actors().register(Arc::new(|service, view| {
             job::JobEntry::all(view).map(|job| job.ownership(service, view)).collect()
         }));
         let state = Arc::new(JobsState {

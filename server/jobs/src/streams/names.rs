@@ -116,9 +116,9 @@ impl Jobs {
     ) -> Result<(), ServiceError> {
         let name = &job.name;
         if is_granted(view.access(), name) {
-            self.service.authorize(caller, Need::Topics(Action::Manage, name))?;
+            self.service.access().authorize(caller, Need::Topics(Action::Manage, name))?;
         }
-        if has_name_of_topic(view, &self.service.visibility(caller)?, job) {
+        if has_name_of_topic(view, &self.service.access().visibility(caller)?, job) {
             let detail =
                 format!("topic '{name}' exists, and is not the job's output; rename the job");
             return Err(ServiceError::Conflict(detail));
@@ -137,7 +137,7 @@ impl Jobs {
         let of_owner =
             job.owner.as_ref().and_then(|one| one.permissions(policy, self.service.now()).ok());
         name != job.definition.output.as_str()
-            && self.service.permissions(caller).ok().flatten().is_some_and(holds_name)
+            && self.service.access().permissions(caller).ok().flatten().is_some_and(holds_name)
             && !of_owner.is_some_and(|granted| granted.allows_topics(Action::Manage, name))
     }
 }

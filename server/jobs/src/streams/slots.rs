@@ -116,11 +116,11 @@ impl Jobs {
         places: Result<Vec<Place>, Pool>,
         rejection: &'static str,
     ) -> Result<QuerySlot, ServiceError> {
-        self.service.check_memory_for_state()?;
+        self.service.memory().check_for_state()?;
         let slots = &self.state.slots;
         let counter = if places.is_ok() { &slots.started } else { &slots.rejected };
         counter.fetch_add(1, Ordering::Relaxed);
-        let places = places.inspect_err(|pool| self.service.count_pool_rejection(*pool));
+        let places = places.inspect_err(|pool| self.service.pools().count_rejection(*pool));
         Ok(QuerySlot { _places: places.map_err(|_| Refused::Overloaded(rejection))? })
     }
 

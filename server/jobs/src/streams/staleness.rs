@@ -70,7 +70,7 @@ impl Jobs {
             topics.extend(job.sources().into_iter().cloned());
             checks.push(async move {
                 let cause = self.ask_for_stop(&job).await.or_else(|| self.stop_in_catalog(&job))?;
-                let visible = self.service.visibility(caller);
+                let visible = self.service.access().visibility(caller);
                 Some(match visible.is_ok_and(|it| it.has_topic(&job.definition.output)) {
                     true => format!("the upstream job '{}' {cause}", job.name),
                     false => format!("an upstream job {cause}"),
@@ -94,7 +94,7 @@ impl Jobs {
                 && let Some(cause) = removal(&view, topic)
                 && !Connectors::has_source(&view, topic)
             {
-                let visible = self.service.visibility(caller);
+                let visible = self.service.access().visibility(caller);
                 return Some(match visible.is_ok_and(|it| it.has_topic(topic)) {
                     true => format!("'{topic}' is not updated, because its {cause}"),
                     false => format!("an upstream topic is not updated, because its {cause}"),

@@ -83,7 +83,7 @@ impl Jobs {
         caller: &Caller,
         sql: String,
     ) -> Result<PreparedStatement, StatementError> {
-        let visible = self.service.visibility(caller)?;
+        let visible = self.service.access().visibility(caller)?;
         // The client may just have created a topic, a job or a function through another node.
         self.service.catch_up_view().await;
         // The feature level decides what a statement means.
@@ -98,7 +98,7 @@ impl Jobs {
         if let Some(topic) = hidden.into_inner()
             && compiled.is_err()
         {
-            self.service.authorize(caller, Need::DescribeTopic(topic.as_str()))?;
+            self.service.access().authorize(caller, Need::DescribeTopic(topic.as_str()))?;
         }
         Ok(PreparedStatement { sql, statement: compiled.map_err(StatementError::Sql)?, view })
     }
@@ -111,7 +111,9 @@ impl Jobs {
         start: Start,
     ) -> Result<StatementOutcome, ServiceError> {
         for source in statement.plan().into_iter().flat_map(|(plan, _)| plan.sources()) {
-            self.service.authorize(caller, Need::Topics(Action::Consume, source.topic.as_str()))?;
+            self.service
+                .access()
+                .authorize(caller, Need::Topics(Action::Consume, source.topic.as_str()))?;
             if source.topic.is_internal() {
                 return Err(ServiceError::invalid("sql", "no query can read a _sys topic"));
             }

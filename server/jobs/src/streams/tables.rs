@@ -70,7 +70,7 @@ impl Jobs {
         }
         let table = self.readable_table(caller, name).await?;
         // A lookup is rejected while its quota is used up, as a fetch is.
-        self.service.fetch_allowance(caller, &table.definition.output, 1)?;
+        self.service.quotas().fetch_allowance(caller, &table.definition.output, 1)?;
         let plan = &table.definition.plan;
         let has_message_keys = plan.key.is_empty() && plan.aggregation.is_none();
         let value = |KeyBound { text, json }| {
@@ -163,11 +163,14 @@ impl TableReader<'_> {
         let caller = self.caller;
         let topic = &self.table.definition.output;
         let allowance = || {
-            let allowed =
-                jobs.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str()));
+            let allowed = jobs
+                .service
+                .access()
+                .authorize(caller, Need::Topics(Action::Consume, topic.as_str()));
             let count_max = count_max.min(MESSAGES_MAX);
             future::ready(
-                allowed.and_then(|()| jobs.service.fetch_allowance(caller, topic, count_max)),
+                allowed
+                    .and_then(|()| jobs.service.quotas().fetch_allowance(caller, topic, count_max)),
             )
         };
         let count_max = jobs.retry_read(topic, Some(self.deadline), allowance).await?;
@@ -183,7 +186,12 @@ impl TableReader<'_> {
             rows.push(row);
         }
         let bytes = rows.iter().map(|row| row.len() as u64).sum();
-        jobs.service.charge_rows(caller, &self.table.definition.output, rows.len() as u64, bytes);
+        jobs.service.quotas().charge_rows(
+            caller,
+            &self.table.definition.output,
+            rows.len() as u64,
+            bytes,
+        );
         Ok(Some(rows).filter(|rows| !rows.is_empty()))
     }
 

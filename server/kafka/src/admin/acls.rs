@@ -93,7 +93,7 @@ pub(crate) async fn create_acls(
     for creation in request.creations {
         let result = match size.clone().and_then(|()| parse_binding(&creation)) {
             // Permissions may be prepared in advance, but a denial would be taken to protect data.
-            Ok(binding) if binding.is_denial && !ctx.service.checks_permissions() => {
+            Ok(binding) if binding.is_denial && !ctx.service.access().checks_permissions() => {
                 let result = AclCreationResult::default()
                     .with_error_code(ResponseError::SecurityDisabled.code());
                 results.push(result.with_error_message(Some(text("DENY needs authentication"))));

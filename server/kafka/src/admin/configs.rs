@@ -44,7 +44,7 @@ pub(crate) async fn list_config_resources(
 ) -> ListConfigResourcesResponse {
     let response = ListConfigResourcesResponse::default();
     if let Err(error) =
-        ctx.service.authorize(ctx.caller, Need::on_cluster(Operation::DescribeConfigs))
+        ctx.service.access().authorize(ctx.caller, Need::on_cluster(Operation::DescribeConfigs))
     {
         return response.with_error_code(code(&error, Scope::Cluster));
     }

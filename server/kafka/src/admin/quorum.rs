@@ -34,7 +34,7 @@ pub(crate) async fn describe_quorum(
 async fn describe(ctx: &RequestContext<'_>) -> Result<PartitionData, ServiceError> {
     ctx.kafka.authorize_placement_read(ctx.caller)?;
     let raft = ctx.service.control_status().await?.raft;
-    let versions = ctx.service.view_versions().await;
+    let versions = ctx.service.monitoring().view_versions().await;
     let mut quorum = PartitionData::default()
         .with_error_message(None)
         .with_leader_id(NO_BROKER)

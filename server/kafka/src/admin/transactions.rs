@@ -169,7 +169,7 @@ fn describe_transaction(ctx: &RequestContext<'_>, found: &TransactionSummary) ->
             topics.entry(topic_name(topic)).or_default().push(number.cast_signed());
         }
     }
-    topics.retain(|topic, _| ctx.service.permits(ctx.caller, Need::DescribeTopic(topic)));
+    topics.retain(|topic, _| ctx.service.access().permits(ctx.caller, Need::DescribeTopic(topic)));
     let topics = topics
         .into_iter()
         .map(|(name, all)| TopicData::default().with_topic(name).with_partitions(all));

@@ -84,7 +84,7 @@ pub(crate) async fn alter_user_scram_credentials(
 }
 
 async fn alter(ctx: &RequestContext<'_>, name: &str, changes: Vec<Change>) -> Result<(), Failure> {
-    ctx.service.authorize(ctx.caller, ALTER_USERS).map_err(Failure::of_cluster)?;
+    ctx.service.access().authorize(ctx.caller, ALTER_USERS).map_err(Failure::of_cluster)?;
     let name = name.parse::<AccessName>().map_err(|error| unacceptable(&error.to_string()))?;
     let changes: Vec<_> = changes.into_iter().collect::<Result<_, _>>()?;
     if MECHANISMS.iter().any(|(_, one)| changes.iter().filter(|it| it.0 == *one).count() > 1) {

@@ -78,12 +78,17 @@ impl Session {
         let service = &kafka.service;
         let accepted = kafka.authentication.clone();
         let anonymous = permit.caller(Protocol::Kafka);
-        let caller = match (service.requires_authentication(), permit.certificate.as_deref()) {
+        let caller = match (
+            service.authentication().requires_authentication(),
+            permit.certificate.as_deref(),
+        ) {
             (false, _) => Some(anonymous.clone()),
             (true, _) if accepted.is_anonymous() => anonymous_user(service, &anonymous),
             (true, Some(certificate)) if accepted.accepts_certificate() => {
                 let presented = Presented::Certificate(certificate);
-                Box::pin(service.authenticate(anonymous.clone(), presented)).await.ok()
+                Box::pin(service.authentication().authenticate(anonymous.clone(), presented))
+                    .await
+                    .ok()
             }
             (true, _) => None,
         };
@@ -137,7 +142,8 @@ impl Session {
         let was_idle = matches!(mem::replace(&mut self.state, State::Failed), State::Idle(_));
         let response = SaslHandshakeResponse::default();
         // Kafka gives this answer on a listener without SASL.
-        if !self.service.requires_authentication() || self.accepted.is_anonymous() {
+        if !self.service.authentication().requires_authentication() || self.accepted.is_anonymous()
+        {
             return response.with_error_code(ResponseError::IllegalSaslState.code());
         }
         let offered: Vec<_> =
@@ -172,7 +178,9 @@ impl Session {
         let response = SaslAuthenticateResponse::default();
         match self.advance(&request.auth_bytes).await {
             Ok(answer) => {
-                let left = self.caller().and_then(|own| self.service.credential_lifetime(own));
+                let left = self
+                    .caller()
+                    .and_then(|own| self.service.authentication().credential_lifetime(own));
                 // Zero means that the session does not end.
                 let lifetime = left.map_or(0, |left| millis(left).max(1));
                 let response = response.with_error_message(None).with_auth_bytes(answer);
@@ -243,7 +251,7 @@ impl Session {
         let Some(first) = ClientFirst::parse(message) else {
             return Err(self.malformed("the first SCRAM message is invalid").await);
         };
-        let challenge = self.service.start_scram(hash, first.user.clone()).await?;
+        let challenge = self.service.authentication().start_scram(hash, first.user.clone()).await?;
         let (salt, iterations) = challenge.parameters();
         let (answer, exchange) = first.answer(&challenge.nonce, salt, iterations);
         Ok((State::AwaitingProof(Box::new((challenge, exchange))), answer))
@@ -259,8 +267,11 @@ impl Session {
             return Err(self.malformed("the final SCRAM message is invalid").await);
         };
         let caller = self.anonymous.clone();
-        let (caller, signature) =
-            self.service.finish_scram(caller, challenge, transcript.as_bytes(), &proof).await?;
+        let (caller, signature) = self
+            .service
+            .authentication()
+            .finish_scram(caller, challenge, transcript.as_bytes(), &proof)
+            .await?;
         Ok((State::Idle(Some(caller)), messages::server_final(&signature)))
     }
 
@@ -283,7 +294,7 @@ impl Session {
     }
 
     async fn authenticate(&self, presented: Presented<'_>) -> Result<Caller, ServiceError> {
-        self.service.authenticate(self.anonymous.clone(), presented).await
+        self.service.authentication().authenticate(self.anonymous.clone(), presented).await
     }
 
     /// Counts a message as an attempt without a credential, and returns its error.
@@ -303,7 +314,7 @@ fn anonymous_user(service: &Service, client: &Caller) -> Option<Caller> {
     let principal = Principal::new(PrincipalKind::User, "ANONYMOUS").ok()?;
     let identity = Some(Arc::new(ClientIdentity::new(principal, Credential::External)));
     let caller = Caller { identity, ..client.clone() };
-    if service.permissions(&caller).is_ok() {
+    if service.access().permissions(&caller).is_ok() {
         return Some(caller);
     }
     WARNING.call_once(|| {

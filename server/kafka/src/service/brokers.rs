@@ -54,9 +54,14 @@ impl Kafka {
     fn broker(&self, view: &View, disk: DiskId) -> Option<Broker> {
         let node = view.nodes.get(&disk)?;
         let address = match disk == self.service.identity().disk {
-            true => {
-                self.service.kafka_listeners().iter().find(|own| own.0 == *self.listener)?.1.clone()
-            }
+            true => self
+                .service
+                .cluster()
+                .kafka_listeners()
+                .iter()
+                .find(|own| own.0 == *self.listener)?
+                .1
+                .clone(),
             false if node.down.is_some() => return None,
             false => listener_address(view, disk, &self.listener)?,
         };

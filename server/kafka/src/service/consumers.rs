@@ -30,7 +30,8 @@ impl Kafka {
         let id = self.authorize_member(caller, group)?;
         check_identity(&beat.member, beat.instance.as_deref())?;
         for topic in beat.topics.iter().flatten() {
-            let allowed = self.service.authorize(caller, Need::DescribeTopic(topic.as_str()));
+            let allowed =
+                self.service.access().authorize(caller, Need::DescribeTopic(topic.as_str()));
             allowed.map_err(|_| MembershipError::HiddenTopic)?;
         }
         if let Some((pattern, matched)) = &mut beat.regex {
@@ -39,7 +40,7 @@ impl Kafka {
         let matched = beat.regex.iter().flat_map(|(_, matched)| matched);
         let topics = self.consumable(caller, beat.topics.iter().flatten().chain(matched));
         if beat.epoch != ConsumerHeartbeat::JOIN {
-            self.service.find_group(&id).await?;
+            self.service.groups().find(&id).await?;
         }
         let is_shared = beat.is_shared;
         self.ensure_kafka_group(caller, group, if is_shared { &[] } else { &topics }).await?;
@@ -59,7 +60,7 @@ impl Kafka {
                 self.ensure_share(caller, &id, &topic).await?;
             }
         }
-        self.service.record_use(&id).await;
+        self.service.messages().record_use(&id).await;
         Ok((member, if is_reconciled { interval } else { interval.min(RECONCILING_INTERVAL) }))
     }
 
@@ -84,7 +85,7 @@ impl Kafka {
         group: &str,
     ) -> Result<BTreeSet<String>, MembershipError> {
         let id = parse_group(group)?;
-        self.service.authorize(caller, Need::DescribeGroup(id.as_str()))?;
+        self.service.access().authorize(caller, Need::DescribeGroup(id.as_str()))?;
         let deadline = Instant::now() + CHANGE_WAIT;
         let reply = self.call_consumer(&id, ConsumerAction::ListClassicMembers, deadline).await?;
         let ConsumerReply::ClassicMembers(ids) = reply else { return Err(bad_reply().into()) };
@@ -130,7 +131,7 @@ impl Kafka {
         }
         let regex = self.state.regexes.get(pattern).ok_or(MembershipError::InvalidRegex)?;
         let view = self.service.view();
-        let visible = self.service.visibility(caller)?;
+        let visible = self.service.access().visibility(caller)?;
         let names =
             view.topics.keys().filter(|name| !name.is_internal() && regex.is_match(name.as_str()));
         Ok(names.filter(|name| visible.has_topic(name)).cloned().collect())
@@ -154,7 +155,7 @@ impl Kafka {
         action: ConsumerAction,
         deadline: Instant,
     ) -> Result<ConsumerReply, MembershipError> {
-        let reply = self.service.call_group(id, GroupAction::Consumer(action), deadline).await?;
+        let reply = self.service.groups().call(id, GroupAction::Consumer(action), deadline).await?;
         let GroupReply::Consumer(reply) = reply else { return Err(bad_reply().into()) };
         if let ConsumerReply::Refused(error) = reply {
             if matches!(error, ConsumerError::GroupFull) {

@@ -82,7 +82,7 @@ impl Kafka {
         group: &str,
     ) -> Result<Option<Broker>, ServiceError> {
         let id = parse_group(group)?;
-        self.service.authorize(caller, Need::DescribeGroup(id.as_str()))?;
+        self.service.access().authorize(caller, Need::DescribeGroup(id.as_str()))?;
         Ok(self.coordinator_broker(&groups_topic(), GroupRequest::partition_of(&id)))
     }
 
@@ -95,10 +95,10 @@ impl Kafka {
         topics: &[TopicName],
     ) -> Result<Arc<Subscription>, ServiceError> {
         let id = parse_group(group)?;
-        self.service.authorize(caller, Need::Group(Action::Consume, id.as_str()))?;
+        self.service.access().authorize(caller, Need::Group(Action::Consume, id.as_str()))?;
         let found = self.extend_group(caller, &id, topics).await?;
         self.store_group_id(&id, group).await;
-        self.service.mark_local_use(&id).await?;
+        self.service.messages().mark_local_use(&id).await?;
         Ok(found)
     }
 
@@ -111,8 +111,9 @@ impl Kafka {
         let view = self.service.view();
         let existing =
             topics.filter(|topic| view.topics.contains_key(*topic) && !topic.is_internal());
-        let allowed = existing
-            .filter(|it| self.service.permits(caller, Need::Topics(Action::Consume, it.as_str())));
+        let allowed = existing.filter(|it| {
+            self.service.access().permits(caller, Need::Topics(Action::Consume, it.as_str()))
+        });
         allowed.cloned().collect()
     }
 
@@ -128,7 +129,7 @@ impl Kafka {
         if topics.len() > GROUP_TOPICS_MAX {
             return Err(too_many_topics());
         }
-        self.service.check_subscription_share(caller, id).await?;
+        self.service.pools().check_subscription_share(caller, id).await?;
         let request = ControlRequest::ExtendGroup { id: id.clone(), topics: topics.to_vec() };
         self.service.change_metadata(request).await?;
         let view = self.service.await_view(|view| find_with_topics(view, id, topics).is_ok()).await;
@@ -173,7 +174,7 @@ impl Kafka {
     ) -> Result<JoinedGeneration, MembershipError> {
         let topics = self.consumable(caller, join.profile.topics.iter());
         self.ensure_kafka_group(caller, group, &topics).await?;
-        self.service.record_use(id).await;
+        self.service.messages().record_use(id).await;
         // The client may have found the real coordinator meanwhile, and joined there. A forwarded
         // join could arrive after that one, and would fence the client for good.
         let view = self.service.view();
@@ -214,7 +215,7 @@ impl Kafka {
             self.report_group_limit(&id, "its assignments");
             return Err(MembershipError::Rejected(ClassicError::AssignmentsTooLarge));
         }
-        self.service.find_group(&id).await?;
+        self.service.groups().find(&id).await?;
         let action = ClassicAction::Sync(from, assignments);
         loop {
             let reply = self.poll_classic(&id, action.clone()).await?;
@@ -234,10 +235,10 @@ impl Kafka {
     ) -> Result<(), MembershipError> {
         let id = self.authorize_member(caller, group)?;
         check_identity(&from.member, from.instance.as_deref())?;
-        self.service.find_group(&id).await?;
+        self.service.groups().find(&id).await?;
         self.call_classic(&id, ClassicAction::Heartbeat(from), Instant::now() + CHANGE_WAIT)
             .await?;
-        self.service.record_use(&id).await;
+        self.service.messages().record_use(&id).await;
         Ok(())
     }
 
@@ -256,7 +257,7 @@ impl Kafka {
         for (member, instance) in &members {
             check_identity(member, instance.as_deref())?;
         }
-        self.service.find_group(&id).await?;
+        self.service.groups().find(&id).await?;
         let deadline = Instant::now() + CHANGE_WAIT;
         let reply = self.call_classic(&id, ClassicAction::Leave(members.clone()), deadline).await?;
         let ClassicReply::Left(errors) = reply else { return Err(bad_reply().into()) };
@@ -275,8 +276,8 @@ impl Kafka {
         group: &str,
     ) -> Result<AnyGroup, MembershipError> {
         let id = escape_name(group).ok_or(MembershipError::InvalidGroupId)?;
-        self.service.authorize(caller, Need::DescribeGroup(id.as_str()))?;
-        self.service.find_group(&id).await?;
+        self.service.access().authorize(caller, Need::DescribeGroup(id.as_str()))?;
+        self.service.groups().find(&id).await?;
         self.any_description(caller, &id, true).await
     }
 
@@ -300,8 +301,8 @@ impl Kafka {
         if !self.service.view().is_kafka_group(id) && !with_members {
             CONSUMER_PROTOCOL.clone_into(&mut description.protocol_type);
         }
-        let membership = self.service.group_membership(id, deadline).await?;
-        let visible = self.service.visibility(caller)?;
+        let membership = self.service.groups().membership(id, deadline).await?;
+        let visible = self.service.access().visibility(caller)?;
         for mut member in membership.members {
             visible.filter_member(&mut member);
             description.members.push(http_member(id, member));
@@ -319,8 +320,8 @@ impl Kafka {
         &self,
         caller: &Caller,
     ) -> Result<Vec<(String, AnyGroup)>, MembershipError> {
-        let visible = self.service.visibility(caller)?;
-        let sees_all = self.service.permits(caller, Need::on_cluster(Operation::Describe));
+        let visible = self.service.access().visibility(caller)?;
+        let sees_all = self.service.access().permits(caller, Need::on_cluster(Operation::Describe));
         let view = self.service.view();
         let topic = groups_topic();
         let is_own = |id: &SubscriptionId| {
@@ -345,17 +346,17 @@ impl Kafka {
         group: &str,
     ) -> Result<(), MembershipError> {
         let id = escape_name(group).ok_or(MembershipError::InvalidGroupId)?;
-        self.service.authorize(caller, Need::on_group(Operation::Delete, &id))?;
+        self.service.access().authorize(caller, Need::on_group(Operation::Delete, &id))?;
         self.check_empty(&id).await?;
-        let result = self.service.delete_group(caller, &id).await;
+        let result = self.service.groups().delete(caller, &id).await;
         self.audit_change(caller, "DeleteGroups", format!("group {id}"), None, &result);
         Ok(result?)
     }
 
     /// Checks that a group exists, and has no members.
     pub(super) async fn check_empty(&self, id: &SubscriptionId) -> Result<(), MembershipError> {
-        self.service.find_group(id).await?;
-        let found = self.service.group_membership(id, Instant::now() + CHANGE_WAIT).await?;
+        self.service.groups().find(id).await?;
+        let found = self.service.groups().membership(id, Instant::now() + CHANGE_WAIT).await?;
         if found.members.is_empty() { Ok(()) } else { Err(MembershipError::NotEmpty) }
     }
 
@@ -365,7 +366,7 @@ impl Kafka {
         group: &str,
     ) -> Result<SubscriptionId, MembershipError> {
         let id = escape_name(group).ok_or(MembershipError::InvalidGroupId)?;
-        self.service.authorize(caller, Need::Group(Action::Consume, id.as_str()))?;
+        self.service.access().authorize(caller, Need::Group(Action::Consume, id.as_str()))?;
         Ok(id)
     }
 
@@ -414,7 +415,7 @@ impl Kafka {
         action: ClassicAction,
         deadline: Instant,
     ) -> Result<ClassicReply, MembershipError> {
-        let reply = self.service.call_group(id, GroupAction::Classic(action), deadline).await?;
+        let reply = self.service.groups().call(id, GroupAction::Classic(action), deadline).await?;
         let GroupReply::Classic(reply) = reply else { return Err(bad_reply().into()) };
         if let ClassicReply::Refused(error) = reply {
             if matches!(error, ClassicError::GroupFull) {

@@ -93,7 +93,7 @@ impl Kafka {
 
     /// Returns this node's listeners as `NAME://HOST:PORT,...`.
     pub(crate) fn advertised_listeners(&self) -> String {
-        let all = self.service.kafka_listeners().iter();
+        let all = self.service.cluster().kafka_listeners().iter();
         all.map(|(name, address)| format!("{name}://{address}")).collect::<Vec<_>>().join(",")
     }
 }

@@ -66,6 +66,7 @@ impl Kafka {
         NewOffsets { committer, producer, offsets }: NewOffsets,
     ) -> Result<ByPartition<()>, ServiceError> {
         self.service
+            .access()
             .authorize(caller, Need::Group(Action::Consume, parse_name(group)?.as_str()))?;
         let mut results = ByPartition::new();
         let mut accepted = Vec::new();
@@ -109,7 +110,7 @@ impl Kafka {
             let result = self.call_offsets(&group.id, action).await.map(drop);
             results.extend(chunk.iter().map(|(key, _)| (key.clone(), result.clone())));
         }
-        self.service.record_use(&group.id).await;
+        self.service.messages().record_use(&group.id).await;
         Ok(results)
     }
 
@@ -122,11 +123,11 @@ impl Kafka {
         requires_stable: bool,
     ) -> Result<ByPartition<Option<CommittedOffset>>, ServiceError> {
         let id = parse_name(group)?;
-        self.service.authorize(caller, Need::DescribeGroup(id.as_str()))?;
+        self.service.access().authorize(caller, Need::DescribeGroup(id.as_str()))?;
         let view = self.view_of_group(&id, wanted.as_ref()).await?;
         let is_listing = wanted.is_none();
         let group = if view.is_group(&id) { view.subscriptions.get(&id) } else { None };
-        let visible = self.service.visibility(caller)?;
+        let visible = self.service.access().visibility(caller)?;
         let all = || {
             let partitions = group.into_iter().flat_map(|group| view.partitions_of(group));
             let partitions = partitions.filter(|one| visible.has_topic(&one.topic));
@@ -161,7 +162,7 @@ impl Kafka {
         partitions: BTreeSet<TopicPartition>,
     ) -> Result<ByPartition<()>, ServiceError> {
         let id = parse_name(group)?;
-        self.service.authorize(caller, Need::on_group(Operation::Delete, &id))?;
+        self.service.access().authorize(caller, Need::on_group(Operation::Delete, &id))?;
         let view = self.view_of_group(&id, Some(&partitions)).await?;
         let group = if view.is_group(&id) { view.subscriptions.get(&id) } else { None };
         let group = group.ok_or_else(|| GroupError::NoGroup(id.clone()))?;
@@ -194,7 +195,7 @@ impl Kafka {
         let (topic, number) = key;
         let name = topic.as_str();
         let need = action.map_or(Need::DescribeTopic(name), |action| Need::Topics(action, name));
-        self.service.authorize(caller, need).map_err(OffsetFailure::Topic)?;
+        self.service.access().authorize(caller, need).map_err(OffsetFailure::Topic)?;
         let found = if topic.is_internal() { None } else { view.partition_number(topic, *number) };
         let missing = || OffsetFailure::Topic(Refused::NoPartition(topic.clone(), *number).into());
         found.map(|partition| partition.id).ok_or_else(missing)
@@ -270,8 +271,11 @@ impl Kafka {
             let (topic, partition) = key.clone();
             Ok(Request::Command(Box::new(PartitionCommand { topic, partition, command })))
         };
-        let offset =
-            self.service.run_command(Instant::now() + CHANGE_WAIT, &build, stored_offset).await?;
+        let offset = self
+            .service
+            .groups()
+            .run_command(Instant::now() + CHANGE_WAIT, &build, stored_offset)
+            .await?;
         Ok((key, Ok(offset)))
     }
 
@@ -282,7 +286,7 @@ impl Kafka {
     ) -> Result<OffsetsReply, OffsetFailure> {
         let action =
             GroupAction::Offsets(OffsetsRequest { view: self.service.view().version, action });
-        let reply = self.service.call_group(group, action, Instant::now() + CHANGE_WAIT).await;
+        let reply = self.service.groups().call(group, action, Instant::now() + CHANGE_WAIT).await;
         let GroupReply::Offsets(reply) = reply.map_err(OffsetFailure::Group)? else {
             return Err(OffsetFailure::Group(bad_reply()));
         };

@@ -91,8 +91,15 @@ impl Kafka {
     /// Returns the identity of a new idempotent producer. Ids are random, so that they need no
     /// coordination and stay unique after a restore into another cluster.
     pub(crate) fn new_producer(&self, caller: &Caller) -> Result<KafkaProducer, ServiceError> {
-        if !self.service.permissions(caller)?.is_some_and(|granted| granted.has_writable_topic()) {
-            self.service.authorize(caller, Need::on_cluster(Operation::IdempotentWrite))?;
+        if !self
+            .service
+            .access()
+            .permissions(caller)?
+            .is_some_and(|granted| granted.has_writable_topic())
+        {
+            self.service
+                .access()
+                .authorize(caller, Need::on_cluster(Operation::IdempotentWrite))?;
         }
         Ok(KafkaProducer { id: self.service.random_number() & NUMBER_MAX, epoch: 0 })
     }
@@ -106,7 +113,7 @@ impl Kafka {
         topic: &TopicName,
         number: u32,
     ) -> Result<ProduceTarget, ServiceError> {
-        self.service.authorize(caller, Need::Topics(Action::Publish, topic.as_str()))?;
+        self.service.access().authorize(caller, Need::Topics(Action::Publish, topic.as_str()))?;
         check_not_reserved(caller.protocol, topic)?;
         let partition = self.led_partition(view, topic, number)?;
         let now = self.service.now();
@@ -173,8 +180,9 @@ impl Kafka {
         target: &ProduceTarget,
         records: &NewRecords,
     ) -> Vec<(usize, ServiceError)> {
-        let checks = self.service.schema_checks(Incoming::batch(&target.topic, &records.messages));
-        self.service.run_schema_checks(checks).await
+        let checks =
+            self.service.schemas().schema_checks(Incoming::batch(&target.topic, &records.messages));
+        self.service.schemas().run_schema_checks(checks).await
     }
 
     /// Validates a batch and enqueues it before returning. The future yields the outcome, and holds
@@ -187,7 +195,9 @@ impl Kafka {
         records: NewRecords,
     ) -> Result<impl Future<Output = Result<Appended, ServiceError>> + use<>, ServiceError> {
         // The grant may have been revoked while the batch waited for a quota.
-        self.service.authorize(caller, Need::Topics(Action::Publish, target.topic.as_str()))?;
+        self.service
+            .access()
+            .authorize(caller, Need::Topics(Action::Publish, target.topic.as_str()))?;
         let NewRecords { mut messages, producer, is_transactional, needs_replicas, .. } = records;
         self.state.compression.record(&target.topic, records.compression);
         if target.missing_keys(&messages).next().is_some() {
@@ -207,7 +217,7 @@ impl Kafka {
         }
         let RecordsSummary { count, message_bytes, .. } = records.summary;
         let write = || Write::sized(&target.topic, count, message_bytes);
-        let charge = self.service.charge_writes(caller, std::iter::once_with(write))?;
+        let charge = self.service.quotas().charge_writes(caller, std::iter::once_with(write))?;
         let spans = self.service.trace_produce(caller, target.partition, &batch.messages);
         if records.pack.is_some() {
             batch.messages = Vec::new();
@@ -224,7 +234,7 @@ impl Kafka {
         Ok(async move {
             let result = response::appended(pending.await);
             spans.end_atomic(&result);
-            kafka.service.settle_writes(charge, [result.as_ref().err()]);
+            kafka.service.quotas().settle_writes(charge, [result.as_ref().err()]);
             drop(permit);
             result
         })

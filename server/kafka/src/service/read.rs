@@ -137,7 +137,7 @@ impl Kafka {
                 break;
             }
         }
-        if self.service.check_memory_for_response(std::iter::once(bytes)).is_err() {
+        if self.service.memory().check_for_response(std::iter::once(bytes)).is_err() {
             // An error would make the client look for other leaders. Its next fetch waits instead.
             for (slot, position) in slots.iter_mut().zip(positions) {
                 let Ok(progress) = slot else { continue };
@@ -152,10 +152,11 @@ impl Kafka {
             if !read.records.is_empty() {
                 // The permission may have been revoked during the wait.
                 let need = Need::Topics(Action::Consume, topic.as_str());
-                self.service.authorize(caller, need).map_err(ReadError::Failed)?;
+                self.service.access().authorize(caller, need).map_err(ReadError::Failed)?;
                 self.service
+                    .quotas()
                     .charge_consumed(caller, read.records.iter().map(|record| (topic, record)));
-                self.service.count_fetched(read.id, &read.records);
+                self.service.monitoring().count_fetched(read.id, &read.records);
                 self.service.trace_reads("kafka", (topic, position.partition), &read.records);
             }
             Ok(read)
@@ -201,7 +202,7 @@ impl Kafka {
         topic: &TopicName,
         number: u32,
     ) -> Result<LogBounds, ServiceError> {
-        self.service.authorize(caller, Need::DescribeTopic(topic.as_str()))?;
+        self.service.access().authorize(caller, Need::DescribeTopic(topic.as_str()))?;
         self.bounds_of(topic, number).await
     }
 
@@ -230,7 +231,7 @@ impl Kafka {
         at: WallTime,
         isolation: Isolation,
     ) -> Result<Option<(Offset, WallTime)>, ServiceError> {
-        self.service.authorize(caller, Need::DescribeTopic(topic.as_str()))?;
+        self.service.access().authorize(caller, Need::DescribeTopic(topic.as_str()))?;
         let id = self.led_partition(&self.service.view(), topic, number)?.id;
         let deadline = Instant::now() + SEARCH_WAIT_MAX;
         let mut from = Offset(0);
@@ -285,7 +286,7 @@ impl Kafka {
         throttle: &mut Duration,
     ) -> Slot {
         let LogPosition { topic, partition, offset, bytes_max } = position;
-        self.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
+        self.service.access().authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
         let view = self.service.view();
         let found = match view.partition_number(topic, *partition) {
             Some(found) if limits.accepts_follower && !topic.is_internal() => found,
@@ -297,10 +298,12 @@ impl Kafka {
             return Err(ReadError::Redirected(follower));
         }
         let count_max =
-            self.service.fetch_allowance(caller, topic, usize::MAX).unwrap_or_else(|error| {
-                *throttle = error.retry_after().unwrap_or_default().max(*throttle);
-                0
-            });
+            self.service.quotas().fetch_allowance(caller, topic, usize::MAX).unwrap_or_else(
+                |error| {
+                    *throttle = error.retry_after().unwrap_or_default().max(*throttle);
+                    0
+                },
+            );
         let bounds = LogBounds { start: *offset, stable: *offset, end: *offset };
         let read = PartitionRead { id: found.id, bounds, records: Vec::new(), next: *offset };
         Ok(Progress { read, room: ((*bytes_max).max(1), count_max) })

@@ -60,7 +60,7 @@ impl Kafka {
         operation: Operation,
     ) -> Result<SubscriptionId, MembershipError> {
         let id = parse_group(group)?;
-        self.service.authorize(caller, Need::on_group(operation, &id))?;
+        self.service.access().authorize(caller, Need::on_group(operation, &id))?;
         self.service.catch_up_view().await;
         if operation == Operation::Read {
             self.extend_group(caller, &id, &[]).await?;
@@ -79,7 +79,7 @@ impl Kafka {
         topic: &TopicName,
         number: u32,
     ) -> Result<Option<CursorPosition>, ServiceError> {
-        self.service.authorize(caller, Need::DescribeTopic(topic.as_str()))?;
+        self.service.access().authorize(caller, Need::DescribeTopic(topic.as_str()))?;
         let view = self.service.view();
         let has_position = find_share(&view, group, topic)
             .is_ok_and(|share| !view.settings.contains_key(&unstarted_key(&share.id, number)));
@@ -98,7 +98,7 @@ impl Kafka {
         number: u32,
         offset: Offset,
     ) -> Result<(), ServiceError> {
-        self.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
+        self.service.access().authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
         if self.service.view().partition_number(topic, number).is_none() || topic.is_internal() {
             return Err(Refused::NoPartition(topic.clone(), number).into());
         }
@@ -179,7 +179,7 @@ impl Kafka {
         group: &SubscriptionId,
         topic: &TopicName,
     ) -> Result<(), ServiceError> {
-        self.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
+        self.service.access().authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
         let id = find_share(&self.service.view(), group, topic)?.id.clone();
         let result = self.service.change_metadata(ControlRequest::Unsubscribe { id }).await;
         let detail = Some(format!("topic {topic}"));
@@ -219,7 +219,10 @@ impl Kafka {
                 .await?;
             let (from, ack_wait) = self.share_settings(group);
             let delivery = DeliveryPatch { ack_wait, ..patch };
-            self.service.subscribe_authorized(caller, (&id, topic), from, delivery).await?;
+            self.service
+                .subscriptions()
+                .subscribe_authorized(caller, (&id, topic), from, delivery)
+                .await?;
         }
         find_share(&self.service.view(), group, topic).map(drop)
     }
@@ -260,7 +263,7 @@ impl Kafka {
         let decode = |response| {
             if let CommandResponse::Cursor(found) = response { Ok(found) } else { Err(bad_reply()) }
         };
-        self.service.run_command(Instant::now() + CHANGE_WAIT, &build, decode).await
+        self.service.groups().run_command(Instant::now() + CHANGE_WAIT, &build, decode).await
     }
 }
 

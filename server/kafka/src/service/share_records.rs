@@ -54,7 +54,7 @@ impl Kafka {
         topic: &TopicName,
         number: u32,
     ) -> Result<SharePartition, ServiceError> {
-        self.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
+        self.service.access().authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
         let view = self.service.view();
         let id = self.led_partition(&view, topic, number)?.id;
         let share = find_share(&view, group, topic)?;
@@ -156,10 +156,11 @@ impl Kafka {
     ) -> Result<Vec<Delivered>, ServiceError> {
         let SharePartition { topic, id, subscription, .. } = partition;
         // The permission may have been revoked during the wait.
-        self.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
-        self.service.mark_local_use(subscription).await?;
+        self.service.access().authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
+        self.service.messages().mark_local_use(subscription).await?;
         self.start_share(caller, partition).await?;
-        let Ok(count_max) = self.service.pull_allowance(caller, subscription, limits.count_max)
+        let Ok(count_max) =
+            self.service.quotas().pull_allowance(caller, subscription, limits.count_max)
         else {
             return Ok(Vec::new());
         };
@@ -182,10 +183,12 @@ impl Kafka {
         }
         if count < messages.len() {
             let surplus = messages.drain(count..).map(|one| one.token).collect();
-            self.service.release(subscription, surplus).await;
+            self.service.messages().release(subscription, surplus).await;
         }
         limits.count_max = limits.count_max.saturating_sub(messages.len());
-        self.service.charge_consumed(caller, messages.iter().map(|one| (topic, &one.record)));
+        self.service
+            .quotas()
+            .charge_consumed(caller, messages.iter().map(|one| (topic, &one.record)));
         Ok(messages)
     }
 }

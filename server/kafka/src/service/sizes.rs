@@ -1,7 +1,7 @@
 //! The size limits of requests and batches. All are lower on a node with little memory.
 
 use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
-use sprawl_server_service::Service;
+use sprawl_server_service::memory::room_for_one_body;
 use sprawl_server_service::settings::Limits;
 
 /// Clients fill requests up to this default of Kafka, and do not ask the broker for its limit.
@@ -89,7 +89,7 @@ impl SizeLimits {
     pub(crate) fn batch_room(&self) -> usize {
         let room = PAYLOAD_BYTES_MAX.min(self.bodies_bytes_max / 3);
         // A large `--body-max-size` can raise the quota beyond the memory limit.
-        room.min(Service::memory_for_one_body())
+        room.min(room_for_one_body())
     }
 
     /// Lowers a value of `max.message.bytes` to the size for which this node has memory.

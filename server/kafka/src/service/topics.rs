@@ -35,10 +35,10 @@ impl Kafka {
         caller: &Caller,
         name: &TopicName,
     ) -> Result<(), ServiceError> {
-        if self.service.permits(caller, Need::on_cluster(Operation::Create)) {
+        if self.service.access().permits(caller, Need::on_cluster(Operation::Create)) {
             return Ok(());
         }
-        self.service.authorize(caller, Need::on_topic(Operation::Create, name))
+        self.service.access().authorize(caller, Need::on_topic(Operation::Create, name))
     }
 
     /// Returns the names of the topics that the caller may see, without the internal ones. If all
@@ -48,7 +48,7 @@ impl Kafka {
         caller: &Caller,
     ) -> Result<Vec<TopicName>, ServiceError> {
         self.service.catch_up_view().await;
-        let visible = self.service.visibility(caller)?;
+        let visible = self.service.access().visibility(caller)?;
         let view = self.service.view();
         let names = view.topics.keys().filter(|name| !name.is_internal());
         Ok(names.filter(|name| visible.has_topic(name)).cloned().collect())
@@ -62,7 +62,7 @@ impl Kafka {
         name: &TopicName,
         may_create: bool,
     ) -> Result<(), ServiceError> {
-        self.service.authorize(caller, Need::DescribeTopic(name.as_str()))?;
+        self.service.access().authorize(caller, Need::DescribeTopic(name.as_str()))?;
         let is_created = may_create && self.service.creation_policy().auto_create_topics;
         match find_topic(&self.service.view(), name) {
             Ok(_) if name.is_internal() => return Err(Refused::NoTopic(name.clone()).into()),
@@ -76,12 +76,14 @@ impl Kafka {
         let request =
             ControlRequest::CreateTopic { name: name.clone(), config, routing: Routing::Modulo };
         let creation = self.service.change_metadata(request);
-        let result = self.service.within_topic_quota(caller, vec![name.clone()], creation).await;
+        let result =
+            self.service.quotas().within_topic_quota(caller, vec![name.clone()], creation).await;
         if result.is_ok() {
             let resource = format!("topic {name}");
             self.service
-                .audit(caller, AuditEvent::new("Metadata", resource, AuditOutcome::Success));
-            return self.service.follow_newer_defaults(name, &defaults).await;
+                .audit()
+                .record(caller, AuditEvent::new("Metadata", resource, AuditOutcome::Success));
+            return self.service.cluster().follow_newer_defaults(name, &defaults).await;
         }
         // Another client may have created the topic first, with other settings.
         result.or_else(|error| find_topic(&self.service.view(), name).map(drop).map_err(|_| error))

@@ -48,7 +48,7 @@ impl Kafka {
         let invalid = || ServiceError::invalid("transactional id", "is empty or too long");
         let id = escape_name(id).ok_or_else(invalid)?;
         let need = Need::Operation(operation, ResourceType::TransactionalId, id.as_str());
-        self.service.authorize(caller, need)?;
+        self.service.access().authorize(caller, need)?;
         Ok(id)
     }
 
@@ -86,7 +86,7 @@ impl Kafka {
         topic: TopicName,
         number: u32,
     ) -> Result<Participant, ServiceError> {
-        self.service.authorize(caller, Need::Topics(Action::Publish, topic.as_str()))?;
+        self.service.access().authorize(caller, Need::Topics(Action::Publish, topic.as_str()))?;
         check_not_reserved(caller.protocol, &topic)?;
         match view.partition_number(&topic, number) {
             Some(partition) if !topic.is_internal() => {
@@ -151,7 +151,10 @@ impl Kafka {
         self.ensure_transactions_topic().await?;
         let request = TransactionRequest { id, action };
         let build = |_: &View| Ok(request.to_request());
-        self.service.run_command(Instant::now() + CHANGE_WAIT, &build, coordinator_reply).await
+        self.service
+            .groups()
+            .run_command(Instant::now() + CHANGE_WAIT, &build, coordinator_reply)
+            .await
     }
 
     /// Creates the coordinators' topic on first use, so that other clusters do not pay for it.

@@ -150,7 +150,7 @@ fn all_partitions(
 /// Returns the id of a topic that the caller may see, and otherwise nil.
 fn visible_id(ctx: &RequestContext<'_>, topic: &str) -> Uuid {
     if let Ok(name) = TopicName::parse_any(topic)
-        && ctx.service.permits(ctx.caller, Need::DescribeTopic(topic))
+        && ctx.service.access().permits(ctx.caller, Need::DescribeTopic(topic))
     {
         return topic_id(&ctx.service.view(), &name);
     }

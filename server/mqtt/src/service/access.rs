@@ -44,7 +44,7 @@ impl Mqtt {
         {
             return Err(ServiceError::Denied("the topics below $SYS are read-only".to_owned()));
         }
-        let granted = self.service.permissions(caller)?;
+        let granted = self.service.access().permissions(caller)?;
         Ok(match granted.is_some_and(|granted| granted.allows_mqtt(action, requested, client)) {
             true => {
                 Cow::Owned(Caller { lent: Some(self.state.lent_role.clone()), ..caller.clone() })

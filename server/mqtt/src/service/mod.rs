@@ -52,7 +52,7 @@ struct MqttState {
 impl Mqtt {
     /// Creates the state that all listeners of a node share.
     pub fn new(service: Service, settings: MqttSettings, limits: MqttLimits) -> Self {
-        service.map_mqtt_topics(Box::new(settings.clone()));
+        service.mqtt().map_topics(Box::new(settings.clone()));
         let lent_role = Arc::new(access::lent_role(&settings));
         let system = SystemTopics::new();
         let state = MqttState {

@@ -49,7 +49,7 @@ impl Mqtt {
             return Ok(verdicts);
         }
         let request = SessionRequest::AdmitRetained(self.state.limits.retained_bytes_max, writes);
-        let reply = retry(|| self.service.call_session_task(&request)).await?;
+        let reply = retry(|| self.service.mqtt().call_session_task(&request)).await?;
         let SessionReply::RetainedRoom(room) = reply else { return Err(unexpected_reply()) };
         let allowance_max = Limit::RetainedAllowanceBytes.get(ALLOWANCE_BYTES_MAX);
         allowance.store((room.free / ALLOWANCE_DIVISOR).min(allowance_max), Ordering::Relaxed);

@@ -57,7 +57,7 @@ impl Mqtt {
             let topics = self.settings().topics();
             let gone = hub.lock().gone(partition);
             let watch = Watch { partition, node, cursor, topics, gone: gone.clone() };
-            let reply = self.service.call_session_task(&SessionRequest::Watch(watch)).await;
+            let reply = self.service.mqtt().call_session_task(&SessionRequest::Watch(watch)).await;
             if let Ok(SessionReply::Notices(notices)) = reply {
                 hub.lock().on_notices(partition, &notices, &gone);
                 cursor = Some(notices.cursor);

@@ -9,9 +9,10 @@ use sprawl_core::ids::{ClusterId, NUMBER_MAX, SubscriptionId, TopicName};
 use sprawl_io::archive::{ArchiveClient, ArchiveReadError};
 use tokio::time::Instant;
 
+use super::Archives;
 use crate::authorization::Need;
 use crate::catalog::catalog_counts::CatalogCounts;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The time after which one verification stops and returns a position to resume from.
 const CHECK_MAX: Duration = Duration::from_secs(5);
@@ -67,12 +68,12 @@ pub struct VerifyOutcome {
     pub next: Option<ArchivePosition>,
 }
 
-impl Service {
+impl<'a> Archives<'a> {
     /// Lists the clusters that have an archive in this node's object store.
-    pub async fn list_archives(&self, caller: &Caller) -> Result<Vec<ArchiveInfo>, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
-        let archive = self.archive()?;
-        let current = self.view();
+    pub async fn list(self, caller: &Caller) -> Result<Vec<ArchiveInfo>, ServiceError> {
+        self.service.access().authorize(caller, Need::MONITOR)?;
+        let archive = self.client()?;
+        let current = self.service.view();
         let mut archives = Vec::new();
         for cluster in archive.clusters().await.map_err(ServiceError::Unavailable)? {
             let is_own = current.cluster == Some(cluster);
@@ -91,26 +92,26 @@ impl Service {
 
     /// Makes this node's object store the one that the cluster archives to, even if it was emptied
     /// or replaced. Returns the id of the cluster.
-    pub async fn adopt_object_store(&self, caller: &Caller) -> Result<ClusterId, ServiceError> {
-        self.authorize(caller, Need::ADMIN)?;
-        let me = self.identity();
-        let change = self.archive()?.adopt((me.disk, me.boot)).await;
+    pub async fn adopt_object_store(self, caller: &Caller) -> Result<ClusterId, ServiceError> {
+        self.service.access().authorize(caller, Need::ADMIN)?;
+        let me = self.service.identity();
+        let change = self.client()?.adopt((me.disk, me.boot)).await;
         if let Some(change) = change.map_err(ServiceError::Unavailable)? {
-            self.change_metadata(change).await?;
+            self.service.change_metadata(change).await?;
         }
-        self.view().cluster.ok_or_else(ServiceError::timed_out)
+        self.service.view().cluster.ok_or_else(ServiceError::timed_out)
     }
 
     /// Reads and verifies the segments of an archived topic from `start`, for about [`CHECK_MAX`].
-    pub async fn verify_archive(
-        &self,
+    pub async fn verify(
+        self,
         caller: &Caller,
         cluster: ClusterId,
         topic: &TopicName,
         start: ArchivePosition,
     ) -> Result<VerifyOutcome, ServiceError> {
-        self.authorize(caller, Need::ADMIN)?;
-        let archive = self.archive()?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
+        let archive = self.client()?;
         let backup = read_backup(archive, cluster).await?;
         if start.offset > NUMBER_MAX {
             let reason = format!("{} is above {NUMBER_MAX}", start.offset);
@@ -140,18 +141,18 @@ impl Service {
     }
 
     /// Returns the client of the object store, or a conflict if the node has none.
-    pub fn archive(&self) -> Result<&ArchiveClient, ServiceError> {
-        self.0.node.archive().ok_or_else(|| {
+    pub fn client(self) -> Result<&'a ArchiveClient, ServiceError> {
+        self.service.node().archive().ok_or_else(|| {
             let detail = "this node has no object store; start it with --storage-type s3 or folder";
             ServiceError::Conflict(detail.to_owned())
         })
     }
 
     /// Checks that topics can be compacted: in the cluster's object store, or else on the disks.
-    pub fn check_compaction(&self) -> Result<(), ServiceError> {
-        let view = self.view();
-        if view.store.is_some() || self.0.node.archive().is_some() {
-            return self.archive().map(drop);
+    pub fn check_compaction(self) -> Result<(), ServiceError> {
+        let view = self.service.view();
+        if view.store.is_some() || self.service.node().archive().is_some() {
+            return self.client().map(drop);
         }
         Ok(())
     }

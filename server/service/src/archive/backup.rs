@@ -14,8 +14,9 @@ use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use tokio::time::{Instant, sleep};
 
+use super::Archives;
 use crate::groups::commands::{CONCURRENT_COMMANDS_MAX, bad_reply};
-use crate::{Service, ServiceError, response};
+use crate::{ServiceError, response};
 
 /// The longest time for which a step may keep failing, as during a change of leader.
 const FAILURE_WAIT_MAX: Duration = Duration::from_secs(15);
@@ -28,16 +29,16 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The cluster setting that holds the time of the last complete backup.
 const LAST_BACKUP: &str = "backup.time";
 
-impl Service {
+impl Archives<'_> {
     /// Records the time of a complete backup, and retries during a change of controller.
-    pub async fn record_backup(&self, time: WallTime) {
+    pub async fn record_backup(self, time: WallTime) {
         let record = |view: &View| {
             let time = SettingValue::Number(last_backup(view).unwrap_or(0).max(time.0));
             let updates = vec![(last_backup_key(), Some(time))];
             Ok::<_, ServiceError>((CatalogChange { updates, topics: Vec::new() }, ()))
         };
         let started = Instant::now();
-        while let Err(error) = self.edit_catalog(record).await {
+        while let Err(error) = self.service.edit_catalog(record).await {
             let is_transient = matches!(
                 error,
                 ServiceError::OutcomeUnknown(_)
@@ -52,26 +53,26 @@ impl Service {
     }
 
     /// Returns the time of the cluster's last complete backup.
-    pub fn last_backup(&self) -> Option<WallTime> {
-        last_backup(&self.view()).map(WallTime)
+    pub fn last_backup(self) -> Option<WallTime> {
+        last_backup(&self.service.view()).map(WallTime)
     }
 
     /// Archives all messages, consumer positions and metadata, and returns once the object store
     /// has them. Returns the cluster time at the start: all that was acknowledged before it is
     /// archived. The caller must be authorized.
-    pub async fn archive_everything(&self) -> Result<WallTime, ServiceError> {
+    pub async fn archive_everything(self) -> Result<WallTime, ServiceError> {
         self.archive_topics(|_| true).await
     }
 
     /// Archives the chosen topics and all metadata. The caller must be authorized.
     pub async fn archive_topics(
-        &self,
+        self,
         is_chosen: fn(&TopicName) -> bool,
     ) -> Result<WallTime, ServiceError> {
-        let archive = self.archive()?;
-        let time = self.control_status().await?.time;
-        self.sync_catalog().await?;
-        let view = self.view();
+        let archive = self.client()?;
+        let time = self.service.control_status().await?.time;
+        self.service.sync_catalog().await?;
+        let view = self.service.view();
         let archived = view
             .topics
             .values()
@@ -82,7 +83,7 @@ impl Service {
         let uploads = stream::iter(partitions).map(|(topic, at)| self.back_up_partition(topic, at));
         let commands_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
         uploads.buffered(commands_max).try_collect::<()>().await?;
-        let view = self.view();
+        let view = self.service.view();
         let cluster = view.cluster.ok_or_else(ServiceError::timed_out)?;
         let started = Instant::now();
         while let Err(error) = archive.upload_metadata(cluster, &view).await {
@@ -95,14 +96,10 @@ impl Service {
     }
 
     /// Waits until a partition is archived, or its topic is deleted.
-    async fn back_up_partition(
-        &self,
-        topic: TopicName,
-        partition: u32,
-    ) -> Result<(), ServiceError> {
+    async fn back_up_partition(self, topic: TopicName, partition: u32) -> Result<(), ServiceError> {
         let mut command = BackupCommand::Start;
         let mut last_success = Instant::now();
-        while self.view().partition_number(&topic, partition).is_some() {
+        while self.service.view().partition_number(&topic, partition).is_some() {
             let problem = match self.command_backup(&topic, partition, command).await {
                 Ok(progress) if progress.is_complete => return Ok(()),
                 Ok(progress) => {
@@ -127,7 +124,7 @@ impl Service {
     }
 
     pub(super) async fn command_backup(
-        &self,
+        self,
         topic: &TopicName,
         partition: u32,
         command: BackupCommand,
@@ -135,7 +132,7 @@ impl Service {
         let topic = topic.clone();
         let command = Command::Backup(command);
         let request = Request::Command(Box::new(PartitionCommand { topic, partition, command }));
-        let response = response::command(self.request(request, Duration::ZERO).await)?;
+        let response = response::command(self.service.request(request, Duration::ZERO).await)?;
         let CommandResponse::Backup(progress) = response else { return Err(bad_reply()) };
         Ok(progress)
     }

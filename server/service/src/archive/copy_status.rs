@@ -5,10 +5,11 @@ use sprawl_core::broker::command::{BackupCommand, BackupTarget};
 use sprawl_core::cluster::remote::RemotePartition;
 use sprawl_core::ids::TopicName;
 
+use super::Archives;
 use super::restore::CONCURRENT_LOOKUPS;
 use crate::authorization::Need;
 use crate::topics::{find_topic, partitions_of};
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The part of a topic that is still only in another cluster's archive.
 #[derive(Default)]
@@ -21,17 +22,17 @@ pub struct CopyStatus {
     pub problem: Option<String>,
 }
 
-impl Service {
+impl Archives<'_> {
     /// Returns what a topic still needs of the archive that it was restored from.
     pub async fn copy_status(
-        &self,
+        self,
         caller: &Caller,
         name: &TopicName,
     ) -> Result<CopyStatus, ServiceError> {
-        self.authorize(caller, Need::ADMIN)?;
-        let archive = self.archive()?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
+        let archive = self.client()?;
         // Another node may just have restored the topic.
-        let view = self.await_view(|view| view.topics.contains_key(name)).await;
+        let view = self.service.await_view(|view| view.topics.contains_key(name)).await;
         let cluster = view.cluster.ok_or_else(ServiceError::timed_out)?;
         let mut numbers = Vec::new();
         let mut lookups = Vec::new();
@@ -56,7 +57,7 @@ impl Service {
     }
 
     /// Asks a partition's leader why its archiving fails. An empty target causes no upload.
-    async fn archive_problem(&self, topic: &TopicName, partition: u32) -> Option<String> {
+    async fn archive_problem(self, topic: &TopicName, partition: u32) -> Option<String> {
         let command = BackupCommand::Continue(BackupTarget::default());
         match self.command_backup(topic, partition, command).await {
             Ok(progress) => progress.problem,

@@ -17,12 +17,13 @@ use sprawl_core::wire;
 use sprawl_io::archive::{ArchiveClient, ArchiveReadError, ArchivedTopic};
 use sprawl_server_formats::duration;
 
+use super::Archives;
 use super::archives::{archived_topic, read_backup};
 use crate::authorization::Need;
 use crate::cluster::node_name;
 use crate::topics::topic_settings::check_lifetime;
 use crate::topics::{find_topic, partitions_of};
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The number of objects that are looked up concurrently.
 pub(super) const CONCURRENT_LOOKUPS: usize = 8;
@@ -64,27 +65,27 @@ pub fn parse_until(text: Option<&str>) -> Result<Option<WallTime>, ServiceError>
     until.map_err(|error| ServiceError::invalid("until", error))
 }
 
-impl Service {
+impl Archives<'_> {
     /// Restores a topic that `cluster` archived. For this node's own cluster, restores the lost
     /// partitions of the topic.
     pub async fn restore_topic(
-        &self,
+        self,
         caller: &Caller,
         cluster: ClusterId,
         name: &TopicName,
         RestoreOptions { retention, until }: RestoreOptions,
     ) -> Result<RestoreOutcome, ServiceError> {
-        self.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         check_lifetime("retention", retention)?;
-        if until.is_some() && self.view().cluster == Some(cluster) {
+        if until.is_some() && self.service.view().cluster == Some(cluster) {
             let detail = "until: only another cluster can restore this archive to a point in time";
             return Err(ServiceError::Conflict(detail.to_owned()));
         }
-        if name.is_internal() && self.view().cluster == Some(cluster) {
+        if name.is_internal() && self.service.view().cluster == Some(cluster) {
             return self.replace_lost_internal(name).await;
         }
-        let archive = self.archive()?;
-        if self.view().cluster == Some(cluster) {
+        let archive = self.client()?;
+        if self.service.view().cluster == Some(cluster) {
             if retention.is_some() {
                 let detail = "retention: an existing topic keeps its setting; PATCH it";
                 return Err(ServiceError::Conflict(detail.to_owned()));
@@ -92,7 +93,7 @@ impl Service {
             return self.restore_lost_partitions(caller, cluster, name).await;
         }
         // The feature level decides whether the restore records its time.
-        self.await_first_level().await;
+        self.service.await_first_level().await;
         let backup = read_backup(archive, cluster).await?;
         let topic = archive.archived_topic(&backup, archived_topic(&backup, name)?).await;
         let mut topic = topic.map_err(|error| read_error(name, error))?;
@@ -111,12 +112,12 @@ impl Service {
         check_segments_exist(archive, name, &points).await?;
         let newest_message = archive.newest_message(&points).await;
         // Reading a large archive takes long enough for a revocation.
-        self.authorize(caller, Need::ADMIN)?;
-        let restore = self.change_metadata(topic.request());
-        self.within_topic_quota(caller, vec![name.clone()], restore).await?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
+        let restore = self.service.change_metadata(topic.request());
+        self.service.quotas().within_topic_quota(caller, vec![name.clone()], restore).await?;
         // A repeat succeeds without effect, which must not hide that it asked for another time.
         let expected = until.or(backup.restore_cut(name).map(|cut| cut.until));
-        let view = self.await_view(|view| view.topics.contains_key(name)).await;
+        let view = self.service.await_view(|view| view.topics.contains_key(name)).await;
         if view.restore_cut(name).map(|cut| cut.until) != expected {
             let detail = format!("'{name}' is already restored to another time; delete it first");
             return Err(ServiceError::Conflict(detail));
@@ -131,16 +132,16 @@ impl Service {
 
     /// Makes the restore abort the transactions of which the archive has only a part (rule O15).
     async fn abort_partial_transactions(
-        &self,
+        self,
         name: &TopicName,
         source: &View,
         topic: &mut ArchivedTopic,
         until: Option<WallTime>,
     ) -> Result<(), ServiceError> {
-        let scanned = self.archive()?.abort_partial_transactions(source, topic, until).await;
+        let scanned = self.client()?.abort_partial_transactions(source, topic, until).await;
         scanned.map_err(|error| read_error(name, error))?;
         // An older leader would ignore the aborts.
-        let current = self.view().level;
+        let current = self.service.view().level;
         if current < SAFE_DEFAULTS_LEVEL && topic.aborts.messages() > 0 {
             return Err(Refused::FeatureLevel { needed: SAFE_DEFAULTS_LEVEL, current }.into());
         }
@@ -155,13 +156,13 @@ impl Service {
 
     /// Leaves out the messages that were stored after `until` (rule O13).
     async fn cut_topic(
-        &self,
+        self,
         name: &TopicName,
         topic: &mut ArchivedTopic,
         until: WallTime,
     ) -> Result<(), ServiceError> {
-        self.await_cluster_time("until", until).await?;
-        let cut = self.archive()?.find_cut(topic, until).await;
+        self.service.subscriptions().await_cluster_time("until", until).await?;
+        let cut = self.client()?.find_cut(topic, until).await;
         let cut = cut.map_err(|error| read_error(name, error))?;
         let compacted =
             |point: &RestorePoint| point.compacted_until(cut.end_of(point.origin.home)?);
@@ -178,17 +179,15 @@ impl Service {
 
     /// Replaces the lost partitions of an internal topic, which is not archived, with empty ones.
     /// Single entries of which no copy is left are given up.
-    async fn replace_lost_internal(
-        &self,
-        name: &TopicName,
-    ) -> Result<RestoreOutcome, ServiceError> {
-        let view = self.view();
+    async fn replace_lost_internal(self, name: &TopicName) -> Result<RestoreOutcome, ServiceError> {
+        let view = self.service.view();
         let all: Vec<_> = partitions_of(&view, find_topic(&view, name)?).collect();
         let lost = all.iter().filter(|partition| view.is_lost(partition));
         let partitions: Vec<_> = lost.map(|partition| (partition.id, None)).collect();
-        let has_salvaged = self.salvage_topic(name).await?;
+        let has_salvaged = self.service.cluster().salvage_topic(name).await?;
         if !partitions.is_empty() {
-            self.change_metadata(ControlRequest::Regain { topic: name.clone(), partitions })
+            self.service
+                .change_metadata(ControlRequest::Regain { topic: name.clone(), partitions })
                 .await?;
         } else if !has_salvaged {
             return Err(nothing_to_restore(&view, name, all));
@@ -198,13 +197,13 @@ impl Service {
 
     /// Re-creates the partitions that have no complete replica from their archived segments.
     async fn restore_lost_partitions(
-        &self,
+        self,
         caller: &Caller,
         cluster: ClusterId,
         name: &TopicName,
     ) -> Result<RestoreOutcome, ServiceError> {
-        let archive = self.archive()?;
-        let view = self.view();
+        let archive = self.client()?;
+        let view = self.service.view();
         let partitions: Vec<_> = partitions_of(&view, find_topic(&view, name)?).collect();
         let any_lost = partitions.iter().any(|partition| view.is_lost(partition));
         let any_leaderless = partitions.iter().any(|partition| view.is_leaderless(partition));
@@ -231,10 +230,11 @@ impl Service {
         let newest_message = archive.newest_message(&points).await;
         if any_lost {
             check_segments_exist(archive, name, &points).await?;
-            self.authorize(caller, Need::ADMIN)?;
+            self.service.access().authorize(caller, Need::ADMIN)?;
             let origin = |point: &Option<RestorePoint>| point.as_ref().map(|point| point.origin);
             let partitions = restored.iter().map(|(id, point)| (*id, origin(point))).collect();
-            self.change_metadata(ControlRequest::Regain { topic: name.clone(), partitions })
+            self.service
+                .change_metadata(ControlRequest::Regain { topic: name.clone(), partitions })
                 .await?;
         }
         let subscriptions = view.subscribers.get(name).into_iter().flat_map(|ids| ids.iter());

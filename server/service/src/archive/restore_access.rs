@@ -4,52 +4,56 @@ use sprawl_core::cluster::access::{AccessPolicy, AccessRecord, TokenKind};
 use sprawl_core::ids::ClusterId;
 use sprawl_core::time::WallTime;
 
+use super::Archives;
 use super::archives::read_backup;
 use crate::authorization::Need;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
-impl Service {
+impl Archives<'_> {
     /// Copies the access policy that `cluster` archived, without sessions and expired tokens, and
     /// returns its records. Changes nothing if this cluster uses one of the names differently.
     /// Repeating the request completes an interrupted one.
     pub async fn restore_access(
-        &self,
+        self,
         caller: &Caller,
         cluster: ClusterId,
     ) -> Result<Vec<AccessRecord>, ServiceError> {
-        self.authorize(caller, Need::ADMIN)?;
-        if self.view().cluster == Some(cluster) {
+        self.service.access().authorize(caller, Need::ADMIN)?;
+        if self.service.view().cluster == Some(cluster) {
             let detail = "cluster_id: this is the id of this cluster, whose backup may still hold \
                  revoked credentials";
             return Err(ServiceError::Conflict(detail.to_owned()));
         }
-        let backup = read_backup(self.archive()?, cluster).await?;
+        let backup = read_backup(self.client()?, cluster).await?;
         self.add_access(Some(caller), backup.access()).await
     }
 
     /// Adds the records of another cluster's policy. Without a caller, it continues a restore that
     /// was authorized when it began.
     pub async fn add_access(
-        &self,
+        self,
         caller: Option<&Caller>,
         policy: &AccessPolicy,
     ) -> Result<Vec<AccessRecord>, ServiceError> {
-        let records = restorable(policy, self.now());
-        self.catch_up_view().await;
+        let records = restorable(policy, self.service.now());
+        self.service.catch_up_view().await;
         // An admin that was revoked during the read must not bring credentials back.
-        let authorize = || caller.map_or(Ok(()), |caller| self.authorize(caller, Need::ADMIN));
+        let authorize =
+            || caller.map_or(Ok(()), |caller| self.service.access().authorize(caller, Need::ADMIN));
         authorize()?;
-        let view = self.view();
+        let view = self.service.view();
         let mut missing = Vec::new();
         for record in &records {
             missing.extend((!is_present(view.access(), record)?).then_some(record));
         }
         for record in missing {
-            self.edit_access(|policy| {
-                authorize()?;
-                is_present(policy, record).map(|_| (record.clone().into(), ()))
-            })
-            .await?;
+            self.service
+                .access()
+                .edit(|policy| {
+                    authorize()?;
+                    is_present(policy, record).map(|_| (record.clone().into(), ()))
+                })
+                .await?;
         }
         Ok(records)
     }

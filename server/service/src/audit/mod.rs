@@ -68,40 +68,52 @@ pub struct AuditCounters {
     failing: AtomicU64,
 }
 
-impl Service {
+/// The operations on the audit log.
+#[derive(Clone, Copy, Debug)]
+pub struct Audit<'a> {
+    service: &'a Service,
+    log: &'a AuditLog,
+}
+
+impl<'a> Audit<'a> {
+    pub(crate) fn new(service: &'a Service, log: &'a AuditLog) -> Self {
+        Self { service, log }
+    }
+
     /// Starts writing the audit log, if it is on.
-    pub fn start_audit(&self) {
-        let settings = &self.0.security.audit;
+    pub fn start(self) {
+        let settings = &self.service.security().audit;
         let mut queues = Vec::new();
         let mut add_destination = |name| {
             let (sender, events) = mpsc::channel(QUEUE_MAX);
             queues.push(sender);
-            Destination { name, events, counters: self.0.audit.counters.clone() }
+            Destination { name, events, counters: self.log.counters.clone() }
         };
         if settings.has_topic {
-            tokio::spawn(topic::write_all(self.clone(), add_destination("topic")));
+            tokio::spawn(topic::write_all(self.service.clone(), add_destination("topic")));
         }
         #[cfg(not(madsim))]
         if let Some(path) = settings.file.clone() {
             tokio::spawn(file::write_all(path, add_destination("file")));
         }
-        if !queues.is_empty() && self.0.audit.queues.set(queues).is_ok() {
-            tokio::spawn(self.clone().end_sampling_windows());
+        if !queues.is_empty() && self.log.queues.set(queues).is_ok() {
+            let service = self.service.clone();
+            tokio::spawn(async move { service.audit().end_sampling_windows().await });
         }
     }
 
     /// Returns whether events are recorded.
-    pub fn is_auditing(&self) -> bool {
-        self.0.audit.queues.get().is_some()
+    pub fn is_enabled(self) -> bool {
+        self.log.queues.get().is_some()
     }
 
     /// Records an event without blocking. Floods of denials and failures are sampled.
-    pub fn audit(&self, caller: &Caller, mut event: AuditEvent) {
-        if !self.is_auditing() {
+    pub fn record(self, caller: &Caller, mut event: AuditEvent) {
+        if !self.is_enabled() {
             return;
         }
         if !event.may_have_effect && !self.sampler().admit(caller.source) {
-            self.0.audit.counters.suppressed.fetch_add(1, Ordering::Relaxed);
+            self.log.counters.suppressed.fetch_add(1, Ordering::Relaxed);
             return;
         }
         let own = || caller.identity.as_ref().map(|identity| identity.principal.to_string());
@@ -119,9 +131,9 @@ impl Service {
     }
 
     /// Waits briefly until the queued events are stored. Called at shutdown.
-    pub async fn flush_audit(&self) {
+    pub async fn flush(self) {
         self.report_suppressed();
-        let pending = &self.0.audit.counters.pending;
+        let pending = &self.log.counters.pending;
         let deadline = Instant::now() + FLUSH_WAIT_MAX;
         while let events @ 1.. = pending.load(Ordering::Relaxed) {
             if Instant::now() >= deadline {
@@ -132,13 +144,13 @@ impl Service {
     }
 
     /// Returns the statistics, or `None` if the audit log is off.
-    pub fn audit_counters(&self) -> Option<&AuditCounters> {
-        self.is_auditing().then(|| &*self.0.audit.counters)
+    pub fn counters(self) -> Option<&'a AuditCounters> {
+        self.is_enabled().then(|| &*self.log.counters)
     }
 
     /// Reports a destination that cannot be written.
-    pub(crate) fn check_audit(&self) -> Option<HealthFinding> {
-        let counters = self.audit_counters()?;
+    pub(crate) fn check_audit(self) -> Option<HealthFinding> {
+        let counters = self.counters()?;
         if counters.failing.load(Ordering::Relaxed) == 0 {
             return None;
         }
@@ -153,17 +165,17 @@ impl Service {
         })
     }
 
-    fn sampler(&self) -> MutexGuard<'_, Sampler> {
-        self.0.audit.sampler.lock().unwrap_or_else(PoisonError::into_inner)
+    fn sampler(self) -> MutexGuard<'a, Sampler> {
+        self.log.sampler.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn audit_record(&self, event: AuditEvent) -> AuditRecord {
-        AuditRecord::new(event, rfc3339(self.now()), self.node_id())
+    fn audit_record(self, event: AuditEvent) -> AuditRecord {
+        AuditRecord::new(event, rfc3339(self.service.now()), self.service.node_id())
     }
 
     /// Adds a record to each queue that has more than `reserved` free slots.
-    fn enqueue_audit(&self, reserved: usize, record: &AuditRecord) {
-        let AuditLog { queues, counters, .. } = &self.0.audit;
+    fn enqueue_audit(self, reserved: usize, record: &AuditRecord) {
+        let AuditLog { queues, counters, .. } = self.log;
         let line = Bytes::from(serde_json::to_vec(record).expect("a record has only text"));
         counters.recorded.fetch_add(1, Ordering::Relaxed);
         for queue in queues.get().into_iter().flatten() {
@@ -179,12 +191,12 @@ impl Service {
     }
 
     async fn end_sampling_windows(self) {
-        while tokio::time::timeout(SAMPLING_WINDOW, self.shutting_down()).await.is_err() {
+        while tokio::time::timeout(SAMPLING_WINDOW, self.service.shutting_down()).await.is_err() {
             self.report_suppressed();
         }
     }
 
-    fn report_suppressed(&self) {
+    fn report_suppressed(self) {
         let count = self.sampler().end_window();
         if count > 0 {
             let event = AuditEvent::new("audit.suppress", "audit log", AuditOutcome::Failure);

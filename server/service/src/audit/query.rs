@@ -7,9 +7,9 @@ use sprawl_core::broker::request::FetchFrom;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::Offset;
 
-use super::{AuditOutcome, AuditRecord, audit_topic};
+use super::{Audit, AuditOutcome, AuditRecord, audit_topic};
 use crate::messages::fetch::FetchRequest;
-use crate::{Caller, MESSAGES_MAX, Page, Service, ServiceError};
+use crate::{Caller, MESSAGES_MAX, Page, ServiceError};
 
 /// The maximum number of events that one search examines.
 const EXAMINED_MAX: u64 = 10_000;
@@ -50,10 +50,10 @@ impl AuditQuery {
     }
 }
 
-impl Service {
+impl Audit<'_> {
     /// Returns the newest audit events that match. The caller must be allowed to read the topic.
-    pub async fn search_audit(
-        &self,
+    pub async fn search(
+        self,
         caller: &Caller,
         query: &AuditQuery,
         decode: Decode,
@@ -76,7 +76,7 @@ impl Service {
     }
 
     async fn read_audit(
-        &self,
+        self,
         caller: &Caller,
         mut offsets: Range<u64>,
         decode: Decode,
@@ -104,7 +104,7 @@ impl Service {
     }
 
     async fn fetch_audit(
-        &self,
+        self,
         caller: &Caller,
         offset: u64,
         count_max: usize,
@@ -117,6 +117,6 @@ impl Service {
             count_max,
             wait: Duration::ZERO,
         };
-        self.fetch(caller, request).await
+        self.service.messages().fetch(caller, request).await
     }
 }

@@ -8,10 +8,10 @@ use sprawl_core::ids::Source;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::counters::Method;
-use super::{rejected, throttled};
+use super::{Authentication, rejected, throttled};
 use crate::auth::throttle::{RecentTable, Throttle};
 use crate::auth::token;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The number of different wrong tokens that an address may present at once.
 const GUESSES_MAX: u32 = 100;
@@ -59,13 +59,13 @@ impl BearerState {
     }
 }
 
-impl Service {
+impl Authentication<'_> {
     pub(super) async fn verify_bearer(
-        &self,
+        self,
         caller: &Caller,
         text: &str,
     ) -> (Method, Result<ClientIdentity, ServiceError>) {
-        let security = &self.0.security;
+        let security = self.service.security();
         if security.admin_token.is_some_and(|admin| admin.verify(text.as_bytes())) {
             let admin = ClientIdentity::new(Principal::bootstrap_admin(), Credential::AdminToken);
             return (Method::Token, Ok(admin));
@@ -76,7 +76,7 @@ impl Service {
             (None, None) => (Method::Token, Err(rejected(UNKNOWN))),
         };
         if matches!(result, Err(ServiceError::Unauthenticated(_)))
-            && let Err(wait) = self.0.authenticator.bearer.count_guess(caller.source, text)
+            && let Err(wait) = self.state.bearer.count_guess(caller.source, text)
         {
             return (method, Err(throttled(wait)));
         }
@@ -84,8 +84,8 @@ impl Service {
     }
 
     /// Returns whether a password has the form of a bearer token.
-    pub(super) fn is_bearer(&self, text: &str) -> bool {
-        let security = &self.0.security;
+    pub(super) fn is_bearer(self, text: &str) -> bool {
+        let security = self.service.security();
         // The header of a JSON Web Token starts with `{`, which Base64 turns into `e`.
         let is_jwt = text.starts_with('e') && text.split('.').count() == 3;
         token::parse(text).is_some()
@@ -94,15 +94,11 @@ impl Service {
     }
 
     /// Returns the principal that a token's id names, whether or not its secret is right.
-    pub(super) fn token_principal(&self, text: &str) -> Option<Principal> {
-        Some(self.view().access().tokens.get(&token::parse(text)?.0)?.principal.clone())
+    pub(super) fn token_principal(self, text: &str) -> Option<Principal> {
+        Some(self.service.view().access().tokens.get(&token::parse(text)?.0)?.principal.clone())
     }
 
-    async fn verify_token(
-        &self,
-        id: TokenId,
-        secret: &str,
-    ) -> Result<ClientIdentity, ServiceError> {
+    async fn verify_token(self, id: TokenId, secret: &str) -> Result<ClientIdentity, ServiceError> {
         if let Some(result) = self.verify_known_secret(id, secret) {
             return result;
         }
@@ -113,12 +109,12 @@ impl Service {
 
     /// Verifies a secret, or returns `None` if this node's view does not have it.
     fn verify_known_secret(
-        &self,
+        self,
         id: TokenId,
         secret: &str,
     ) -> Option<Result<ClientIdentity, ServiceError>> {
-        let view = self.view();
-        let now = self.now();
+        let view = self.service.view();
+        let now = self.service.now();
         let policy = view.access();
         let token = policy.tokens.get(&id)?;
         let identity = policy.identify(id, secret.as_bytes())?;
@@ -128,19 +124,20 @@ impl Service {
             Err(rejected("the token was rotated, and the overlap has ended; use its new secret"))
         } else {
             if identity.credential != Credential::TokenSecret(id, token.hash) {
-                self.0.authenticator.counters.previous_secrets.fetch_add(1, Ordering::Relaxed);
+                self.state.counters.previous_secrets.fetch_add(1, Ordering::Relaxed);
             }
             Ok(identity)
         })
     }
 
     /// Waits briefly for a token that another node may just have created or rotated.
-    async fn await_secret(&self, id: TokenId, secret: &str) -> Result<(), ServiceError> {
+    async fn await_secret(self, id: TokenId, secret: &str) -> Result<(), ServiceError> {
         self.check_view_is_recent()?;
-        if self.view().nodes.len() > 1 {
-            if self.0.authenticator.bearer.view_queries.take((), Instant::now()).is_ok() {
-                let arrival =
-                    self.await_view(|view| view.access().identify(id, secret.as_bytes()).is_some());
+        if self.service.view().nodes.len() > 1 {
+            if self.state.bearer.view_queries.take((), Instant::now()).is_ok() {
+                let arrival = self
+                    .service
+                    .await_view(|view| view.access().identify(id, secret.as_bytes()).is_some());
                 drop(timeout(VIEW_WAIT_MAX, arrival).await);
             } else {
                 sleep(VIEW_QUERY_INTERVAL).await;

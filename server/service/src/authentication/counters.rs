@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use sprawl_core::cluster::access::TokenKind;
 
-use crate::{ErrorKind, Service, ServiceError};
+use super::Authentication;
+use crate::{ErrorKind, ServiceError};
 
 /// The kind of credential in an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,21 +63,21 @@ impl AuthenticationCounters {
     }
 }
 
-impl Service {
+impl<'a> Authentication<'a> {
     /// Returns the counters of authentication attempts.
-    pub fn authentication_counters(&self) -> &AuthenticationCounters {
-        &self.0.authenticator.counters
+    pub fn counters(self) -> &'a AuthenticationCounters {
+        &self.state.counters
     }
 
     /// Returns the numbers of users, and of unexpired API tokens and sessions; `None` if
     /// authentication is off.
-    pub fn credential_counts(&self) -> Option<[(&'static str, u64); 3]> {
+    pub fn credential_counts(self) -> Option<[(&'static str, u64); 3]> {
         if !self.requires_authentication() {
             return None;
         }
-        let view = self.view();
+        let view = self.service.view();
         let policy = view.access();
-        let now = self.now();
+        let now = self.service.now();
         let count = |kind| {
             let tokens = policy.tokens.values();
             tokens.filter(|token| token.kind == kind && !token.is_expired(now)).count() as u64

@@ -91,16 +91,27 @@ impl Authenticator {
     }
 }
 
-impl Service {
+/// Authentication, and the operations on users, roles, tokens and sessions.
+#[derive(Clone, Copy, Debug)]
+pub struct Authentication<'a> {
+    service: &'a Service,
+    state: &'a Authenticator,
+}
+
+impl<'a> Authentication<'a> {
+    pub(crate) fn new(service: &'a Service, state: &'a Authenticator) -> Self {
+        Self { service, state }
+    }
+
     /// Returns whether clients must authenticate.
-    pub fn requires_authentication(&self) -> bool {
-        self.0.security.requires_authentication()
+    pub fn requires_authentication(self) -> bool {
+        self.service.security().requires_authentication()
     }
 
     /// Verifies a credential, and returns the caller with its identity. Failures are counted,
     /// audited and rate-limited.
     pub async fn authenticate(
-        &self,
+        self,
         caller: Caller,
         presented: Presented<'_>,
     ) -> Result<Caller, ServiceError> {
@@ -127,7 +138,7 @@ impl Service {
             }
             Presented::Nothing(advice) => (Method::None, Err(rejected(advice))),
         };
-        self.0.authenticator.counters.record(method, result.as_ref().err());
+        self.state.counters.record(method, result.as_ref().err());
         if let Err(error) = &result {
             let claimed = match presented {
                 Presented::Bearer(token) => self.token_principal(token),
@@ -136,7 +147,7 @@ impl Service {
                     Principal::new(PrincipalKind::Certificate, &certificate.name).ok()
                 }
                 Presented::Nothing(_) => {
-                    self.refuse(&caller, Refusal::NoCredential, error);
+                    self.service.refuse(&caller, Refusal::NoCredential, error);
                     return Err(error.clone());
                 }
             };
@@ -147,20 +158,20 @@ impl Service {
 
     /// Logs the number of stored credentials, which anyone could create while authentication was
     /// off.
-    pub fn log_credentials(&self) {
+    pub fn log_credentials(self) {
         if let Some(counts) = self.credential_counts() {
             let [(_, users), (_, api_tokens), (_, sessions)] = counts;
-            let roles = self.view().access().roles.len();
+            let roles = self.service.view().access().roles.len();
             tracing::info!(users, api_tokens, sessions, roles, "authentication is on");
         }
     }
 
     fn certificate_identity(
-        &self,
+        self,
         certificate: &ClientCertificate,
     ) -> Result<ClientIdentity, ServiceError> {
         // A connection can outlive the certificate of its handshake.
-        if self.now() >= certificate.expires {
+        if self.service.now() >= certificate.expires {
             return Err(rejected("the client certificate has expired"));
         }
         let principal = Principal::new(PrincipalKind::Certificate, &certificate.name)
@@ -170,24 +181,24 @@ impl Service {
     }
 
     fn audit_failure(
-        &self,
+        self,
         caller: &Caller,
         action: &str,
         method: Method,
         claimed: Option<Principal>,
         error: &ServiceError,
     ) {
-        self.refuse(caller, Refusal::Authentication, error);
+        self.service.refuse(caller, Refusal::Authentication, error);
         let event = AuditEvent::new(action, method.name(), AuditOutcome::Failure);
         let principal = claimed.map(String::from);
         let detail = Some(error.to_string());
-        self.audit(caller, AuditEvent { principal, detail, ..event });
+        self.service.audit().record(caller, AuditEvent { principal, detail, ..event });
     }
 
     /// Rejects an unknown credential as retryable while this node's view may be far behind.
-    fn check_view_is_recent(&self) -> Result<(), ServiceError> {
-        let me = self.0.node.identity();
-        if self.view().has_registered(me.disk, me.boot) {
+    fn check_view_is_recent(self) -> Result<(), ServiceError> {
+        let me = self.service.node().identity();
+        if self.service.view().has_registered(me.disk, me.boot) {
             return Ok(());
         }
         let detail = "the node cannot verify the credential until it has joined its cluster";
@@ -196,29 +207,29 @@ impl Service {
 
     /// Limits the rate of a `kind` of policy edit that needs only a password. Each edit makes those
     /// of other nodes retry, so a stream of them could hold off the user's own revocation.
-    fn admit_own_edit(&self, user: &Principal, kind: &'static str) -> Result<(), ServiceError> {
-        let admitted = self.0.authenticator.own_edits.take((user.clone(), kind), Instant::now());
+    fn admit_own_edit(self, user: &Principal, kind: &'static str) -> Result<(), ServiceError> {
+        let admitted = self.state.own_edits.take((user.clone(), kind), Instant::now());
         admitted.map_err(|retry_after| ServiceError::QuotaExceeded {
             detail: format!("too many {kind} of {user}"),
             retry_after,
         })
     }
 
-    fn authorize_admin(&self, caller: &Caller) -> Result<(), ServiceError> {
-        self.authorize(caller, Need::Cluster(ClusterAccess::Admin))
+    fn authorize_admin(self, caller: &Caller) -> Result<(), ServiceError> {
+        self.service.access().authorize(caller, Need::Cluster(ClusterAccess::Admin))
     }
 
     /// Returns a view with the changes that other nodes have confirmed, for a cluster admin.
-    async fn view_as_admin(&self, caller: &Caller) -> Result<Arc<View>, ServiceError> {
+    async fn view_as_admin(self, caller: &Caller) -> Result<Arc<View>, ServiceError> {
         self.authorize_admin(caller)?;
-        self.catch_up_view().await;
-        Ok(self.view())
+        self.service.catch_up_view().await;
+        Ok(self.service.view())
     }
 
     /// Commits an edit for a cluster admin. The permission is checked again for each attempt, so
     /// that a revoked admin cannot create a credential through a node whose view lags.
     pub async fn edit_as_admin<T>(
-        &self,
+        self,
         caller: &Caller,
         decide: impl FnMut(&AccessPolicy) -> Result<(AccessEdit, T), ServiceError>,
     ) -> Result<T, ServiceError> {
@@ -227,13 +238,18 @@ impl Service {
 
     /// Like [`Self::edit_as_admin`], with another permission.
     pub async fn edit_if_allowed<T>(
-        &self,
+        self,
         caller: &Caller,
         need: Need<'_>,
         mut decide: impl FnMut(&AccessPolicy) -> Result<(AccessEdit, T), ServiceError>,
     ) -> Result<T, ServiceError> {
-        self.authorize(caller, need)?;
-        self.edit_access(|policy| self.authorize(caller, need).and_then(|()| decide(policy))).await
+        self.service.access().authorize(caller, need)?;
+        self.service
+            .access()
+            .edit(|policy| {
+                self.service.access().authorize(caller, need).and_then(|()| decide(policy))
+            })
+            .await
     }
 }
 

@@ -12,11 +12,11 @@ use sprawl_core::small_limits::Limit;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::{rejected, throttled};
+use super::{Authentication, rejected, throttled};
 use crate::auth::external::VerifyError;
 use crate::auth::password::{HasherBusy, PASSWORD_BYTES_MAX, Password, PasswordHasher};
 use crate::auth::throttle::{RecentTable, Throttle};
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The number of wrong passwords that an address may present at once for one user.
 const USER_GUESSES_MAX: u32 = 5;
@@ -116,10 +116,10 @@ impl From<HasherBusy> for ServiceError {
     }
 }
 
-impl Service {
+impl Authentication<'_> {
     /// Verifies the password of a local user or, if there is none of that name, of an LDAP user.
     pub(super) async fn verify_password(
-        &self,
+        self,
         caller: &Caller,
         user: &str,
         password: &Password,
@@ -129,7 +129,7 @@ impl Service {
         if !fits(user, USER_BYTES_MAX) || !fits(&password.0, PASSWORD_BYTES_MAX) {
             return Err(rejected(WRONG));
         }
-        let state = &self.0.authenticator.passwords;
+        let state = &self.state.passwords;
         let account = state.account(caller.source, user);
         let turn = timeout(TURN_WAIT_MAX, state.turn(&account).lock()).await;
         let _turn = turn.map_err(|_| HasherBusy)?;
@@ -161,12 +161,12 @@ impl Service {
 
     /// Runs a check of a password's proof under the limits on wrong passwords. `None` is a failure.
     pub(super) async fn limit_guess<T>(
-        &self,
+        self,
         caller: &Caller,
         user: &str,
         check: impl FnOnce() -> Option<T>,
     ) -> Result<T, ServiceError> {
-        let state = &self.0.authenticator.passwords;
+        let state = &self.state.passwords;
         let account = state.account(caller.source, user);
         let turn = timeout(TURN_WAIT_MAX, state.turn(&account).lock()).await;
         let _turn = turn.map_err(|_| HasherBusy)?;
@@ -181,43 +181,48 @@ impl Service {
     /// Returns the principal that a user name stands for. An unknown name has none, because it may
     /// be a password that was typed into the wrong field. An LDAP name is known once this node has
     /// verified a password for it.
-    pub(super) fn password_principal(&self, user: &str) -> Option<Principal> {
-        if self.view().access().users.contains_key(user) {
+    pub(super) fn password_principal(self, user: &str) -> Option<Principal> {
+        if self.service.view().access().users.contains_key(user) {
             return Principal::new(PrincipalKind::User, user).ok();
         }
-        let state = &self.0.authenticator.passwords;
+        let state = &self.state.passwords;
         let name = SecretHash::of(&state.keyed(user));
         state.cache.lock().peek(&name).map(|verified| verified.identity.principal.clone())
     }
 
     /// Validates a new password, and derives its verifiers.
     pub(super) async fn hash_password(
-        &self,
+        self,
         password: Password,
     ) -> Result<PasswordVerifiers, ServiceError> {
         password.validate().map_err(|rule| ServiceError::invalid("password", rule))?;
-        let authenticator = &self.0.authenticator;
+        let authenticator = self.state;
         let salts = [(); 2].map(|()| authenticator.secrets.generate().into_bytes());
         Ok(authenticator.passwords.hasher.hash(password, salts).await?)
     }
 
     /// Returns a user's cache entry, unless it is old or the password has changed.
-    fn cached_password(&self, name: &SecretHash) -> Option<Verified> {
-        let verified = self.0.authenticator.passwords.cache.lock().get(name)?.clone();
+    fn cached_password(self, name: &SecretHash) -> Option<Verified> {
+        let verified = self.state.passwords.cache.lock().get(name)?.clone();
         let is_valid = Instant::now() < verified.until
-            && self.view().access().permissions(&verified.identity, self.now()).is_some();
+            && self
+                .service
+                .view()
+                .access()
+                .permissions(&verified.identity, self.service.now())
+                .is_some();
         is_valid.then_some(verified)
     }
 
     async fn verify_uncached(
-        &self,
+        self,
         name: &str,
         password: &Password,
     ) -> Result<ClientIdentity, ServiceError> {
         self.check_view_is_recent()?;
-        self.catch_up_view().await;
-        let user = self.view().access().users.get(name).cloned();
-        if let (None, Some(ldap)) = (&user, &self.0.security.ldap) {
+        self.service.catch_up_view().await;
+        let user = self.service.view().access().users.get(name).cloned();
+        if let (None, Some(ldap)) = (&user, &self.service.security().ldap) {
             let identity = ldap.verify(name, &password.0).await.map_err(|error| match error {
                 VerifyError::Rejected(reason) => {
                     tracing::debug!(reason, "the LDAP server rejected a password");
@@ -230,7 +235,7 @@ impl Service {
             return Ok(ClientIdentity { expires, ..identity });
         }
         let stored = user.as_ref().map(|user| &user.password);
-        let hasher = &self.0.authenticator.passwords.hasher;
+        let hasher = &self.state.passwords.hasher;
         let is_right = hasher.verify(stored, password.clone()).await?;
         match (stored, Principal::new(PrincipalKind::User, name)) {
             (Some(stored), Ok(principal)) if is_right => {

@@ -6,12 +6,12 @@ use sprawl_core::cluster::access::{
     AccessEdit, AccessKey, AccessName, AccessPolicy, AccessRecord, AclSet, Grant, Role, RolePatch,
 };
 
-use super::{check_description, not_found, stale_edit};
-use crate::{Caller, Service, ServiceError};
+use super::{Authentication, check_description, not_found, stale_edit};
+use crate::{Caller, ServiceError};
 
-impl Service {
+impl Authentication<'_> {
     /// Returns the built-in and stored roles, sorted by name.
-    pub async fn list_roles(&self, caller: &Caller) -> Result<Vec<Arc<Role>>, ServiceError> {
+    pub async fn list_roles(self, caller: &Caller) -> Result<Vec<Arc<Role>>, ServiceError> {
         let view = self.view_as_admin(caller).await?;
         let mut roles: Vec<_> = view.access().roles.values().cloned().collect();
         roles.extend(Role::built_in().cloned());
@@ -21,14 +21,14 @@ impl Service {
 
     /// Returns the ACLs, sorted by the clients to which they apply. Those that earlier releases
     /// stored are roles.
-    pub async fn list_acls(&self, caller: &Caller) -> Result<Vec<Arc<AclSet>>, ServiceError> {
+    pub async fn list_acls(self, caller: &Caller) -> Result<Vec<Arc<AclSet>>, ServiceError> {
         let view = self.view_as_admin(caller).await?;
         Ok(view.access().acls.values().cloned().collect())
     }
 
     /// Returns a role.
     pub async fn describe_role(
-        &self,
+        self,
         caller: &Caller,
         name: &AccessName,
     ) -> Result<Arc<Role>, ServiceError> {
@@ -36,7 +36,7 @@ impl Service {
     }
 
     /// Creates a role whose name is unused.
-    pub async fn create_role(&self, caller: &Caller, role: &Role) -> Result<(), ServiceError> {
+    pub async fn create_role(self, caller: &Caller, role: &Role) -> Result<(), ServiceError> {
         self.edit_as_admin(caller, |policy| {
             validate(role)?;
             if policy.role(role.name.as_str()).is_some() {
@@ -49,7 +49,7 @@ impl Service {
 
     /// Creates or changes a role. Returns the role, and whether it is new.
     pub async fn put_role(
-        &self,
+        self,
         caller: &Caller,
         name: &AccessName,
         patch: &RolePatch,
@@ -65,11 +65,7 @@ impl Service {
     }
 
     /// Deletes a role, and removes it from the users and tokens that list it.
-    pub async fn delete_role(
-        &self,
-        caller: &Caller,
-        name: &AccessName,
-    ) -> Result<(), ServiceError> {
+    pub async fn delete_role(self, caller: &Caller, name: &AccessName) -> Result<(), ServiceError> {
         self.edit_as_admin(caller, |policy| {
             find(policy, name)?;
             Ok((AccessEdit::Remove(AccessKey::Role(name.clone())), ()))

@@ -6,9 +6,10 @@ use sprawl_core::cluster::access::{
     AccessName, AccessPolicy, AccessRecord, Rotations, SecretHash, Token,
 };
 
+use super::Authentication;
 use super::tokens::{Expiry, IssuedToken, find};
 use crate::auth::token;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The time for which a replaced secret stays valid, unless the request names one.
 const OVERLAP_DEFAULT: Duration = Duration::from_secs(24 * 3_600);
@@ -27,10 +28,10 @@ pub struct RotationOptions {
     pub if_rotations: Option<u64>,
 }
 
-impl Service {
+impl Authentication<'_> {
     /// Gives an API token a new secret. Its id, principal and roles stay.
     pub async fn rotate_token(
-        &self,
+        self,
         caller: &Caller,
         key: &AccessName,
         options: RotationOptions,
@@ -44,7 +45,7 @@ impl Service {
         let expected = options.if_rotations.unwrap_or(count(view.access(), key)?);
         self.edit_as_admin(caller, |policy| {
             let old = find_after(policy, key, expected)?;
-            let now = self.now();
+            let now = self.service.now();
             let secret = self.generate_secret();
             let expires = options.expiry.map_or(old.expires, |expiry| expiry.time(now));
             let new = (SecretHash::of(secret.as_bytes()), expires);
@@ -61,7 +62,7 @@ impl Service {
 
     /// Revokes every secret of a token except the newest.
     pub async fn end_token_overlap(
-        &self,
+        self,
         caller: &Caller,
         key: &AccessName,
     ) -> Result<Token, ServiceError> {
@@ -78,9 +79,9 @@ impl Service {
     }
 
     /// Returns the number of tokens that have a valid previous secret.
-    pub fn tokens_in_overlap(&self) -> u64 {
-        let view = self.view();
-        let now = self.now();
+    pub fn tokens_in_overlap(self) -> u64 {
+        let view = self.service.view();
+        let now = self.service.now();
         let policy = view.access();
         let overlap = |token: &Token| policy.rotations(token.id)?.overlaps(token, now).next();
         policy.tokens.values().filter(|token| overlap(token).is_some()).count() as u64

@@ -9,11 +9,12 @@ use sprawl_core::cluster::access::{
 };
 use tokio::time::{Instant, sleep};
 
+use super::Authentication;
 use super::counters::Method;
 use crate::auth::password::ITERATIONS;
 use crate::auth::scram::{Mechanism, verify_proof};
 use crate::auth::throttle::Throttle;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The number of exchanges for which a node may query the other nodes at once.
 const VIEW_QUERIES_MAX: u32 = 20;
@@ -55,27 +56,27 @@ impl ScramChallenge {
     }
 }
 
-impl Service {
+impl Authentication<'_> {
     /// Starts an exchange. An unknown user gets a challenge that looks like any other.
     pub async fn start_scram(
-        &self,
+        self,
         mechanism: Mechanism,
         user: String,
     ) -> Result<ScramChallenge, ServiceError> {
-        let authenticator = &self.0.authenticator;
+        let authenticator = self.state;
         self.check_view_is_recent()?;
         // Another node may just have set the password.
-        if self.view().nodes.len() > 1 {
+        if self.service.view().nodes.len() > 1 {
             if authenticator.scram.view_queries.take((), Instant::now()).is_ok() {
-                self.catch_up_view().await;
+                self.service.catch_up_view().await;
             } else {
                 sleep(VIEW_QUERY_INTERVAL).await;
             }
         }
         // The admin token is the same on every node and after a restart, as a real salt is.
-        let key = self.0.security.admin_token.unwrap_or(authenticator.scram.decoy_key);
+        let key = self.service.security().admin_token.unwrap_or(authenticator.scram.decoy_key);
         let decoy = decoy(key, mechanism, &user);
-        let stored = self.view().access().users.get(user.as_str()).cloned();
+        let stored = self.service.view().access().users.get(user.as_str()).cloned();
         let verifier = stored.as_ref().and_then(|stored| mechanism.verifier_in(&stored.password));
         let verifier = verifier.cloned().unwrap_or(decoy);
         let version = stored.map(|stored| stored.password.version());
@@ -86,7 +87,7 @@ impl Service {
     /// Verifies a client's proof, and returns the caller with its identity, and the server's
     /// signature. Failures are counted, audited and rate-limited.
     pub async fn finish_scram(
-        &self,
+        self,
         caller: Caller,
         challenge: &ScramChallenge,
         transcript: &[u8],
@@ -98,11 +99,11 @@ impl Service {
             let principal = Principal::new(PrincipalKind::User, user).ok()?;
             let identity = ClientIdentity::new(principal, Credential::Password(challenge.version?));
             // The password may have changed since the challenge.
-            self.view().access().permissions(&identity, self.now())?;
+            self.service.view().access().permissions(&identity, self.service.now())?;
             Some((identity, signed))
         };
         let result = self.limit_guess(&caller, user, check).await;
-        self.0.authenticator.counters.record(Method::Password, result.as_ref().err());
+        self.state.counters.record(Method::Password, result.as_ref().err());
         if let Err(error) = &result {
             let claimed = self.password_principal(user);
             self.audit_failure(&caller, "authenticate", Method::Password, claimed, error);
@@ -112,10 +113,10 @@ impl Service {
     }
 
     /// Returns the time until the caller's credential expires, if it does.
-    pub fn credential_lifetime(&self, caller: &Caller) -> Option<Duration> {
-        let Ok(Some(permissions)) = self.permissions(caller) else { return None };
+    pub fn credential_lifetime(self, caller: &Caller) -> Option<Duration> {
+        let Ok(Some(permissions)) = self.service.access().permissions(caller) else { return None };
         let expires = permissions.expires()?;
-        Some(Duration::from_millis(expires.0.saturating_sub(self.now().0)))
+        Some(Duration::from_millis(expires.0.saturating_sub(self.service.now().0)))
     }
 }
 

@@ -11,20 +11,20 @@ use tokio::time::Instant;
 use super::counters::Method;
 use super::passwords::Freshness;
 use super::tokens::{Expiry, IssuedToken};
-use super::{rejected, throttled};
+use super::{Authentication, rejected, throttled};
 use crate::audit::{AuditEvent, AuditOutcome};
 use crate::auth::password::Password;
 use crate::auth::sign_on::{CodeGrant, SignOnProvider};
 use crate::authorization::Need;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The lifetime of a session, unless it is configured.
 const SESSION_TTL_DEFAULT: Duration = Duration::from_secs(12 * 3_600);
 
-impl Service {
+impl<'a> Authentication<'a> {
     /// Verifies a password, and creates a session token for its user.
     pub async fn login(
-        &self,
+        self,
         caller: &Caller,
         user: &str,
         password: &Password,
@@ -34,13 +34,18 @@ impl Service {
     }
 
     /// Returns the providers that offer single sign-on.
-    pub fn sign_on_providers(&self) -> Vec<&dyn SignOnProvider> {
-        self.0.security.oidc.as_ref().map(|oidc| oidc.sign_on_providers()).unwrap_or_default()
+    pub fn sign_on_providers(self) -> Vec<&'a dyn SignOnProvider> {
+        self.service
+            .security()
+            .oidc
+            .as_ref()
+            .map(|oidc| oidc.sign_on_providers())
+            .unwrap_or_default()
     }
 
     /// Redeems an authorization code of `issuer`, and creates a session token for its user.
     pub async fn sign_on(
-        &self,
+        self,
         caller: &Caller,
         issuer: &str,
         grant: &CodeGrant,
@@ -50,7 +55,7 @@ impl Service {
             ServiceError::NotFound("this node offers no single sign-on at that issuer".to_owned())
         })?;
         // An attempt counts until it succeeds, so that disconnecting does not avoid the limit.
-        let failures = &self.0.authenticator.sign_ons;
+        let failures = &self.state.sign_ons;
         let verified = match failures.take(caller.source, Instant::now()) {
             Ok(()) => provider.redeem(grant).await.map_err(ServiceError::from),
             Err(wait) => Err(throttled(wait)),
@@ -63,13 +68,13 @@ impl Service {
 
     /// Creates the session of a verified identity, and records the outcome.
     async fn finish_login(
-        &self,
+        self,
         caller: &Caller,
         method: Method,
         claimed: Option<Principal>,
         verified: Result<ClientIdentity, ServiceError>,
     ) -> Result<IssuedToken, ServiceError> {
-        self.0.authenticator.counters.record(method, verified.as_ref().err());
+        self.state.counters.record(method, verified.as_ref().err());
         let session = match verified {
             Ok(identity) => self.create_session(&identity).await,
             Err(error) => Err(error),
@@ -79,7 +84,7 @@ impl Service {
                 let resource = format!("session {}", token.id);
                 let event = AuditEvent::new("login", resource, AuditOutcome::Success);
                 let principal = Some(token.principal.to_string());
-                self.audit(caller, AuditEvent { principal, ..event });
+                self.service.audit().record(caller, AuditEvent { principal, ..event });
             }
             Err(error) => self.audit_failure(caller, "login", method, claimed, error),
         }
@@ -87,8 +92,8 @@ impl Service {
     }
 
     /// Revokes the session token that the caller presented.
-    pub async fn logout(&self, caller: &Caller) -> Result<(), ServiceError> {
-        self.authorize(caller, Need::Cluster(ClusterAccess::None))?;
+    pub async fn logout(self, caller: &Caller) -> Result<(), ServiceError> {
+        self.service.access().authorize(caller, Need::Cluster(ClusterAccess::None))?;
         let not_a_session = || {
             let detail = "the request was not authenticated with a session token, so there is no \
                  session to end";
@@ -97,12 +102,13 @@ impl Service {
         let Some(id) = caller.identity.as_ref().and_then(|one| one.credential.token_id()) else {
             return Err(not_a_session());
         };
-        let removal = self.edit_access(|policy| match policy.tokens.get(&id).map(|one| one.kind) {
-            Some(TokenKind::Api) => Err(not_a_session()),
-            Some(TokenKind::Session) => Ok((AccessEdit::Remove(AccessKey::Token(id)), ())),
-            // Concurrent logouts of one session commit only one edit.
-            None => Err(rejected("the session has ended")),
-        });
+        let removal =
+            self.service.access().edit(|policy| match policy.tokens.get(&id).map(|one| one.kind) {
+                Some(TokenKind::Api) => Err(not_a_session()),
+                Some(TokenKind::Session) => Ok((AccessEdit::Remove(AccessKey::Token(id)), ())),
+                // Concurrent logouts of one session commit only one edit.
+                None => Err(rejected("the session has ended")),
+            });
         match removal.await {
             Err(ServiceError::Unauthenticated(_)) => Ok(()),
             outcome => outcome,
@@ -110,27 +116,33 @@ impl Service {
     }
 
     /// Returns the time at which a session that starts now expires.
-    pub(super) fn session_end(&self) -> WallTime {
-        Expiry::after(self.now(), self.0.security.session_ttl.unwrap_or(SESSION_TTL_DEFAULT))
+    pub(super) fn session_end(self) -> WallTime {
+        Expiry::after(
+            self.service.now(),
+            self.service.security().session_ttl.unwrap_or(SESSION_TTL_DEFAULT),
+        )
     }
 
-    async fn create_session(&self, identity: &ClientIdentity) -> Result<IssuedToken, ServiceError> {
+    async fn create_session(self, identity: &ClientIdentity) -> Result<IssuedToken, ServiceError> {
         self.admit_own_edit(&identity.principal, "logins")?;
-        self.edit_access(|policy| {
-            // A password change ends all sessions, so it must also stop a login that it overtakes.
-            if policy.permissions(identity, self.now()).is_none() {
-                return Err(rejected("the password was changed during the login"));
-            }
-            let IssuedToken { token, text } = self.issue_token(policy, identity.principal.clone());
-            let token = Token {
-                kind: TokenKind::Session,
-                roles: identity.roles.iter().cloned().collect(),
-                groups: identity.groups.clone(),
-                expires: Some(self.session_end()),
-                ..token
-            };
-            Ok((AccessRecord::Token(token.clone()).into(), IssuedToken { token, text }))
-        })
-        .await
+        self.service
+            .access()
+            .edit(|policy| {
+                // A password change ends all sessions, so it must stop a login that it overtakes.
+                if policy.permissions(identity, self.service.now()).is_none() {
+                    return Err(rejected("the password was changed during the login"));
+                }
+                let IssuedToken { token, text } =
+                    self.issue_token(policy, identity.principal.clone());
+                let token = Token {
+                    kind: TokenKind::Session,
+                    roles: identity.roles.iter().cloned().collect(),
+                    groups: identity.groups.clone(),
+                    expires: Some(self.session_end()),
+                    ..token
+                };
+                Ok((AccessRecord::Token(token.clone()).into(), IssuedToken { token, text }))
+            })
+            .await
     }
 }

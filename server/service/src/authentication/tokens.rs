@@ -17,9 +17,9 @@ use sprawl_core::cluster::access::{
 };
 use sprawl_core::time::WallTime;
 
-use super::{check_description, not_found, stale_edit};
+use super::{Authentication, check_description, not_found, stale_edit};
 use crate::auth::token;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The end of a token's validity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,9 +67,9 @@ pub struct IssuedToken {
     pub text: String,
 }
 
-impl Service {
+impl Authentication<'_> {
     /// Returns the API tokens and sessions, sorted by principal and age.
-    pub async fn list_tokens(&self, caller: &Caller) -> Result<Vec<Arc<Token>>, ServiceError> {
+    pub async fn list_tokens(self, caller: &Caller) -> Result<Vec<Arc<Token>>, ServiceError> {
         let view = self.view_as_admin(caller).await?;
         let mut tokens: Vec<_> = view.access().tokens.values().cloned().collect();
         tokens.sort_by_key(|token| (token.principal.clone(), token.created));
@@ -78,7 +78,7 @@ impl Service {
 
     /// Returns a token by its id, or an API token by its name.
     pub async fn describe_token(
-        &self,
+        self,
         caller: &Caller,
         key: &AccessName,
     ) -> Result<Arc<Token>, ServiceError> {
@@ -87,7 +87,7 @@ impl Service {
 
     /// Creates an API token.
     pub async fn create_token(
-        &self,
+        self,
         caller: &Caller,
         definition: TokenDefinition,
     ) -> Result<IssuedToken, ServiceError> {
@@ -98,7 +98,7 @@ impl Service {
             let rule = "must not be 16 hexadecimal digits, which is the form of a token id";
             return Err(ServiceError::invalid("name", rule));
         }
-        let now = self.now();
+        let now = self.service.now();
         let expires = expiry.time(now);
         if expires.is_some_and(|expires| expires <= now) {
             let field = if matches!(expiry, Expiry::In(_)) { "expires_in" } else { "expires_at" };
@@ -118,7 +118,7 @@ impl Service {
     /// Changes the roles or the expiry of an API token. A time in the past expires it at once.
     /// With a `version`, it fails if the token has changed since the caller read it.
     pub async fn update_token(
-        &self,
+        self,
         caller: &Caller,
         key: &AccessName,
         roles: Option<BTreeSet<AccessName>>,
@@ -131,7 +131,7 @@ impl Service {
                 let detail = format!("token '{key}' is a session, which can only be revoked");
                 return Err(ServiceError::Conflict(detail));
             }
-            let expires = expiry.map(|expiry| expiry.time(self.now()));
+            let expires = expiry.map(|expiry| expiry.time(self.service.now()));
             let patch = TokenPatch { version: version.clone(), roles: roles.clone(), expires };
             let token = patch.apply(current).map_err(|error| stale_edit("token", key, error))?;
             Ok((policy.token_record(token.clone()).into(), token))
@@ -141,7 +141,7 @@ impl Service {
 
     /// Revokes an API token or a session, and returns its id.
     pub async fn revoke_token(
-        &self,
+        self,
         caller: &Caller,
         key: &AccessName,
     ) -> Result<TokenId, ServiceError> {
@@ -153,14 +153,14 @@ impl Service {
     }
 
     /// Generates a 256-bit secret.
-    pub(super) fn generate_secret(&self) -> String {
-        let random = &self.0.authenticator.secrets;
+    pub(super) fn generate_secret(self) -> String {
+        let random = &self.state.secrets;
         [random.generate(), random.generate()].concat()
     }
 
     /// Generates an API token without roles or expiry. It has an unused id.
-    pub(super) fn issue_token(&self, policy: &AccessPolicy, principal: Principal) -> IssuedToken {
-        let random = &self.0.authenticator.secrets;
+    pub(super) fn issue_token(self, policy: &AccessPolicy, principal: Principal) -> IssuedToken {
+        let random = &self.state.secrets;
         let mut id = TokenId(random.number());
         while policy.tokens.contains_key(&id) {
             id = TokenId(random.number());
@@ -174,7 +174,7 @@ impl Service {
             roles: BTreeSet::new(),
             groups: Vec::new(),
             description: String::new(),
-            created: self.now(),
+            created: self.service.now(),
             expires: None,
         };
         IssuedToken { token, text: token::format(id, &secret) }

@@ -10,10 +10,10 @@ use sprawl_core::cluster::access::{
 
 use super::counters::Method;
 use super::passwords::Freshness;
-use super::{not_found, stale_edit};
+use super::{Authentication, not_found, stale_edit};
 use crate::auth::password::Password;
 use crate::authorization::Need;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The changes to a user. Omitted fields stay as they are.
 #[derive(Clone, Debug)]
@@ -28,15 +28,15 @@ pub struct UserChange {
     pub version: Option<String>,
 }
 
-impl Service {
+impl Authentication<'_> {
     /// Returns the users, sorted by name.
-    pub async fn list_users(&self, caller: &Caller) -> Result<Vec<Arc<User>>, ServiceError> {
+    pub async fn list_users(self, caller: &Caller) -> Result<Vec<Arc<User>>, ServiceError> {
         Ok(self.view_as_admin(caller).await?.access().users.values().cloned().collect())
     }
 
     /// Returns a user.
     pub async fn describe_user(
-        &self,
+        self,
         caller: &Caller,
         name: &AccessName,
     ) -> Result<Arc<User>, ServiceError> {
@@ -45,7 +45,7 @@ impl Service {
 
     /// Creates a user whose name is unused.
     pub async fn create_user(
-        &self,
+        self,
         caller: &Caller,
         name: AccessName,
         password: Password,
@@ -53,7 +53,7 @@ impl Service {
     ) -> Result<User, ServiceError> {
         self.authorize_admin(caller)?;
         let password = self.hash_password(password).await?;
-        let user = User { name, roles, password, created: self.now() };
+        let user = User { name, roles, password, created: self.service.now() };
         self.edit_as_admin(caller, |policy| {
             if policy.users.contains_key(&user.name) {
                 return Err(ServiceError::Conflict(format!("user '{}' exists", user.name)));
@@ -65,7 +65,7 @@ impl Service {
 
     /// Checks that the caller is a cluster admin, or the user `name`.
     pub fn authorize_admin_or_user(
-        &self,
+        self,
         caller: &Caller,
         name: &AccessName,
     ) -> Result<(), ServiceError> {
@@ -74,12 +74,12 @@ impl Service {
                 && identity.principal.name() == name.as_str()
         });
         let access = if is_same { ClusterAccess::None } else { ClusterAccess::Admin };
-        self.authorize(caller, Need::Cluster(access))
+        self.service.access().authorize(caller, Need::Cluster(access))
     }
 
     /// Changes a user. A new password ends the user's sessions.
     pub async fn update_user(
-        &self,
+        self,
         caller: &Caller,
         name: &AccessName,
         change: UserChange,
@@ -91,8 +91,8 @@ impl Service {
             false => self.authorize_admin_or_user(caller, name),
         };
         authorize()?;
-        self.catch_up_view().await;
-        find(self.view().access(), name)?;
+        self.service.catch_up_view().await;
+        find(self.service.view().access(), name)?;
         let proof = match (&current_password, &password) {
             (Some(current), Some(_)) => Some(self.prove_password(caller, name, current).await?),
             (Some(_), None) => {
@@ -105,24 +105,23 @@ impl Service {
             None => None,
         };
         let patch = UserPatch { version, roles, password };
-        self.edit_access(|policy| {
-            authorize()?;
-            let old = find(policy, name)?;
-            if proof.is_some_and(|proof| proof != Credential::Password(old.password.version())) {
-                return Err(wrong_current_password());
-            }
-            let user = patch.apply(old).map_err(|error| stale_edit("user", name, error))?;
-            Ok((AccessRecord::User(user.clone()).into(), user))
-        })
-        .await
+        self.service
+            .access()
+            .edit(|policy| {
+                authorize()?;
+                let old = find(policy, name)?;
+                if proof.is_some_and(|proof| proof != Credential::Password(old.password.version()))
+                {
+                    return Err(wrong_current_password());
+                }
+                let user = patch.apply(old).map_err(|error| stale_edit("user", name, error))?;
+                Ok((AccessRecord::User(user.clone()).into(), user))
+            })
+            .await
     }
 
     /// Deletes a user, and ends the user's sessions.
-    pub async fn delete_user(
-        &self,
-        caller: &Caller,
-        name: &AccessName,
-    ) -> Result<(), ServiceError> {
+    pub async fn delete_user(self, caller: &Caller, name: &AccessName) -> Result<(), ServiceError> {
         self.edit_as_admin(caller, |policy| {
             find(policy, name)?;
             Ok((AccessEdit::Remove(AccessKey::User(name.clone())), ()))
@@ -131,14 +130,14 @@ impl Service {
     }
 
     async fn prove_password(
-        &self,
+        self,
         caller: &Caller,
         name: &AccessName,
         password: &Password,
     ) -> Result<Credential, ServiceError> {
         let verified =
             self.verify_password(caller, name.as_str(), password, Freshness::Fresh).await;
-        self.0.authenticator.counters.record(Method::Password, verified.as_ref().err());
+        self.state.counters.record(Method::Password, verified.as_ref().err());
         if let Err(error) = &verified {
             let claimed = self.password_principal(name.as_str());
             self.audit_failure(caller, "authenticate", Method::Password, claimed, error);

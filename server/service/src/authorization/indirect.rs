@@ -6,15 +6,15 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::ids::{SubscriptionId, TopicName};
 
-use super::Need;
 use super::rules::{Denial, Rules};
-use crate::{Caller, Service, ServiceError};
+use super::{Access, Need};
+use crate::{Caller, ServiceError};
 
-impl Service {
+impl Access<'_> {
     /// Checks an action on a subscription or group, on the patterns that it has, and on those in
     /// `requested`. Invalid patterns are left to validation.
     pub(crate) fn authorize_subscription(
-        &self,
+        self,
         caller: &Caller,
         action: Action,
         id: &SubscriptionId,
@@ -33,7 +33,7 @@ impl Service {
     /// Checks that the caller may create the missing topics that the patterns of a new or changed
     /// subscription name, and returns them.
     pub(crate) async fn authorize_auto_creation(
-        &self,
+        self,
         caller: &Caller,
         patterns: &[TopicPattern],
     ) -> Result<Vec<TopicName>, ServiceError> {
@@ -41,10 +41,12 @@ impl Service {
             let named = patterns.iter().filter_map(TopicPattern::plain);
             named.filter(|name| !view.topics.contains_key(name)).collect()
         };
-        let Some(granted) = self.permissions(caller)? else { return Ok(missing(&self.view())) };
+        let Some(granted) = self.permissions(caller)? else {
+            return Ok(missing(&self.service.view()));
+        };
         // Another node may just have created a topic.
         let may_create = |name: &TopicName| granted.allows_topics(Action::Manage, name.as_str());
-        let view = self.await_view(|view| missing(view).iter().all(may_create)).await;
+        let view = self.service.await_view(|view| missing(view).iter().all(may_create)).await;
         self.enforce(caller, |rules| {
             missing(&view).iter().try_for_each(|name| rules.check(Need::AutoCreate(name)))
         })?;
@@ -54,13 +56,13 @@ impl Service {
     /// Keeps a subscription's request from creating other topics than the `authorized` ones, such
     /// as one that is deleted before the request commits (rule Z12).
     pub(crate) fn creating_only(
-        &self,
+        self,
         authorized: Vec<TopicName>,
         request: ControlRequest,
     ) -> ControlRequest {
         let is_restricted = self.checks_permissions()
-            || !self.view().access().quotas.is_empty()
-            || !self.creation_policy().auto_create_topics;
+            || !self.service.view().access().quotas.is_empty()
+            || !self.service.creation_policy().auto_create_topics;
         if is_restricted {
             ControlRequest::CreatingOnly(authorized, Box::new(request))
         } else {
@@ -71,7 +73,7 @@ impl Service {
     /// Checks that the caller may direct the dead letters of `topic` to `target`. That copies
     /// messages, so the caller must be allowed to read the one and to write the other.
     pub(crate) fn authorize_dead_letter_target(
-        &self,
+        self,
         caller: &Caller,
         topic: &TopicName,
         target: &TopicName,
@@ -81,7 +83,7 @@ impl Service {
 
     /// Checks that the caller may return a dead letter in `topic` to its origin.
     pub(crate) fn authorize_origin(
-        &self,
+        self,
         caller: &Caller,
         topic: &TopicName,
         origin: &TopicName,
@@ -96,7 +98,7 @@ impl Service {
 
     /// Like [`Self::authorize_dead_letter_target`], but a denial is not counted or audited.
     pub(crate) fn may_copy_dead_letters(
-        &self,
+        self,
         caller: &Caller,
         topic: &TopicName,
         target: &TopicName,

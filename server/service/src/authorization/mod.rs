@@ -1,8 +1,9 @@
 //! Authorization: the one place that decides whether a caller may perform an operation.
 //!
-//! Every operation calls [`Service::authorize`] before it looks anything up, so that a denial does
+//! Every operation calls [`Access::authorize`] before it looks anything up, so that a denial does
 //! not reveal whether a name exists. The rules for each [`Need`] are in `rules`.
 
+mod edits;
 mod indirect;
 mod private_id;
 mod revocation;
@@ -91,29 +92,48 @@ pub struct AuthorizationCounters {
     pub revoked_streams: AtomicU64,
 }
 
-impl Service {
+/// The state of authorization on one node.
+#[derive(Debug, Default)]
+pub(crate) struct AccessState {
+    counters: AuthorizationCounters,
+    /// Held during a change of the policy.
+    edits: tokio::sync::Mutex<()>,
+}
+
+/// Authorization, and changes of the access policy.
+#[derive(Clone, Copy, Debug)]
+pub struct Access<'a> {
+    service: &'a Service,
+    state: &'a AccessState,
+}
+
+impl<'a> Access<'a> {
+    pub(crate) fn new(service: &'a Service, state: &'a AccessState) -> Self {
+        Self { service, state }
+    }
+
     /// Returns whether this node checks permissions, which it does if authentication is on.
-    pub fn checks_permissions(&self) -> bool {
-        self.0.security.requires_authentication()
+    pub fn checks_permissions(self) -> bool {
+        self.service.security().requires_authentication()
     }
 
     /// Returns the caller's current permissions, or `None` if authentication is off.
-    pub fn permissions(&self, caller: &Caller) -> Result<Option<Permissions>, ServiceError> {
+    pub fn permissions(self, caller: &Caller) -> Result<Option<Permissions>, ServiceError> {
         if !self.checks_permissions() {
             return Ok(None);
         }
-        self.permissions_in(&self.view(), caller).map(Some)
+        self.permissions_in(&self.service.view(), caller).map(Some)
     }
 
     /// Checks a permission against this node's view. A denial is counted and audited.
-    pub fn authorize(&self, caller: &Caller, need: Need<'_>) -> Result<(), ServiceError> {
+    pub fn authorize(self, caller: &Caller, need: Need<'_>) -> Result<(), ServiceError> {
         self.enforce(caller, |rules| rules.check(need))
     }
 
     /// Like [`Self::authorize`], for a permission on a topic that the request has not named. If the
     /// caller may not see the topic, a denial calls it `description`. The audit log has its name.
     pub fn authorize_unnamed(
-        &self,
+        self,
         caller: &Caller,
         need: Need<'_>,
         topic: &str,
@@ -130,7 +150,7 @@ impl Service {
     }
 
     /// Like [`Self::authorize`], but a denial is neither counted nor audited.
-    pub fn permits(&self, caller: &Caller, need: Need<'_>) -> bool {
+    pub fn permits(self, caller: &Caller, need: Need<'_>) -> bool {
         let mut is_allowed = true;
         let checked = self.enforce(caller, |rules| {
             is_allowed = rules.check(need).is_ok();
@@ -141,7 +161,7 @@ impl Service {
 
     /// Like [`Self::authorize`], for a rule of the schema registry. `remedy` ends the denial.
     pub(crate) fn authorize_if(
-        &self,
+        self,
         caller: &Caller,
         action: Action,
         resource: String,
@@ -155,22 +175,22 @@ impl Service {
     }
 
     /// Returns the counts since the node started.
-    pub fn authorization_counters(&self) -> &AuthorizationCounters {
-        &self.0.authorization
+    pub fn counters(self) -> &'a AuthorizationCounters {
+        &self.state.counters
     }
 
     /// Runs several checks against one version of the view and of the caller's permissions.
     fn enforce(
-        &self,
+        self,
         caller: &Caller,
         check: impl FnOnce(&Rules<'_>) -> Result<(), Denial>,
     ) -> Result<(), ServiceError> {
         if !self.checks_permissions() {
             return Ok(());
         }
-        let view = self.view();
+        let view = self.service.view();
         let permissions = self.permissions_in(&view, caller)?;
-        let auto_create = self.creation_policy().auto_create_topics;
+        let auto_create = self.service.creation_policy().auto_create_topics;
         let rules = Rules { permissions: &permissions, view: &view, auto_create };
         let Err(Denial { action, resource, reason }) = check(&rules) else { return Ok(()) };
         let principal = permissions.principal();
@@ -178,18 +198,18 @@ impl Service {
         if let Some(reason) = reason {
             detail = format!("{detail}: {reason}");
         }
-        self.0.authorization.denials.fetch_add(1, Ordering::Relaxed);
+        self.state.counters.denials.fetch_add(1, Ordering::Relaxed);
         let mut event = AuditEvent::new(action, resource, AuditOutcome::Denied);
         event.detail = reason.map(str::to_owned);
-        self.audit(caller, event);
+        self.service.audit().record(caller, event);
         Err(ServiceError::Denied(detail))
     }
 
-    fn permissions_in(&self, view: &View, caller: &Caller) -> Result<Permissions, ServiceError> {
+    fn permissions_in(self, view: &View, caller: &Caller) -> Result<Permissions, ServiceError> {
         let rejected = |why: &str| ServiceError::Unauthenticated(why.to_owned());
         let identity =
             caller.identity.as_ref().ok_or_else(|| rejected("credentials are needed"))?;
-        let permissions = view.access().permissions(identity, self.now());
+        let permissions = view.access().permissions(identity, self.service.now());
         let permissions = permissions.map(|granted| granted.at(address_bits(caller.address)));
         let own =
             permissions.ok_or_else(|| rejected("the credential has expired or was revoked"))?;

@@ -7,17 +7,18 @@
 use sprawl_core::cluster::access::Principal;
 use sprawl_core::ids::IdHash;
 
-use crate::{Caller, Service};
+use super::Access;
+use crate::Caller;
 
 const PREFIX: &str = "private-";
 /// The length of the random part, and of the tag.
 const PART_DIGITS: usize = 32;
 const ID_BYTES: usize = PREFIX.len() + PART_DIGITS + 1 + PART_DIGITS;
 
-impl Service {
+impl Access<'_> {
     /// Returns a new random id, which is private to the caller if it is authenticated.
-    pub fn generate_id_for(&self, caller: &Caller) -> String {
-        let random = self.generate_id();
+    pub fn generate_id_for(self, caller: &Caller) -> String {
+        let random = self.service.generate_id();
         match &caller.identity {
             Some(identity) => private_id(&random, &identity.principal),
             None => random,
@@ -26,7 +27,7 @@ impl Service {
 
     /// Returns whether `text` starts with an id that was generated for the caller. Always true if
     /// authentication is off.
-    pub fn starts_with_id_of(&self, caller: &Caller, text: &str) -> bool {
+    pub fn starts_with_id_of(self, caller: &Caller, text: &str) -> bool {
         let both = text.get(..ID_BYTES).zip(caller.identity.as_ref());
         !self.checks_permissions() || both.is_some_and(|(id, by)| is_owned_by(id, &by.principal))
     }

@@ -11,7 +11,7 @@ use sprawl_core::ids::SubscriptionId;
 use sprawl_core::zoo::is_planted;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::Need;
+use super::{Access, Need};
 use crate::{Caller, Service, ServiceError};
 
 /// The interval at which a waiting operation checks its caller's permissions again.
@@ -40,10 +40,10 @@ struct WatchState {
     loss: Option<ServiceError>,
 }
 
-impl Service {
+impl Access<'_> {
     /// Starts to watch a caller's access to a subscription. `None` if authentication is off.
-    pub(crate) fn watch_access(
-        &self,
+    pub(crate) fn watch(
+        self,
         caller: &Caller,
         subscription: &SubscriptionId,
     ) -> Option<AccessWatch> {
@@ -53,7 +53,7 @@ impl Service {
         let next_check = Instant::now() + RECHECK_INTERVAL;
         let state = Mutex::new(WatchState { next_check, leases: VecDeque::new(), loss: None });
         Some(AccessWatch(Arc::new(WatchedConsumer {
-            service: self.clone(),
+            service: self.service.clone(),
             caller: caller.clone(),
             subscription: subscription.clone(),
             state,
@@ -61,7 +61,7 @@ impl Service {
     }
 
     /// Completes once the caller no longer has a permission; never if authentication is off.
-    pub async fn access_lost(&self, caller: &Caller, need: Need<'_>) -> ServiceError {
+    pub async fn access_lost(self, caller: &Caller, need: Need<'_>) -> ServiceError {
         if !self.checks_permissions() {
             return std::future::pending().await;
         }
@@ -77,7 +77,7 @@ impl Service {
     ///
     /// Their topics are checked too, because the subscription may have changed during the pull.
     pub(crate) fn authorize_deliveries(
-        &self,
+        self,
         caller: &Caller,
         subscription: &SubscriptionId,
         messages: &[Delivered],
@@ -98,14 +98,14 @@ impl Service {
     }
 
     pub(crate) fn release_in_background(
-        &self,
+        self,
         subscription: &SubscriptionId,
         tokens: Vec<AckToken>,
     ) {
         if !tokens.is_empty() {
-            let service = self.clone();
+            let service = self.service.clone();
             let subscription = subscription.clone();
-            tokio::spawn(async move { service.release(&subscription, tokens).await });
+            tokio::spawn(async move { service.messages().release(&subscription, tokens).await });
         }
     }
 }
@@ -140,7 +140,7 @@ impl AccessWatch {
             self.check(&mut state, messages);
         } else {
             let tokens = messages.iter().map(|one| one.token).collect();
-            self.0.service.release_in_background(&self.0.subscription, tokens);
+            self.0.service.access().release_in_background(&self.0.subscription, tokens);
         }
         state.loss.clone().map_or(Ok(()), Err)
     }
@@ -148,10 +148,12 @@ impl AccessWatch {
     fn check(&self, state: &mut WatchState, messages: &[Delivered]) {
         let WatchedConsumer { service, caller, subscription, .. } = &*self.0;
         state.next_check = Instant::now() + RECHECK_INTERVAL;
-        if let Err(error) = service.authorize_deliveries(caller, subscription, messages) {
+        if let Err(error) = service.access().authorize_deliveries(caller, subscription, messages) {
             state.loss = Some(error);
-            service.release_in_background(subscription, std::mem::take(&mut state.leases).into());
-            service.0.authorization.revoked_streams.fetch_add(1, Ordering::Relaxed);
+            service
+                .access()
+                .release_in_background(subscription, std::mem::take(&mut state.leases).into());
+            service.access().state.counters.revoked_streams.fetch_add(1, Ordering::Relaxed);
             return;
         }
         for message in messages {

@@ -7,22 +7,22 @@ use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::ids::{SubscriptionId, TopicName};
 use sprawl_core::tasks::groups::MemberDescription;
 
-use super::{Need, rules};
-use crate::{Caller, Service, ServiceError};
+use super::{Access, Need, rules};
+use crate::{Caller, ServiceError};
 
 /// A filter of names. Holds the caller's permissions, unless it may see everything.
 pub struct Visibility(Option<Permissions>);
 
-impl Service {
+impl Access<'_> {
     /// Returns the filter of the names that the caller may see.
-    pub fn visibility(&self, caller: &Caller) -> Result<Visibility, ServiceError> {
+    pub fn visibility(self, caller: &Caller) -> Result<Visibility, ServiceError> {
         let permissions = self.permissions(caller)?;
         Ok(Visibility(permissions.filter(|granted| granted.cluster() < ClusterAccess::Monitor)))
     }
 
     /// Returns the words for a topic in an error whose request has not named it: `topic 'NAME'`, or
     /// `another topic` if the caller may not see it.
-    pub fn mention_topic(&self, caller: &Caller, topic: &str) -> String {
+    pub fn mention_topic(self, caller: &Caller, topic: &str) -> String {
         if self.permits(caller, Need::DescribeTopic(topic)) {
             format!("topic '{topic}'")
         } else {

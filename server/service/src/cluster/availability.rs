@@ -6,7 +6,7 @@ use sprawl_core::cluster::consensus::RaftStatus;
 use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::health::{STUCK_AFTER, with_nodes_down};
 
-use crate::Service;
+use super::Cluster;
 
 /// The numbers of partitions by what clients can do with them.
 #[derive(Clone, Copy, Debug, Default)]
@@ -21,27 +21,27 @@ pub struct Availability {
     pub has_controller: bool,
 }
 
-impl Service {
+impl Cluster<'_> {
     /// Returns the metadata for reports on availability. Without a controller to mark nodes as
     /// down, gossip decides.
-    pub fn observed_view(&self, raft: &RaftStatus) -> Arc<View> {
-        let view = self.view();
+    pub fn observed_view(self, raft: &RaftStatus) -> Arc<View> {
+        let view = self.service.view();
         if raft.leader.is_some() {
             return view;
         }
-        let membership = self.0.node.membership();
+        let membership = self.service.node().membership();
         let is_unreachable = |disk| match membership.members.find(disk) {
-            _ if disk == self.identity().disk => false,
+            _ if disk == self.service.identity().disk => false,
             Some(member) => !member.state().is_live(),
             // Gossip learns of running nodes soon after a start, and forgets failed ones.
-            None => self.uptime() >= STUCK_AFTER,
+            None => self.service.uptime() >= STUCK_AFTER,
         };
-        Arc::new(with_nodes_down(&view, self.now(), is_unreachable))
+        Arc::new(with_nodes_down(&view, self.service.now(), is_unreachable))
     }
 }
 
 impl Availability {
-    /// Counts the partitions of a view from [`Service::observed_view`].
+    /// Counts the partitions of a view from [`Cluster::observed_view`].
     pub fn of(view: &View, raft: &RaftStatus) -> Self {
         let has_controller = raft.leader.is_some();
         let mut counts =

@@ -10,11 +10,12 @@ use sprawl_core::cluster::metadata::{CatalogChange, ClusterDefault, ClusterDefau
 use sprawl_core::cluster::topic::PARTITIONS_MAX;
 use sprawl_core::ids::TopicName;
 
+use super::Cluster;
 use crate::authorization::Need;
 use crate::messages::delivery_settings::EXPIRES;
 use crate::topics::topic_change::incomplete;
 use crate::topics::topic_settings::{LIFETIME, REPLICATION, RETENTION_BYTES};
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// A change of one default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,43 +26,44 @@ pub enum DefaultEdit {
     Reset(ClusterDefault),
 }
 
-impl Service {
+impl Cluster<'_> {
     /// Returns the cluster's defaults.
-    pub async fn cluster_defaults(&self, caller: &Caller) -> Result<ClusterDefaults, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
-        self.catch_up_view().await;
-        Ok(self.view().defaults())
+    pub async fn defaults(self, caller: &Caller) -> Result<ClusterDefaults, ServiceError> {
+        self.service.access().authorize(caller, Need::MONITOR)?;
+        self.service.catch_up_view().await;
+        Ok(self.service.view().defaults())
     }
 
     /// Applies the edits in order, and returns the result. A rejected request changes nothing.
     pub async fn change_defaults(
-        &self,
+        self,
         caller: &Caller,
         edits: &[DefaultEdit],
     ) -> Result<ClusterDefaults, ServiceError> {
-        self.authorize(caller, Need::on_cluster(Operation::AlterConfigs))?;
-        self.await_first_level().await;
-        self.edit_catalog(|view| {
-            let defaults = plan_defaults(view, edits)?;
-            let mut change = CatalogChange::default();
-            if defaults != view.defaults() {
-                change.updates = defaults.updates(self.now());
-            }
-            Ok((change, defaults))
-        })
-        .await
+        self.service.access().authorize(caller, Need::on_cluster(Operation::AlterConfigs))?;
+        self.service.await_first_level().await;
+        self.service
+            .edit_catalog(|view| {
+                let defaults = plan_defaults(view, edits)?;
+                let mut change = CatalogChange::default();
+                if defaults != view.defaults() {
+                    change.updates = defaults.updates(self.service.now());
+                }
+                Ok((change, defaults))
+            })
+            .await
     }
 
     /// Completes a committed change of a topic that was planned with the defaults `basis`. This
     /// node may not have known the latest ones then, but its view now has every earlier change.
     pub async fn follow_newer_defaults(
-        &self,
+        self,
         name: &TopicName,
         basis: &ClusterDefaults,
     ) -> Result<(), ServiceError> {
-        let Some(patch) = self.view().missed_defaults(name, basis) else { return Ok(()) };
+        let Some(patch) = self.service.view().missed_defaults(name, basis) else { return Ok(()) };
         let request = ControlRequest::ConfigureTopic { name: name.clone(), patch, reset: false };
-        self.change_metadata(request).await.map_err(|error| incomplete(&error))
+        self.service.change_metadata(request).await.map_err(|error| incomplete(&error))
     }
 }
 

@@ -72,23 +72,34 @@ pub struct HealthReport {
     pub availability: Availability,
 }
 
-impl Service {
+/// The health checks of the node.
+#[derive(Clone, Copy, Debug)]
+pub struct Health<'a> {
+    service: &'a Service,
+}
+
+impl<'a> Health<'a> {
+    pub(crate) fn new(service: &'a Service) -> Self {
+        Self { service }
+    }
+
     /// Runs all health checks.
-    pub async fn health(&self, caller: &Caller) -> Result<HealthReport, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
-        let raft = self.raft_status().await;
-        let view = self.observed_view(&raft);
+    pub async fn report(self, caller: &Caller) -> Result<HealthReport, ServiceError> {
+        self.service.access().authorize(caller, Need::MONITOR)?;
+        let raft = self.service.cluster().raft_status().await;
+        let view = self.service.cluster().observed_view(&raft);
         let availability = Availability::of(&view, &raft);
         let findings = self.findings(&view, availability.has_controller).await;
         Ok(HealthReport { cluster_size: view.nodes.len(), findings, availability })
     }
 
-    async fn findings(&self, view: &View, has_controller: bool) -> Vec<HealthFinding> {
+    async fn findings(self, view: &View, has_controller: bool) -> Vec<HealthFinding> {
         if let Some(reason) = self.exit_reason() {
             return vec![critical(HealthCode::NodeStopped, "node", reason)];
         }
-        let concerns = super::node::query_shards(self.0.node.concerns());
-        let reports = try_join3(self.shard_statuses(), self.damage(), concerns);
+        let concerns = super::node::query_shards(self.service.node().concerns());
+        let reports =
+            try_join3(self.service.shard_statuses(), self.service.cluster().damage(), concerns);
         let mut findings = Vec::from_iter(self.check_disk_wait());
         let Ok((shards, damage, mut concerns)) = reports.await else {
             let detail = format!(
@@ -106,10 +117,10 @@ impl Service {
         findings.extend(self.check_storage_type());
         findings.extend(self.check_disk(&shards));
         findings.extend(check_load(&shards));
-        findings.extend(self.check_memory(&shards).await);
-        findings.extend(check_damage(view, self.identity().disk, &damage.replicas));
+        findings.extend(self.service.memory().check_memory(&shards).await);
+        findings.extend(check_damage(view, self.service.identity().disk, &damage.replicas));
         findings.extend(check_concerns(view, &concerns));
-        findings.extend(check_metadata(view, self.0.node.creation_policy()));
+        findings.extend(check_metadata(view, self.service.node().creation_policy()));
         findings.extend(self.check_serving(view, &shards));
         findings.extend(self.check_archiving(&shards));
         findings.extend(self.check_archive_reads());
@@ -118,21 +129,21 @@ impl Service {
         findings.extend(self.check_links(view));
         findings.extend(self.check_clock().await);
         findings.extend(self.check_seeds());
-        let providers = self.identity_provider_problems().into_iter();
+        let providers = self.service.identity_provider_problems().into_iter();
         findings.extend(providers.map(|(subject, detail)| {
             warning(HealthCode::IdentityProviderUnusable, subject, detail)
         }));
         findings.extend(self.check_certificates());
-        findings.extend(self.check_audit());
-        findings.extend(self.check_kafka_sizes());
+        findings.extend(self.service.audit().check_audit());
+        findings.extend(self.service.check_kafka_sizes());
         findings.extend(self.check_actors());
         findings.extend(self.check_object_store().await);
         findings
     }
 
     /// Describes why the node has stopped, if it has.
-    pub(super) fn exit_reason(&self) -> Option<String> {
-        Some(match self.0.node.ended().now_or_never()? {
+    pub(super) fn exit_reason(self) -> Option<String> {
+        Some(match self.service.node().ended().now_or_never()? {
             ExitReason::Shutdown => "the node has been shut down".to_owned(),
             ExitReason::DiskFailed(reason) => format!(
                 "the disk failed ({reason}): the node has stopped; check the disk, then restart it"
@@ -141,26 +152,26 @@ impl Service {
         })
     }
 
-    fn check_storage_type(&self) -> Option<HealthFinding> {
+    fn check_storage_type(self) -> Option<HealthFinding> {
         let detail = "all messages are in memory (--storage-type memory): they are lost when the \
                       node stops";
-        self.0.in_memory.then(|| warning(HealthCode::StorageInMemory, "storage", detail))
+        self.service.is_in_memory().then(|| warning(HealthCode::StorageInMemory, "storage", detail))
     }
 
-    pub(super) fn check_disk_wait(&self) -> Option<HealthFinding> {
-        let wait = Some(self.0.node.disk_wait()).filter(|wait| *wait >= STUCK_AFTER)?;
+    pub(super) fn check_disk_wait(self) -> Option<HealthFinding> {
+        let wait = Some(self.service.node().disk_wait()).filter(|wait| *wait >= STUCK_AFTER)?;
         let detail = format!(
             "the disk of {} hangs: a write has waited for {} s; check its volume and the kernel's \
              log, and stop no other node",
-            self.node_id(),
+            self.service.node_id(),
             wait.as_secs()
         );
         Some(critical(HealthCode::DiskStalled, "disk", detail))
     }
 
-    fn check_disk(&self, shards: &[ShardStatus]) -> Option<HealthFinding> {
-        let fullness = self.0.host.as_ref().map_or(0.0, |host| host.read().disk_fullness());
-        let node = self.node_id();
+    fn check_disk(self, shards: &[ShardStatus]) -> Option<HealthFinding> {
+        let fullness = self.service.host().map_or(0.0, |host| host.read().disk_fullness());
+        let node = self.service.node_id();
         if shards.iter().any(|shard| shard.disk == DiskSpace::Full) {
             let detail = format!(
                 "the disk of {node} is full: publishes are rejected, reads continue; free some \
@@ -175,16 +186,16 @@ impl Service {
         (fullness >= DISK_WARNING).then(|| warning(HealthCode::DiskNearlyFull, "disk", detail))
     }
 
-    fn check_serving(&self, view: &View, shards: &[ShardStatus]) -> Option<HealthFinding> {
+    fn check_serving(self, view: &View, shards: &[ShardStatus]) -> Option<HealthFinding> {
         let count = self.unserved_count(view, shards);
         let detail = format!("{count} partitions are not served yet: publishes to them get 503");
         (count > 0).then(|| warning(HealthCode::PartitionsNotServed, "partitions", detail))
     }
 
-    fn check_archiving(&self, shards: &[ShardStatus]) -> Option<HealthFinding> {
+    fn check_archiving(self, shards: &[ShardStatus]) -> Option<HealthFinding> {
         let failures = || partitions(shards).filter_map(|one| one.archive.problem.as_ref());
         let archived: u64 = partitions(shards).map(|one| one.archive.held.messages).sum();
-        let (code, detail) = if self.0.node.archive().is_none() && archived > 0 {
+        let (code, detail) = if self.service.node().archive().is_none() && archived > 0 {
             let detail = format!(
                 "{archived} messages are in an object store that this node is not configured for, \
                  and cannot be read; start it with its previous --storage-type"
@@ -200,8 +211,8 @@ impl Service {
         Some(warning(code, "archive", detail))
     }
 
-    fn check_archive_reads(&self) -> Option<HealthFinding> {
-        let misses = self.0.node.archive()?.misses();
+    fn check_archive_reads(self) -> Option<HealthFinding> {
+        let misses = self.service.node().archive()?.misses();
         let detail = format!(
             "{} recently requested objects are missing or corrupt: {}; `sprawlctl archive verify` \
              finds them all",
@@ -211,12 +222,13 @@ impl Service {
         Some(warning(HealthCode::ArchiveObjectsUnreadable, "archive", detail))
     }
 
-    fn check_quorum(&self, view: &View, has_leader: bool) -> Option<HealthFinding> {
-        let me = self.identity();
+    fn check_quorum(self, view: &View, has_leader: bool) -> Option<HealthFinding> {
+        let me = self.service.identity();
         if !view.has_registered(me.disk, me.boot) {
             let code = HealthCode::NodeNotRegistered;
             let detail = self.unregistered_reason(view, has_leader);
-            let is_stuck = view.cluster.is_some() && !has_leader && self.uptime() >= STUCK_AFTER;
+            let is_stuck =
+                view.cluster.is_some() && !has_leader && self.service.uptime() >= STUCK_AFTER;
             let finding = if is_stuck { critical } else { warning };
             return Some(finding(code, "cluster", detail));
         }
@@ -224,8 +236,8 @@ impl Service {
         (!has_leader).then(|| critical(HealthCode::NoClusterLeader, "cluster", detail))
     }
 
-    fn check_nodes(&self, view: &View, has_controller: bool) -> Option<HealthFinding> {
-        let membership = self.0.node.membership();
+    fn check_nodes(self, view: &View, has_controller: bool) -> Option<HealthFinding> {
+        let membership = self.service.node().membership();
         let has_failed = |disk| {
             let member = membership.members.find(disk);
             member.is_some_and(|member| member.state() == MemberState::Failed)
@@ -249,12 +261,12 @@ impl Service {
         (!down.is_empty()).then(|| warning(HealthCode::NodesDown, "cluster", detail))
     }
 
-    fn check_links(&self, view: &View) -> Option<HealthFinding> {
+    fn check_links(self, view: &View) -> Option<HealthFinding> {
         let name = |address: SocketAddr| {
             let node = view.nodes.values().find(|node| node.address == address);
             node.map_or_else(|| address.to_string(), |node| node.name.clone())
         };
-        let links = self.0.node.broken_links();
+        let links = self.service.node().broken_links();
         let named = links
             .iter()
             .take(NAMED_MAX)
@@ -268,8 +280,8 @@ impl Service {
         (!links.is_empty()).then(|| warning(HealthCode::LinksBroken, "network", detail))
     }
 
-    async fn check_clock(&self) -> Option<HealthFinding> {
-        let skew = self.try_control_status().await?.clock_off?;
+    async fn check_clock(self) -> Option<HealthFinding> {
+        let skew = self.service.try_control_status().await?.clock_off?;
         let detail = format!(
             "this node's clock differs by {:.1} s from cluster time; correct it; if it is \
              right, stop all nodes and then start them",
@@ -278,16 +290,17 @@ impl Service {
         Some(warning(HealthCode::ClockSkew, "clock", detail))
     }
 
-    fn check_actors(&self) -> Option<HealthFinding> {
-        let named = self.actors().into_iter().filter_map(|one| {
+    fn check_actors(self) -> Option<HealthFinding> {
+        let named = self.service.actors().all().into_iter().filter_map(|one| {
             Some(format!("{} {} ({})", one.actor.kind, one.actor.name, one.obstacle()?))
         });
         let text = ("suspended", "`sprawlctl owners list` shows all");
         HealthFinding::listing(HealthCode::ActorsSuspended, "owners", text, named)
     }
 
-    fn check_seeds(&self) -> Option<HealthFinding> {
-        let seeds: Vec<_> = self.0.node.foreign_seeds().iter().map(ToString::to_string).collect();
+    fn check_seeds(self) -> Option<HealthFinding> {
+        let seeds: Vec<_> =
+            self.service.node().foreign_seeds().iter().map(ToString::to_string).collect();
         if seeds.is_empty() {
             return None;
         }
@@ -299,24 +312,24 @@ impl Service {
         Some(warning(HealthCode::ForeignSeeds, "seeds", detail))
     }
 
-    fn check_certificates(&self) -> impl Iterator<Item = HealthFinding> {
-        self.certificate_problems().into_iter().map(|problem| match problem.is_critical {
+    fn check_certificates(self) -> impl Iterator<Item = HealthFinding> {
+        self.service.certificate_problems().into_iter().map(|problem| match problem.is_critical {
             true => critical(problem.code, "certificates", problem.detail),
             false => warning(problem.code, "certificates", problem.detail),
         })
     }
 
     /// Reports an unusable object store, even if nothing is waiting to be archived.
-    async fn check_object_store(&self) -> Option<HealthFinding> {
-        let error = self.0.node.archive()?.problem().await?;
+    async fn check_object_store(self) -> Option<HealthFinding> {
+        let error = self.service.node().archive()?.problem().await?;
         let detail =
             format!("the object store is not usable, so messages stay on the disk: {error}");
         Some(warning(HealthCode::ObjectStoreUnusable, "archive", detail))
     }
 
     /// Explains why the node has not registered with the cluster since it started.
-    pub(super) fn unregistered_reason(&self, view: &View, has_leader: bool) -> String {
-        match self.0.node.waits() {
+    pub(super) fn unregistered_reason(self, view: &View, has_leader: bool) -> String {
+        match self.service.node().waits() {
             Some(reason) => format!("the node belongs to no cluster yet: {reason}"),
             None if view.cluster.is_some() && !has_leader => {
                 format!("the node waits for its cluster, which has no controller; {RESTORE_QUORUM}")
@@ -327,8 +340,8 @@ impl Service {
 
     /// Counts the partitions that this node leads but does not serve yet. Corrupt ones are left
     /// out, because waiting does not fix them.
-    pub(super) fn unserved_count(&self, view: &View, shards: &[ShardStatus]) -> usize {
-        let me = self.identity().disk;
+    pub(super) fn unserved_count(self, view: &View, shards: &[ShardStatus]) -> usize {
+        let me = self.service.identity().disk;
         let led = view.partitions.values().filter(|partition| partition.leader == me).count();
         let has_started = |partition: &&PartitionStatus| {
             let is_led =

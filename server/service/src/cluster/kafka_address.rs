@@ -8,7 +8,7 @@ use sprawl_core::ids::DiskId;
 use sprawl_core::level::OLDEST_LEVEL;
 use tokio::time::sleep;
 
-use crate::Service;
+use super::Cluster;
 use crate::settings::AdvertisedAddress;
 
 /// The start of the name of the setting that holds a node's address. Its disk id follows.
@@ -40,42 +40,42 @@ pub fn listener_address(view: &View, disk: DiskId, name: &str) -> Option<Adverti
     entries.find_map(|entry| entry.strip_prefix(name)?.strip_prefix("://")?.parse().ok())
 }
 
-impl Service {
+impl<'a> Cluster<'a> {
     /// Returns the address of this node's first Kafka listener, if it has any.
-    pub fn kafka_address(&self) -> Option<&AdvertisedAddress> {
+    pub fn kafka_address(self) -> Option<&'a AdvertisedAddress> {
         self.kafka_listeners().first().map(|(_, address)| address)
     }
 
     /// Returns the name and address of each Kafka listener of this node.
-    pub fn kafka_listeners(&self) -> &[(String, AdvertisedAddress)] {
-        self.0.kafka_listeners.get().map(Vec::as_slice).unwrap_or_default()
+    pub fn kafka_listeners(self) -> &'a [(String, AdvertisedAddress)] {
+        self.kafka_listeners.get().map(Vec::as_slice).unwrap_or_default()
     }
 
-    pub(super) fn own_kafka(&self) -> Option<(DiskId, String)> {
+    pub(super) fn own_kafka(self) -> Option<(DiskId, String)> {
         let (_, address) = self.kafka_listeners().iter().find(|it| it.0 == DEFAULT_LISTENER)?;
-        Some((self.identity().disk, address.to_string()))
+        Some((self.service.identity().disk, address.to_string()))
     }
 
     /// Tells the other nodes the addresses of this node's listeners, and removes former ones.
-    pub fn advertise_kafka(&self, listeners: Vec<(String, AdvertisedAddress)>) {
-        if self.0.kafka_listeners.get_or_init(|| listeners).is_empty()
-            && self.kafka_updates(&self.view()).is_empty()
+    pub fn advertise_kafka(self, listeners: Vec<(String, AdvertisedAddress)>) {
+        if self.kafka_listeners.get_or_init(|| listeners).is_empty()
+            && self.kafka_updates(&self.service.view()).is_empty()
         {
             return;
         }
-        let service = self.clone();
+        let service = self.service.clone();
         tokio::spawn(async move {
             tokio::select! {
                 biased;
                 () = service.shutting_down() => {}
-                () = service.store_kafka_address() => {}
+                () = service.cluster().store_kafka_address() => {}
             }
         });
     }
 
     /// Returns the settings of this node that differ from its listeners.
-    fn kafka_updates(&self, view: &View) -> Vec<(SettingKey, Option<SettingValue>)> {
-        let disk = self.identity().disk;
+    fn kafka_updates(self, view: &View) -> Vec<(SettingKey, Option<SettingValue>)> {
+        let disk = self.service.identity().disk;
         let mut default = None;
         let mut named = Vec::new();
         for (name, address) in self.kafka_listeners() {
@@ -93,11 +93,12 @@ impl Service {
             .collect()
     }
 
-    async fn store_kafka_address(&self) {
-        let disk = self.identity().disk;
+    async fn store_kafka_address(self) {
+        let disk = self.service.identity().disk;
         loop {
-            let view = self.view();
-            if view.level < OLDEST_LEVEL || !view.has_registered(disk, self.identity().boot) {
+            let view = self.service.view();
+            if view.level < OLDEST_LEVEL || !view.has_registered(disk, self.service.identity().boot)
+            {
                 sleep(REGISTRATION_INTERVAL).await;
                 continue;
             }
@@ -110,7 +111,7 @@ impl Service {
             });
             let stale = retired.filter(|key| view.settings.contains_key(key));
             let updates = stale.map(|key| (key, None)).chain(own).collect();
-            match self.change_metadata(ControlRequest::Set(updates)).await {
+            match self.service.change_metadata(ControlRequest::Set(updates)).await {
                 Ok(()) => sleep(REGISTRATION_INTERVAL).await,
                 Err(error) => {
                     tracing::debug!(%error, "failed to store the Kafka address; retrying");

@@ -8,11 +8,11 @@ pub mod incident;
 pub mod kafka_address;
 pub mod node;
 mod partition_health;
-mod probes;
+pub mod probes;
 pub mod repair;
 pub mod status;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use sprawl_core::cluster::consensus::RaftStatus;
 use sprawl_core::cluster::event::{ControlRequest, ControlStatus};
@@ -22,6 +22,7 @@ use sprawl_core::ids::{DiskId, SubscriptionId};
 use sprawl_io::membership::Membership;
 
 use crate::authorization::Need;
+use crate::settings::AdvertisedAddress;
 use crate::{Caller, Service, ServiceError};
 
 /// The cluster as this node sees it in the metadata, in Raft and in gossip.
@@ -60,47 +61,62 @@ pub struct RebalanceOutcome {
     pub cluster: ClusterSnapshot,
 }
 
-impl Service {
+/// The administration of the cluster: its nodes, defaults and repairs.
+#[derive(Clone, Copy, Debug)]
+pub struct Cluster<'a> {
+    service: &'a Service,
+    /// The addresses at which clients reach the Kafka listeners; unset if they are off.
+    kafka_listeners: &'a OnceLock<Vec<(String, AdvertisedAddress)>>,
+}
+
+impl<'a> Cluster<'a> {
+    pub(crate) fn new(
+        service: &'a Service,
+        kafka_listeners: &'a OnceLock<Vec<(String, AdvertisedAddress)>>,
+    ) -> Self {
+        Self { service, kafka_listeners }
+    }
+
     /// Returns this node's copy of the cluster metadata.
-    pub fn metadata(&self, caller: &Caller) -> Result<Arc<View>, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
-        Ok(self.view())
+    pub fn metadata(self, caller: &Caller) -> Result<Arc<View>, ServiceError> {
+        self.service.access().authorize(caller, Need::MONITOR)?;
+        Ok(self.service.view())
     }
 
     /// Returns the gossip membership and its recent events.
-    pub fn membership(&self, caller: &Caller) -> Result<Arc<Membership>, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
-        Ok(self.0.node.membership())
+    pub fn membership(self, caller: &Caller) -> Result<Arc<Membership>, ServiceError> {
+        self.service.access().authorize(caller, Need::MONITOR)?;
+        Ok(self.service.node().membership())
     }
 
     /// Returns the status of the metadata Raft group. It has no leader if the control plane does
     /// not respond in time.
-    pub(crate) async fn raft_status(&self) -> RaftStatus {
+    pub(crate) async fn raft_status(self) -> RaftStatus {
         self.raft_status_and_moves().await.0
     }
 
     /// Like [`raft_status`](Self::raft_status), with the moves that this node has started to
     /// balance load. Those are unknown if the control plane does not respond.
-    pub async fn raft_status_and_moves(&self) -> (RaftStatus, Option<LoadMoves>) {
-        match self.try_control_status().await {
+    pub async fn raft_status_and_moves(self) -> (RaftStatus, Option<LoadMoves>) {
+        match self.service.try_control_status().await {
             Some(status) => (status.raft, Some(status.load_moves)),
-            None => (RaftStatus { leader: None, ..self.0.node.group() }, None),
+            None => (RaftStatus { leader: None, ..self.service.node().group() }, None),
         }
     }
 
     /// Returns a snapshot of the cluster, even if the control plane does not respond.
-    pub async fn cluster_snapshot(&self, caller: &Caller) -> Result<ClusterSnapshot, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
-        Ok(self.snapshot_with(self.view()).await)
+    pub async fn snapshot(self, caller: &Caller) -> Result<ClusterSnapshot, ServiceError> {
+        self.service.access().authorize(caller, Need::MONITOR)?;
+        Ok(self.snapshot_with(self.service.view()).await)
     }
 
     /// Returns the status of the cluster and of the control plane.
-    pub async fn cluster_status(&self, caller: &Caller) -> Result<ClusterStatus, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
-        let control = self.control_status().await?;
-        let view = self.view();
+    pub async fn status(self, caller: &Caller) -> Result<ClusterStatus, ServiceError> {
+        self.service.access().authorize(caller, Need::MONITOR)?;
+        let control = self.service.control_status().await?;
+        let view = self.service.view();
         let raft = control.raft.clone();
-        let membership = self.0.node.membership();
+        let membership = self.service.node().membership();
         Ok(ClusterStatus {
             cluster: ClusterSnapshot { view, raft, membership, own_kafka: self.own_kafka() },
             control,
@@ -109,36 +125,36 @@ impl Service {
 
     /// Removes this node from the cluster once it is drained or, with `at_once`, as soon as other
     /// nodes have its data.
-    pub async fn leave_cluster(
-        &self,
+    pub async fn leave(
+        self,
         caller: &Caller,
         at_once: bool,
     ) -> Result<DecommissionOutcome, ServiceError> {
-        self.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let how = if at_once { Leaving::AtOnce } else { Leaving::Empty };
-        self.remove_node(self.0.node.identity().disk, how).await
+        self.remove_node(self.service.node().identity().disk, how).await
     }
 
-    /// Removes the node with the given name or disk id, like [`Self::leave_cluster`].
+    /// Removes the node with the given name or disk id, like [`Self::leave`].
     /// With `at_once`, a node that is down is removed now, and data that only it holds is lost.
     pub async fn decommission(
-        &self,
+        self,
         caller: &Caller,
         node: &str,
         at_once: bool,
     ) -> Result<DecommissionOutcome, ServiceError> {
-        self.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let how = if at_once { Leaving::GivenUp } else { Leaving::Empty };
-        let disk = find_node(&self.view(), node)?;
+        let disk = find_node(&self.service.view(), node)?;
         self.remove_node(disk, how).await
     }
 
     /// Asks the controller to even out replicas and leadership now.
-    pub async fn rebalance(&self, caller: &Caller) -> Result<RebalanceOutcome, ServiceError> {
-        self.authorize(caller, Need::ADMIN)?;
-        self.change_metadata(ControlRequest::Rebalance).await?;
-        let sizes = self.size_report().await;
-        let cluster = self.snapshot_with(self.view()).await;
+    pub async fn rebalance(self, caller: &Caller) -> Result<RebalanceOutcome, ServiceError> {
+        self.service.access().authorize(caller, Need::ADMIN)?;
+        self.service.change_metadata(ControlRequest::Rebalance).await?;
+        let sizes = self.service.insights().size_report().await;
+        let cluster = self.snapshot_with(self.service.view()).await;
         Ok(RebalanceOutcome {
             is_balanced: sprawl_core::cluster::metadata::is_even(&cluster.view)
                 && sizes.is_none_or(|sizes| sizes.is_even(&cluster.view)),
@@ -146,24 +162,24 @@ impl Service {
         })
     }
 
-    pub(crate) async fn snapshot_with(&self, view: Arc<View>) -> ClusterSnapshot {
+    pub(crate) async fn snapshot_with(self, view: Arc<View>) -> ClusterSnapshot {
         let raft = self.raft_status().await;
         ClusterSnapshot {
             view,
             raft,
-            membership: self.0.node.membership(),
+            membership: self.service.node().membership(),
             own_kafka: self.own_kafka(),
         }
     }
 
     async fn remove_node(
-        &self,
+        self,
         disk: DiskId,
         how: Leaving,
     ) -> Result<DecommissionOutcome, ServiceError> {
-        let node_name = node_name(&self.view(), disk);
-        self.change_metadata(ControlRequest::Decommission { disk, how }).await?;
-        let view = self.view();
+        let node_name = node_name(&self.service.view(), disk);
+        self.service.change_metadata(ControlRequest::Decommission { disk, how }).await?;
+        let view = self.service.view();
         let waits =
             view.nodes.get(&disk).is_some_and(|node| node.leaving != Some(Leaving::GivenUp));
         Ok(DecommissionOutcome { node_name, waits })

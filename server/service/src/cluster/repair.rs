@@ -9,9 +9,10 @@ use sprawl_core::ids::{EntryIndex, TopicName};
 use sprawl_io::scrubber::ScrubStatus;
 use tokio::time::{Instant, sleep};
 
+use super::Cluster;
 use super::node::query_shards;
 use crate::authorization::Need;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The longest wait for the substitutes of a salvage to be durable.
 const SALVAGE_WAIT: Duration = Duration::from_secs(20);
@@ -56,36 +57,36 @@ fn name_range(Range { start, end }: Range<u64>) -> String {
     if end == start + 1 { start.to_string() } else { format!("{start}-{}", end - 1) }
 }
 
-impl Service {
+impl Cluster<'_> {
     /// Reports the damage that this node knows of.
-    pub async fn damage_report(&self, caller: &Caller) -> Result<DamageReport, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
+    pub async fn damage_report(self, caller: &Caller) -> Result<DamageReport, ServiceError> {
+        self.service.access().authorize(caller, Need::MONITOR)?;
         self.damage().await
     }
 
-    pub(crate) async fn damage(&self) -> Result<DamageReport, ServiceError> {
+    pub(crate) async fn damage(self) -> Result<DamageReport, ServiceError> {
         // In this order, the replicas include all that the scrubber has reported.
-        let scrubber = self.0.node.scrubber().status();
-        let (replicas, repairs) = query_shards(self.0.node.damage()).await?;
+        let scrubber = self.service.node().scrubber().status();
+        let (replicas, repairs) = query_shards(self.service.node().damage()).await?;
         Ok(DamageReport { replicas, repairs, scrubber })
     }
 
     /// Starts a pass of the scrubber, and returns the number of the request.
-    pub fn scrub(&self, caller: &Caller) -> Result<u64, ServiceError> {
-        self.authorize(caller, Need::ADMIN)?;
-        Ok(self.0.node.scrubber().request_pass())
+    pub fn scrub(self, caller: &Caller) -> Result<u64, ServiceError> {
+        self.service.access().authorize(caller, Need::ADMIN)?;
+        Ok(self.service.node().scrubber().request_pass())
     }
 
     /// Accepts the loss of the named entries of a partition, and returns what they held.
     pub async fn salvage(
-        &self,
+        self,
         caller: &Caller,
         (topic, number): (&TopicName, u32),
         entries: &str,
         is_dry_run: bool,
     ) -> Result<LostEntries, ServiceError> {
-        self.authorize(caller, Need::ADMIN)?;
-        if self.view().partition_number(topic, number).is_none() {
+        self.service.access().authorize(caller, Need::ADMIN)?;
+        if self.service.view().partition_number(topic, number).is_none() {
             return Err(Refused::NoPartition(topic.clone(), number).into());
         }
         let conflict = |why: &str| ServiceError::Conflict(format!("{topic}/{number}: {why}"));
@@ -114,7 +115,7 @@ impl Service {
     }
 
     /// Accepts every loss in this node's replicas of a topic. Returns whether there was any.
-    pub(crate) async fn salvage_topic(&self, topic: &TopicName) -> Result<bool, ServiceError> {
+    pub(crate) async fn salvage_topic(self, topic: &TopicName) -> Result<bool, ServiceError> {
         let mut has_salvaged = false;
         while let Some(replica) = self
             .damage()
@@ -129,14 +130,12 @@ impl Service {
         Ok(has_salvaged)
     }
 
-    async fn accept_loss(
-        &self,
-        of: &ReplicaDamage,
-        lost: &LostEntries,
-    ) -> Result<(), ServiceError> {
+    async fn accept_loss(self, of: &ReplicaDamage, lost: &LostEntries) -> Result<(), ServiceError> {
         let partition = format!("{}/{}", of.topic, of.number);
         let entries = name_entries(&lost.entries);
-        if !query_shards(self.0.node.accept_loss(of.partition, lost.entries.clone())).await? {
+        if !query_shards(self.service.node().accept_loss(of.partition, lost.entries.clone()))
+            .await?
+        {
             let detail = format!("the damage in {partition} has changed; list it again");
             return Err(ServiceError::Conflict(detail));
         }

@@ -71,22 +71,22 @@ impl Service {
 
     /// Returns the status of this node and its cluster.
     pub async fn node_status(&self, caller: &Caller) -> Result<NodeStatus, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
+        self.access().authorize(caller, Need::MONITOR)?;
         let view = self.view();
         let shards = self.shard_statuses().await?;
-        Ok(NodeStatus { shards, cluster: self.snapshot_with(view).await })
+        Ok(NodeStatus { shards, cluster: self.cluster().snapshot_with(view).await })
     }
 
     /// Returns the counters and storage usage of this node.
     pub async fn node_stats(&self, caller: &Caller) -> Result<NodeStats, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
+        self.access().authorize(caller, Need::MONITOR)?;
         let shards = self.shard_statuses().await?;
         Ok(NodeStats { shards, ..self.node_stats_without_shards(caller)? })
     }
 
     /// Like [`Self::node_stats`], but asks no shard and leaves `shards` empty.
     pub fn node_stats_without_shards(&self, caller: &Caller) -> Result<NodeStats, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
+        self.access().authorize(caller, Need::MONITOR)?;
         let archive = self.0.node.archive();
         let local = if self.0.in_memory { "memory" } else { "disk" };
         Ok(NodeStats {
@@ -115,38 +115,38 @@ impl Service {
 
     /// Returns the names and values of the counters of node-to-node traffic.
     pub fn peer_counters(&self, caller: &Caller) -> Result<Vec<(&'static str, u64)>, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
+        self.access().authorize(caller, Need::MONITOR)?;
         Ok(self.0.node.traffic().each().map(|(name, _, value)| (name, value)).collect())
     }
 
     /// Returns the number of peers that this node reaches only through a third node.
     pub fn broken_link_count(&self, caller: &Caller) -> Result<usize, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
+        self.access().authorize(caller, Need::MONITOR)?;
         Ok(self.0.node.broken_links().len())
     }
 
     /// Returns the number of congested links that this node bypasses.
     pub fn bypassed_link_count(&self, caller: &Caller) -> Result<usize, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
+        self.access().authorize(caller, Need::MONITOR)?;
         Ok(self.0.node.bypassed_links().len())
     }
 
     /// Returns the bytes that this node has sent to and received from nodes of other zones.
     pub fn cross_zone_bytes(&self, caller: &Caller) -> Result<(u64, u64), ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
+        self.access().authorize(caller, Need::MONITOR)?;
         Ok(self.0.node.cross_zone_bytes())
     }
 
     /// Returns the rules by which messages move to the object store, if the node has one.
     pub fn tiering_policy(&self, caller: &Caller) -> Result<Option<ArchiveOptions>, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
+        self.access().authorize(caller, Need::MONITOR)?;
         Ok(self.0.node.archive().map(ArchiveClient::options))
     }
 
     /// Starts a disk compaction, and returns a request number with which the caller can poll for
     /// completion.
     pub fn compact_disk(&self, caller: &Caller) -> Result<u64, ServiceError> {
-        self.authorize(caller, Need::ADMIN)?;
+        self.access().authorize(caller, Need::ADMIN)?;
         Ok(self.0.node.compact())
     }
 }

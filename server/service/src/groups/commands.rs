@@ -17,6 +17,7 @@ use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::tasks::groups::{GroupAction, GroupDescription, GroupReply, GroupRequest};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Groups;
 use crate::{Service, ServiceError, response};
 
 /// The time for which a request that changes something is retried. It covers a failover.
@@ -38,7 +39,7 @@ impl Service {
     /// waits up to [`VIEW_LAG_WAIT`].
     pub async fn await_view(&self, condition: impl Fn(&View) -> bool) -> Arc<View> {
         let deadline = Instant::now() + VIEW_LAG_WAIT;
-        let mut query = pin!(self.newest_view_version().fuse());
+        let mut query = pin!(self.monitoring().newest_view_version().fuse());
         let mut newest = None;
         let me = self.identity();
         loop {
@@ -69,7 +70,7 @@ impl Service {
             // Until a node has registered, its view may lack the other nodes.
             return view.has_registered(me.disk, me.boot);
         }
-        let newest = timeout(VERSION_QUERY_WAIT, self.newest_view_version()).await;
+        let newest = timeout(VERSION_QUERY_WAIT, self.monitoring().newest_view_version()).await;
         let Ok(Some(newest)) = newest else { return false };
         self.await_view(|view| view.version >= newest).await.version >= newest
     }
@@ -78,17 +79,19 @@ impl Service {
     pub async fn await_first_level(&self) {
         self.await_view(|view| view.level >= OLDEST_LEVEL).await;
     }
+}
 
+impl Groups<'_> {
     /// Finds a group or plain subscription, which another node may just have created.
-    pub(super) async fn find_subscription(&self, id: &SubscriptionId) -> Option<Arc<Subscription>> {
-        let view = self.await_view(|view| view.subscriptions.contains_key(id)).await;
+    pub(super) async fn find_subscription(self, id: &SubscriptionId) -> Option<Arc<Subscription>> {
+        let view = self.service.await_view(|view| view.subscriptions.contains_key(id)).await;
         view.subscriptions.get(id).cloned()
     }
 
     /// Finds a group, which another node may just have created.
-    pub async fn find_group(&self, id: &SubscriptionId) -> Result<Arc<Subscription>, ServiceError> {
-        let view = self.await_view(|view| view.is_group(id)).await;
-        let me = self.identity();
+    pub async fn find(self, id: &SubscriptionId) -> Result<Arc<Subscription>, ServiceError> {
+        let view = self.service.await_view(|view| view.is_group(id)).await;
+        let me = self.service.identity();
         if !view.is_group(id) && !view.has_registered(me.disk, me.boot) {
             // Members give up their partitions when they hear that their group is gone.
             return Err(Refused::NotReady.into());
@@ -97,12 +100,12 @@ impl Service {
     }
 
     /// Asks a group's coordinator for its members.
-    pub async fn group_membership(
-        &self,
+    pub async fn membership(
+        self,
         group: &SubscriptionId,
         deadline: Instant,
     ) -> Result<GroupDescription, ServiceError> {
-        match self.call_group(group, GroupAction::Describe, deadline).await? {
+        match self.call(group, GroupAction::Describe, deadline).await? {
             GroupReply::Group(description) => Ok(description),
             GroupReply::Member(..)
             | GroupReply::Done
@@ -115,8 +118,8 @@ impl Service {
 
     /// Sends a request to a group's coordinator, and repeats it while its outcome is unknown.
     /// A rejection is returned as an error.
-    pub async fn call_group(
-        &self,
+    pub async fn call(
+        self,
         group: &SubscriptionId,
         action: GroupAction,
         deadline: Instant,
@@ -138,7 +141,7 @@ impl Service {
     /// Runs the command that `build` makes from the current view. `build` fails once the view
     /// lacks the command's target; until then, a node that does not know the target is behind.
     pub async fn run_command<T>(
-        &self,
+        self,
         deadline: Instant,
         build: &impl Fn(&View) -> Result<Request, ServiceError>,
         decode: fn(CommandResponse) -> Result<T, ServiceError>,
@@ -146,8 +149,9 @@ impl Service {
         let time_left = || deadline.saturating_duration_since(Instant::now());
         let mut backoff = BACKOFF.min;
         while !time_left().is_zero() {
-            let request = build(&self.view())?;
-            let response = timeout(time_left(), self.request(request, Duration::ZERO)).await;
+            let request = build(&self.service.view())?;
+            let response =
+                timeout(time_left(), self.service.request(request, Duration::ZERO)).await;
             match response::command(response.unwrap_or(Response::Unknown)).and_then(decode) {
                 Err(ServiceError::Refused(refused)) if is_transient(&refused) => {}
                 result => return result,

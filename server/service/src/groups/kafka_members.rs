@@ -21,10 +21,11 @@ use sprawl_core::tasks::groups::{
 };
 use tokio::time::Instant;
 
+use super::Groups;
 use super::commands::{CHANGE_WAIT, REPORT_WAIT, bad_reply};
 use super::offsets::CursorKey;
 use super::shares::share_of;
-use crate::{Service, ServiceError};
+use crate::ServiceError;
 
 /// A cursor, its current position, and the offset to which it is to move.
 pub(super) struct CursorMove<'a> {
@@ -33,15 +34,15 @@ pub(super) struct CursorMove<'a> {
     pub(super) to: Offset,
 }
 
-impl Service {
+impl Groups<'_> {
     /// Moves the cursors of a group that only Kafka clients have used, through its coordinator.
     /// Returns `false`, and changes nothing, for any other group and for one that has members.
     pub(super) async fn move_kafka_offsets(
-        &self,
+        self,
         id: &SubscriptionId,
         moves: &[CursorMove<'_>],
     ) -> Result<bool, ServiceError> {
-        let view = self.view();
+        let view = self.service.view();
         let had_http_members = moves.iter().any(|one| one.from.generation != Generation(0));
         if !view.is_kafka_group(id) || had_http_members {
             return Ok(false);
@@ -61,7 +62,7 @@ impl Service {
                 OffsetsAction::Commit { committer, producer: None, offsets: chunk.to_vec() };
             let request = OffsetsRequest { view: view.version, action };
             let is_first = number == 0;
-            match self.call_group(id, GroupAction::Offsets(request), deadline).await {
+            match self.call(id, GroupAction::Offsets(request), deadline).await {
                 Ok(GroupReply::Offsets(OffsetsReply::Stored)) => {}
                 Ok(GroupReply::Offsets(OffsetsReply::Rejected(_))) if is_first => return Ok(false),
                 Ok(GroupReply::Offsets(OffsetsReply::Rejected(_))) => {
@@ -77,17 +78,17 @@ impl Service {
 
     /// Checks that no Kafka member uses the cursors of a group, or of a share group's subscription.
     pub(super) async fn check_no_kafka_members(
-        &self,
+        self,
         id: &SubscriptionId,
     ) -> Result<(), ServiceError> {
-        let Some(group) = group_of(&self.view(), id) else { return Ok(()) };
+        let Some(group) = group_of(&self.service.view(), id) else { return Ok(()) };
         self.ask_for_approval(&group, Instant::now() + CHANGE_WAIT).await
     }
 
     /// Checks that no Kafka member has joined while cursors were moved directly.
-    pub(super) async fn confirm_move(&self, id: &SubscriptionId) -> Result<(), ServiceError> {
+    pub(super) async fn confirm_move(self, id: &SubscriptionId) -> Result<(), ServiceError> {
         // The members of a share group keep no position, so a late one does not undo the move.
-        if !self.view().is_group(id) {
+        if !self.service.view().is_group(id) {
             return Ok(());
         }
         self.check_no_kafka_members(id).await.map_err(|error| interrupted(&error))
@@ -96,10 +97,10 @@ impl Service {
     /// Checks that no Kafka member needs the offsets of a group or subscription that is to be
     /// deleted. A group of HTTP clients can be deleted while its coordinator is unavailable.
     pub(crate) async fn check_offsets_removable(
-        &self,
+        self,
         id: &SubscriptionId,
     ) -> Result<(), ServiceError> {
-        let view = self.view();
+        let view = self.service.view();
         let Some(group) = group_of(&view, id) else { return Ok(()) };
         if view.is_kafka_group(&group) {
             return self.ask_for_approval(&group, Instant::now() + CHANGE_WAIT).await;
@@ -112,11 +113,11 @@ impl Service {
 
     /// Checks that no Kafka member consumes a topic that a group would lose with these `topics`.
     pub(super) async fn check_topics_removable(
-        &self,
+        self,
         id: &SubscriptionId,
         topics: &[TopicPattern],
     ) -> Result<(), ServiceError> {
-        let view = self.view();
+        let view = self.service.view();
         let Some(group) = view.subscriptions.get(id) else { return Ok(()) };
         let is_removed = |topic: &TopicName| {
             group.matched.contains(topic) && !topics.iter().any(|pattern| pattern.matches(topic))
@@ -128,7 +129,7 @@ impl Service {
             Err(error) if is_about_kafka_members(&error) => error,
             result => return result,
         };
-        let membership = self.group_membership(id, Instant::now() + CHANGE_WAIT).await?;
+        let membership = self.membership(id, Instant::now() + CHANGE_WAIT).await?;
         let mut assigned = membership.members.iter().flat_map(|member| &member.partitions);
         // During a rebalance, the assignments do not show what the members will consume.
         if membership.is_rebalancing || assigned.any(|(topic, _)| is_removed(topic)) {
@@ -138,12 +139,12 @@ impl Service {
     }
 
     async fn ask_for_approval(
-        &self,
+        self,
         group: &SubscriptionId,
         deadline: Instant,
     ) -> Result<(), ServiceError> {
         let action = GroupAction::Validate { generation: None, member: None };
-        match self.call_group(group, action, deadline).await {
+        match self.call(group, action, deadline).await {
             Ok(_) => Ok(()),
             // The question changes nothing, so its caller has not changed anything either.
             Err(ServiceError::OutcomeUnknown(_)) => Err(ServiceError::Unavailable(format!(

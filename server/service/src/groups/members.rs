@@ -12,10 +12,10 @@ use sprawl_core::tasks::groups::{GroupAction, GroupReply, MemberDescription};
 use tokio::time::Instant;
 
 use super::commands::{CHANGE_WAIT, REPORT_WAIT, bad_reply};
-use super::{GroupSettings, check_session_timeout, parse_name};
+use super::{GroupSettings, Groups, check_session_timeout, parse_name};
 use crate::authorization::Need;
 use crate::messages::delivery_settings::differing_settings;
-use crate::{Caller, ErrorKind, Service, ServiceError};
+use crate::{Caller, ErrorKind, ServiceError};
 
 /// A request to join a group, before validation.
 pub struct JoinRequest {
@@ -46,65 +46,65 @@ impl MemberInfo {
     }
 }
 
-impl Service {
+impl Groups<'_> {
     /// Adds a member to a group, which is created if needed. Returns once the group's cursors exist
     /// and the new generation is committed. Also returns the names of the given delivery settings
     /// that differ from the group's, and so have no effect.
-    pub async fn join_group(
-        &self,
+    pub async fn join(
+        self,
         caller: &Caller,
         request: JoinRequest,
     ) -> Result<(MemberInfo, Vec<&'static str>), ServiceError> {
         let group = parse_name("group", &request.group)?;
         let topics = request.settings.topics.as_deref();
-        self.authorize_subscription(caller, Action::Consume, &group, topics)?;
+        self.service.access().authorize_subscription(caller, Action::Consume, &group, topics)?;
         let instance = request.instance.map(|name| parse_name("instance_id", &name)).transpose()?;
         let session_timeout = request.session_timeout.map(check_session_timeout).transpose()?;
-        let definition = request.settings.validate(&self.view(), GroupConfig::default())?;
+        let definition = request.settings.validate(&self.service.view(), GroupConfig::default())?;
         let given = definition.delivery.clone();
-        self.catch_up_view().await;
+        self.service.catch_up_view().await;
         self.ensure_group(caller, &group, definition).await?;
         // The view may have shown the group only now.
-        self.authorize(caller, Need::Subscription(Action::Consume, &group))?;
-        let member = MemberId(self.0.ids.number() & NUMBER_MAX);
+        self.service.access().authorize(caller, Need::Subscription(Action::Consume, &group))?;
+        let member = MemberId(self.service.random_number() & NUMBER_MAX);
         let action = GroupAction::Join { member, instance, session_timeout };
         let info = self.ask_for_member(&group, action, CHANGE_WAIT).await?;
-        self.0.clients.record_member(info.id().as_str(), caller.address);
+        self.service.clients().record_member(info.id().as_str(), caller.address);
         let ignored = differing_settings(&given, &info.group.delivery);
         Ok((info, ignored))
     }
 
     /// Renews a member's session, and returns its generation and partitions.
     pub async fn heartbeat(
-        &self,
+        self,
         caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<MemberInfo, ServiceError> {
-        self.authorize(caller, Need::Subscription(Action::Consume, id))?;
+        self.service.access().authorize(caller, Need::Subscription(Action::Consume, id))?;
         let info = self.send_heartbeat(id, CHANGE_WAIT).await?;
-        self.record_use(id).await;
+        self.service.messages().record_use(id).await;
         Ok(info)
     }
 
     /// Describes a member, without renewing its session.
     pub async fn describe_member(
-        &self,
+        self,
         caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<MemberInfo, ServiceError> {
-        self.authorize(caller, Need::DescribeGroup(id.as_str()))?;
+        self.service.access().authorize(caller, Need::DescribeGroup(id.as_str()))?;
         let mut info = self.look_up_member(id).await?;
-        self.visibility(caller)?.filter_member(&mut info.member);
+        self.service.access().visibility(caller)?.filter_member(&mut info.member);
         Ok(info)
     }
 
-    async fn look_up_member(&self, id: &SubscriptionId) -> Result<MemberInfo, ServiceError> {
+    async fn look_up_member(self, id: &SubscriptionId) -> Result<MemberInfo, ServiceError> {
         let (mut group, member) = self.find_member(id).await?;
-        let mut found = self.group_membership(&group.id, Instant::now() + REPORT_WAIT).await;
+        let mut found = self.membership(&group.id, Instant::now() + REPORT_WAIT).await;
         if found.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
             // The view has just shown a deletion, and may yet show a new group of the same name.
             (group, _) = self.find_member(id).await?;
-            found = self.group_membership(&group.id, Instant::now() + REPORT_WAIT).await;
+            found = self.membership(&group.id, Instant::now() + REPORT_WAIT).await;
         }
         let found = found.map_err(|error| member_error(id, error))?;
         let member = found.members.into_iter().find(|one| one.id == member);
@@ -113,26 +113,22 @@ impl Service {
     }
 
     /// Removes a member from its group. Its unacknowledged messages go to the other members.
-    pub async fn leave_group(
-        &self,
-        caller: &Caller,
-        id: &SubscriptionId,
-    ) -> Result<(), ServiceError> {
-        self.authorize(caller, Need::Group(Action::Consume, id.as_str()))?;
+    pub async fn leave(self, caller: &Caller, id: &SubscriptionId) -> Result<(), ServiceError> {
+        self.service.access().authorize(caller, Need::Group(Action::Consume, id.as_str()))?;
         // A retried leave finds the member gone, so a heartbeat checks that it existed.
         let MemberInfo { group, member, .. } = self.send_heartbeat(id, CHANGE_WAIT).await?;
         let action = GroupAction::Leave(member.id);
         let deadline = Instant::now() + CHANGE_WAIT;
-        match self.call_group(&group.id, action, deadline).await {
+        match self.call(&group.id, action, deadline).await {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-            Ok(_) | Err(_) => self.0.members.end(id),
+            Ok(_) | Err(_) => self.members.end(id),
         }
         Ok(())
     }
 
     /// Sends a heartbeat to the coordinator, and applies its reply to this node's session.
     pub(super) async fn send_heartbeat(
-        &self,
+        self,
         id: &SubscriptionId,
         wait: Duration,
     ) -> Result<MemberInfo, ServiceError> {
@@ -148,8 +144,8 @@ impl Service {
         };
         let result: Result<MemberInfo, ServiceError> = renew.await;
         match &result {
-            Ok(info) => self.0.members.record_generation(id, info.generation),
-            Err(error) if error.kind() == ErrorKind::NotFound => self.0.members.end(id),
+            Ok(info) => self.members.record_generation(id, info.generation),
+            Err(error) if error.kind() == ErrorKind::NotFound => self.members.end(id),
             Err(_) => {}
         }
         result
@@ -157,11 +153,11 @@ impl Service {
 
     /// Splits a member's id, and finds its group.
     pub(super) async fn find_member(
-        &self,
+        self,
         id: &SubscriptionId,
     ) -> Result<(Arc<Subscription>, MemberId), ServiceError> {
         let Some((group, member)) = id.split_member() else {
-            if !self.view().subscriptions.contains_key(id) {
+            if !self.service.view().subscriptions.contains_key(id) {
                 return Err(Refused::NoSubscription(id.clone()).into());
             }
             return Err(ServiceError::Conflict(format!(
@@ -169,19 +165,19 @@ impl Service {
                  returns for a \"group\""
             )));
         };
-        let group = self.find_group(&group).await.map_err(|error| member_error(id, error))?;
+        let group = self.find(&group).await.map_err(|error| member_error(id, error))?;
         Ok((group, member))
     }
 
     async fn ask_for_member(
-        &self,
+        self,
         group: &SubscriptionId,
         action: GroupAction,
         wait: Duration,
     ) -> Result<MemberInfo, ServiceError> {
-        let reply = self.call_group(group, action, Instant::now() + wait).await?;
+        let reply = self.call(group, action, Instant::now() + wait).await?;
         let GroupReply::Member(generation, member) = reply else { return Err(bad_reply()) };
-        Ok(MemberInfo { group: self.find_group(group).await?, generation, member })
+        Ok(MemberInfo { group: self.find(group).await?, generation, member })
     }
 }
 

@@ -11,12 +11,13 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Generation, SubscriptionId, TopicName};
 use tokio::time::Instant;
 
+use super::Groups;
 use super::commands::{CONCURRENT_COMMANDS_MAX, coordinator_of};
 use super::offsets::{CURSORS_MAX, CursorKey, lag_time};
 use super::shares::share_of;
 use crate::authorization::Need;
 use crate::cluster::node::query_shards;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The time after which a scrape omits the values that it has not received.
 const SCRAPE_WAIT: Duration = Duration::from_secs(1);
@@ -60,14 +61,14 @@ pub struct CoordinatedGroup {
     pub generation: Generation,
 }
 
-impl Service {
+impl Groups<'_> {
     /// Collects the group metrics of this node.
-    pub async fn group_metrics(&self, caller: &Caller) -> Result<GroupMetrics, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
-        let view = self.view();
-        let node = Some(self.identity().disk);
+    pub async fn metrics(self, caller: &Caller) -> Result<GroupMetrics, ServiceError> {
+        self.service.access().authorize(caller, Need::MONITOR)?;
+        let view = self.service.view();
+        let node = Some(self.service.identity().disk);
         let wanted = view.subscriptions.keys().cloned().collect();
-        let cursors = query_shards(self.0.node.lags(wanted)).await?;
+        let cursors = query_shards(self.service.node().lags(wanted)).await?;
         let mut subscriptions: BTreeMap<SubscriptionId, u64> = BTreeMap::new();
         for cursor in &cursors {
             *subscriptions.entry(cursor.subscription.clone()).or_default() += cursor.messages;
@@ -81,7 +82,7 @@ impl Service {
         Ok(GroupMetrics { lags, subscriptions, groups: groups.into_iter().flatten().collect() })
     }
 
-    async fn group_lags(&self, view: &View, mut lags: Vec<CursorLag>) -> Vec<GroupLag> {
+    async fn group_lags(self, view: &View, mut lags: Vec<CursorLag>) -> Vec<GroupLag> {
         let groups = groups_by_subscription(view);
         lags.retain(|lag| groups.contains_key(&lag.subscription));
         let unknown = estimated_cursors(view, &lags);
@@ -105,11 +106,11 @@ impl Service {
     }
 
     async fn coordinated_group(
-        &self,
+        self,
         id: SubscriptionId,
         deadline: Instant,
     ) -> Option<CoordinatedGroup> {
-        let found = self.group_membership(&id, deadline).await.ok()?;
+        let found = self.membership(&id, deadline).await.ok()?;
         Some(CoordinatedGroup { id, members: found.members.len(), generation: found.generation })
     }
 }

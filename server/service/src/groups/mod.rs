@@ -30,6 +30,7 @@ use tokio::time::Instant;
 
 use crate::authorization::{Need, Visibility};
 use crate::cluster::node_name;
+use crate::groups::sessions::MemberSessions;
 use crate::messages::delivery_settings::{DeliverySettings, check_duration};
 use crate::messages::subscriptions::{SubscriptionInfo, parse_patterns};
 use crate::{Caller, Service, ServiceError};
@@ -77,19 +78,36 @@ struct GroupDefinition {
     config: GroupConfig,
 }
 
-impl Service {
+/// The operations on consumer groups, their members and their offsets.
+#[derive(Clone, Copy, Debug)]
+pub struct Groups<'a> {
+    service: &'a Service,
+    members: &'a MemberSessions,
+}
+
+impl<'a> Groups<'a> {
+    pub(crate) fn new(service: &'a Service, members: &'a MemberSessions) -> Self {
+        Self { service, members }
+    }
+
     /// Creates a group without members. Generates the id if it is absent.
-    pub async fn create_group(
-        &self,
+    pub async fn create(
+        self,
         caller: &Caller,
         id: Option<String>,
         settings: GroupSettings,
     ) -> Result<GroupInfo, ServiceError> {
-        let id = parse_name("id", &id.unwrap_or_else(|| self.generate_id_for(caller)))?;
-        self.authorize_subscription(caller, Action::Consume, &id, settings.topics.as_deref())?;
-        let definition = settings.validate(&self.view(), GroupConfig::default())?;
-        self.catch_up_view().await;
-        if self.view().is_group(&id) {
+        let id =
+            parse_name("id", &id.unwrap_or_else(|| self.service.access().generate_id_for(caller)))?;
+        self.service.access().authorize_subscription(
+            caller,
+            Action::Consume,
+            &id,
+            settings.topics.as_deref(),
+        )?;
+        let definition = settings.validate(&self.service.view(), GroupConfig::default())?;
+        self.service.catch_up_view().await;
+        if self.service.view().is_group(&id) {
             return Err(GroupError::Exists(id).into());
         }
         if definition.topics.is_none() {
@@ -97,7 +115,7 @@ impl Service {
         }
         let wanted = (definition.delivery.over(&Delivery::default()), definition.config.clone());
         self.ensure_group(caller, &id, definition).await?;
-        let info = self.describe_group(caller, &id).await?;
+        let info = self.describe(caller, &id).await?;
         // A concurrent request may have created the group first.
         if (&info.backlog.subscription.delivery, &info.config) != (&wanted.0, &wanted.1) {
             return Err(GroupError::Exists(id).into());
@@ -106,75 +124,81 @@ impl Service {
     }
 
     /// Checks that the id is in use, so that a front end can reject a request to
-    /// [`configure_group`](Self::configure_group) before it reads the settings.
+    /// [`configure_group`](Self::configure) before it reads the settings.
     pub async fn prepare_group_update(
-        &self,
+        self,
         caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<(), ServiceError> {
-        self.authorize(caller, Need::Group(Action::Manage, id.as_str()))?;
+        self.service.access().authorize(caller, Need::Group(Action::Manage, id.as_str()))?;
         let found = self.find_subscription(id).await;
         found.map(drop).ok_or_else(|| GroupError::NoGroup(id.clone()).into())
     }
 
     /// Changes the topics and settings of a group. Omitted ones keep their values.
-    pub async fn configure_group(
-        &self,
+    pub async fn configure(
+        self,
         caller: &Caller,
         id: &SubscriptionId,
         mut settings: GroupSettings,
     ) -> Result<GroupInfo, ServiceError> {
-        self.authorize_subscription(caller, Action::Manage, id, settings.topics.as_deref())?;
+        self.service.access().authorize_subscription(
+            caller,
+            Action::Manage,
+            id,
+            settings.topics.as_deref(),
+        )?;
         // The change repeats what the request omits, so a stale view would undo other changes.
-        self.catch_up_view().await;
+        self.service.catch_up_view().await;
         // A Kafka group may have no topics, and clients send back the list that they have read.
-        if self.view().subscriptions.get(id).is_some_and(|group| group.topics.is_empty()) {
+        if self.service.view().subscriptions.get(id).is_some_and(|group| group.topics.is_empty()) {
             settings.topics.take_if(|topics| topics.is_empty());
         }
-        let current = self.find_group(id).await?;
-        let view = self.view();
+        let current = self.find(id).await?;
+        let view = self.service.view();
         let GroupDefinition { topics, from, delivery, config } =
             settings.validate(&view, view.group(id).unwrap_or_default())?;
         let topics = topics.unwrap_or_else(|| current.topics.clone());
-        self.authorize(caller, Need::Subscription(Action::Manage, id))?;
+        self.service.access().authorize(caller, Need::Subscription(Action::Manage, id))?;
         self.check_topics_removable(id, &topics).await?;
-        let authorized = self.authorize_auto_creation(caller, &topics).await?;
-        let created = self.implicit_topics(&topics);
+        let authorized = self.service.access().authorize_auto_creation(caller, &topics).await?;
+        let created = self.service.quotas().implicit_topics(&topics);
         let request = ControlRequest::ConfigureGroup {
             id: id.clone(),
             topics,
             delivery: delivery.clone(),
             config: config.clone(),
         };
-        let change = self.change_metadata(self.creating_only(authorized, request));
-        self.within_topic_quota(caller, created, change).await?;
+        let change =
+            self.service.change_metadata(self.service.access().creating_only(authorized, request));
+        self.service.quotas().within_topic_quota(caller, created, change).await?;
         // Waits for the cursors of added topics.
         self.ensure_group(caller, id, GroupDefinition { topics: None, from, delivery, config })
             .await?;
-        self.describe_group(caller, id).await
+        self.describe(caller, id).await
     }
 
     /// Describes one group.
-    pub async fn describe_group(
-        &self,
+    pub async fn describe(
+        self,
         caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<GroupInfo, ServiceError> {
-        self.authorize(caller, Need::DescribeGroup(id.as_str()))?;
-        self.find_group(id).await?;
-        let backlog = self.describe_subscription(caller, id).await?;
-        let visible = self.visibility(caller)?;
+        self.service.access().authorize(caller, Need::DescribeGroup(id.as_str()))?;
+        self.find(id).await?;
+        let backlog = self.service.subscriptions().describe(caller, id).await?;
+        let visible = self.service.access().visibility(caller)?;
         let mut info = self.group_info(backlog, &visible, Instant::now() + REPORT_WAIT).await;
         self.add_lags(info.as_mut_slice()).await;
         info.ok_or_else(|| GroupError::NoGroup(id.clone()).into())
     }
 
     /// Describes the groups that the caller may see, ordered by id.
-    pub async fn list_groups(&self, caller: &Caller) -> Result<Vec<GroupInfo>, ServiceError> {
-        let visible = self.visibility(caller)?;
-        let view = self.view();
+    pub async fn list(self, caller: &Caller) -> Result<Vec<GroupInfo>, ServiceError> {
+        let visible = self.service.access().visibility(caller)?;
+        let view = self.service.view();
         let groups = view.groups().filter_map(|id| view.subscriptions.get(id).cloned()).collect();
-        let backlogs = self.describe_subscriptions(caller, &view, groups).await?;
+        let backlogs = self.service.subscriptions().describe_all(caller, &view, groups).await?;
         let deadline = Instant::now() + REPORT_WAIT;
         let infos =
             stream::iter(backlogs).map(|backlog| self.group_info(backlog, &visible, deadline));
@@ -185,24 +209,20 @@ impl Service {
     }
 
     /// Deletes a group, with its offsets and members, unless those are Kafka clients.
-    pub async fn delete_group(
-        &self,
-        caller: &Caller,
-        id: &SubscriptionId,
-    ) -> Result<(), ServiceError> {
-        self.authorize(caller, Need::on_group(Operation::Delete, id))?;
-        self.find_group(id).await?;
+    pub async fn delete(self, caller: &Caller, id: &SubscriptionId) -> Result<(), ServiceError> {
+        self.service.access().authorize(caller, Need::on_group(Operation::Delete, id))?;
+        self.find(id).await?;
         self.check_offsets_removable(id).await?;
-        for (_, share) in shares::shares_of(&self.view(), id) {
-            self.change_metadata(ControlRequest::Unsubscribe { id: share }).await?;
+        for (_, share) in shares::shares_of(&self.service.view(), id) {
+            self.service.change_metadata(ControlRequest::Unsubscribe { id: share }).await?;
         }
-        self.change_metadata(ControlRequest::Unsubscribe { id: id.clone() }).await
+        self.service.change_metadata(ControlRequest::Unsubscribe { id: id.clone() }).await
     }
 
     /// Creates the group unless it exists, and waits until its cursors do (rule S1). Without
     /// topics, the group must exist.
     async fn ensure_group(
-        &self,
+        self,
         caller: &Caller,
         id: &SubscriptionId,
         definition: GroupDefinition,
@@ -210,41 +230,49 @@ impl Service {
         let GroupDefinition { topics, from, delivery, config } = definition;
         let topics = match topics {
             Some(topics) => topics,
-            None => self.find_group(id).await?.topics.clone(),
+            None => self.find(id).await?.topics.clone(),
         };
         // Another node may have confirmed a change of the topics that has yet to arrive here.
-        let view = self.await_view(|view| {
+        let view = self.service.await_view(|view| {
             let found = if view.is_group(id) { view.subscriptions.get(id) } else { None };
             found.is_none_or(|found| found.topics == topics)
         });
         let mut authorized = Vec::new();
         if !view.await.subscriptions.contains_key(id) {
-            authorized = self.authorize_auto_creation(caller, &topics).await?;
-            self.check_subscription_share(caller, id).await?;
-            self.check_start_position(from, &topics).await?;
+            authorized = self.service.access().authorize_auto_creation(caller, &topics).await?;
+            self.service.pools().check_subscription_share(caller, id).await?;
+            self.service.subscriptions().check_start_position(from, &topics).await?;
         }
-        let created = self.topics_of_new_subscription(id, &topics);
+        let created = self.service.quotas().topics_of_new_subscription(id, &topics);
         let request =
             ControlRequest::CreateGroup { id: id.clone(), topics, from, delivery, config };
-        let request = self.creating_only(authorized, request);
-        self.within_topic_quota(caller, created, self.await_subscribed(id, request)).await.map(drop)
+        let request = self.service.access().creating_only(authorized, request);
+        self.service
+            .quotas()
+            .within_topic_quota(
+                caller,
+                created,
+                self.service.subscriptions().await_subscribed(id, request),
+            )
+            .await
+            .map(drop)
     }
 
     /// Adds the settings and members to a group's backlog. Returns `None` if the group is deleted.
     async fn group_info(
-        &self,
+        self,
         backlog: SubscriptionInfo,
         visible: &Visibility,
         deadline: Instant,
     ) -> Option<GroupInfo> {
-        let view = self.view();
+        let view = self.service.view();
         let id = &backlog.subscription.id;
         let config = view.group(id)?;
         let is_kafka = view.is_kafka_group(id);
         let mut shares = shares::shares_of(&view, id);
         shares.retain(|(topic, _)| visible.has_topic(topic));
         let coordinator = coordinator_of(&view, id).map(|disk| node_name(&view, disk));
-        let mut membership = self.group_membership(id, deadline).await.ok();
+        let mut membership = self.membership(id, deadline).await.ok();
         let members = membership.iter_mut().flat_map(|found| &mut found.members);
         members.for_each(|member| visible.filter_member(member));
         Some(GroupInfo {

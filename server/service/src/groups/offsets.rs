@@ -18,12 +18,13 @@ use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::groups::{GroupAction, OffsetsAction, OffsetsRequest};
 use tokio::time::Instant;
 
+use super::Groups;
 use super::commands::{CHANGE_WAIT, CONCURRENT_COMMANDS_MAX, REPORT_WAIT, bad_reply};
 use super::kafka_members::CursorMove;
 use crate::authorization::Need;
 use crate::messages::start_position::TIME_HINT;
 use crate::topics::find_topic;
-use crate::{Caller, Service, ServiceError, response};
+use crate::{Caller, ServiceError, response};
 
 /// The maximum number of cursors that one request reads or resets.
 pub(super) const CURSORS_MAX: usize = 10_000;
@@ -106,11 +107,11 @@ pub fn lag_time(position: &CursorPosition) -> Duration {
     Duration::from_millis(position.now.0.saturating_sub(oldest.0))
 }
 
-impl Service {
+impl Groups<'_> {
     /// Checks that the filter's group, topic and partition exist, so that a front end can reject a
     /// request before it reads the body.
     pub async fn prepare_reset(
-        &self,
+        self,
         caller: &Caller,
         filter: &CursorFilter,
     ) -> Result<(), ServiceError> {
@@ -119,7 +120,7 @@ impl Service {
 
     /// Reads committed offsets and lag.
     pub async fn read_offsets(
-        &self,
+        self,
         caller: &Caller,
         filter: &CursorFilter,
     ) -> Result<OffsetListing, ServiceError> {
@@ -133,7 +134,7 @@ impl Service {
 
     /// Acknowledges everything below an offset, or rewinds to it.
     pub async fn commit_offset(
-        &self,
+        self,
         caller: &Caller,
         commit: OffsetCommit,
     ) -> Result<(), ServiceError> {
@@ -142,7 +143,7 @@ impl Service {
             CursorFilter { group: Some(group), topic: Some(topic), partition: Some(partition) };
         for key in self.select_cursors(caller, Some(Action::Consume), &filter).await? {
             let member = self.check_committer(&key.subscription.id, generation, &member).await?;
-            self.mark_local_use(&key.subscription.id).await?;
+            self.service.messages().mark_local_use(&key.subscription.id).await?;
             let action = CursorAction::Commit { offset, generation, member };
             if member.is_some() {
                 self.run_on_cursor(&key, action, Instant::now() + CHANGE_WAIT).await?;
@@ -158,7 +159,7 @@ impl Service {
     /// Restarts delivery at a position, unless the group has Kafka members (rule Q19). After an
     /// unknown outcome, some partitions may be reset.
     pub async fn reset_offsets(
-        &self,
+        self,
         caller: &Caller,
         filter: &CursorFilter,
         position: ResetPosition,
@@ -173,13 +174,13 @@ impl Service {
         };
         self.check_no_kafka_members(id).await?;
         let plan = self.plan_reset(keys, position).await?;
-        self.mark_local_use(id).await?;
+        self.service.messages().mark_local_use(id).await?;
         let moves: Vec<CursorMove<'_>> = plan.iter().map(PlannedReset::as_move).collect();
         if self.move_kafka_offsets(id, &moves).await? {
             let keys = plan.into_iter().map(|reset| reset.key).collect();
             return Ok(self.read_cursors(keys, CursorAction::Report, REPORT_WAIT).await);
         }
-        if self.view().is_kafka_group(id) {
+        if self.service.view().is_kafka_group(id) {
             // The coordinator may have refused the move because of a member that has just joined.
             self.check_no_kafka_members(id).await?;
         }
@@ -191,12 +192,12 @@ impl Service {
     /// Commits an offset through the coordinator, if only Kafka clients have used the group.
     /// Returns whether it did.
     async fn commit_kafka_offset(
-        &self,
+        self,
         key: &CursorKey,
         offset: Offset,
     ) -> Result<bool, ServiceError> {
         let id = &key.subscription.id;
-        if !self.view().is_kafka_group(id) {
+        if !self.service.view().is_kafka_group(id) {
             return Ok(false);
         }
         let deadline = Instant::now() + CHANGE_WAIT;
@@ -208,7 +209,7 @@ impl Service {
     }
 
     async fn reset_cursors(
-        &self,
+        self,
         plan: Vec<PlannedReset>,
     ) -> Result<Vec<CursorReport>, ServiceError> {
         let deadline = Instant::now() + CHANGE_WAIT;
@@ -231,7 +232,7 @@ impl Service {
     /// Reads cursors concurrently. Those that take longer than `wait` in total report an error.
     /// Checks no permission.
     pub async fn read_cursors(
-        &self,
+        self,
         keys: Vec<CursorKey>,
         read: CursorAction,
         wait: Duration,
@@ -248,7 +249,7 @@ impl Service {
     /// Returns the target of each cursor. Every partition's leader must confirm its end, so that a
     /// reset that cannot succeed changes nothing, and a valid offset is not rejected (rule R9).
     async fn plan_reset(
-        &self,
+        self,
         keys: Vec<CursorKey>,
         ResetPosition { field, to }: ResetPosition,
     ) -> Result<Vec<PlannedReset>, ServiceError> {
@@ -270,7 +271,7 @@ impl Service {
             return Err(ServiceError::invalid(field, reason));
         }
         if let StartFrom::Time(at) = to {
-            self.await_cluster_time(field, at).await?;
+            self.service.subscriptions().await_cluster_time(field, at).await?;
         }
         let targets =
             stream::iter(keys_read).map(|(key, current)| self.resolve_target(key, current, to));
@@ -279,7 +280,7 @@ impl Service {
     }
 
     async fn resolve_target(
-        &self,
+        self,
         key: CursorKey,
         current: CursorPosition,
         to: StartFrom,
@@ -294,7 +295,9 @@ impl Service {
                 let wait = Duration::ZERO;
                 let from = FetchFrom::Time(at);
                 let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
-                let page = response::fetched(self.read_from_leader(request, wait).await)?;
+                let page = response::fetched(
+                    self.service.messages().read_from_leader(request, wait).await,
+                )?;
                 CursorTarget::Offset(
                     page.records.first().map_or(page.next, |one| one.header().offset),
                 )
@@ -306,7 +309,7 @@ impl Service {
     /// Checks a commit's generation and member with the coordinator, which knows of rebalances that
     /// did not move the partition.
     async fn check_committer(
-        &self,
+        self,
         group: &SubscriptionId,
         generation: Option<Generation>,
         member_id: &Option<SubscriptionId>,
@@ -314,7 +317,7 @@ impl Service {
         if generation.is_none() && member_id.is_none() {
             return Ok(None);
         }
-        if !self.view().is_group(group) {
+        if !self.service.view().is_group(group) {
             let detail = format!("'{group}' is a subscription, which has no members or generation");
             return Err(ServiceError::Conflict(detail));
         }
@@ -327,7 +330,7 @@ impl Service {
         };
         let member = member_id.as_ref().map(own).transpose()?;
         let action = GroupAction::Validate { generation, member };
-        match self.call_group(group, action, Instant::now() + CHANGE_WAIT).await {
+        match self.call(group, action, Instant::now() + CHANGE_WAIT).await {
             Ok(_) => Ok(member),
             Err(ServiceError::Refused(Refused::Group(GroupError::NoMember(id)))) => {
                 Err(foreign(&id))
@@ -340,16 +343,16 @@ impl Service {
     ///
     /// `change` is the action that the caller needs in order to move them; `None` for a read.
     async fn select_cursors(
-        &self,
+        self,
         caller: &Caller,
         change: Option<Action>,
         filter: &CursorFilter,
     ) -> Result<Vec<CursorKey>, ServiceError> {
         self.authorize_cursors(caller, change, filter)?;
-        let view = self.await_view(|view| filter.check(view).is_ok()).await;
+        let view = self.service.await_view(|view| filter.check(view).is_ok()).await;
         // The view may have shown the group only now.
         self.authorize_cursors(caller, change, filter)?;
-        let visible = self.visibility(caller)?;
+        let visible = self.service.access().visibility(caller)?;
         filter.check(&view)?;
         let ids: Vec<&SubscriptionId> =
             filter.group.as_ref().map_or_else(|| view.groups().collect(), |id| vec![id]);
@@ -364,7 +367,7 @@ impl Service {
     }
 
     fn authorize_cursors(
-        &self,
+        self,
         caller: &Caller,
         change: Option<Action>,
         filter: &CursorFilter,
@@ -376,11 +379,14 @@ impl Service {
             (None, None) => None,
         };
         let topic = filter.topic.as_ref().map(|topic| Need::DescribeTopic(topic.as_str()));
-        group.into_iter().chain(topic).try_for_each(|need| self.authorize(caller, need))
+        group
+            .into_iter()
+            .chain(topic)
+            .try_for_each(|need| self.service.access().authorize(caller, need))
     }
 
     async fn report_cursor(
-        &self,
+        self,
         key: CursorKey,
         action: CursorAction,
         deadline: Instant,
@@ -396,7 +402,7 @@ impl Service {
     }
 
     async fn run_on_cursor(
-        &self,
+        self,
         key: &CursorKey,
         action: CursorAction,
         deadline: Instant,
@@ -427,13 +433,13 @@ impl Service {
     /// Runs a command that moves a cursor, and makes the group's coordinator forget the offset
     /// before and after it (rule Q8).
     pub async fn move_cursor<T>(
-        &self,
+        self,
         id: &SubscriptionId,
         (topic, number): (&TopicName, u32),
         deadline: Instant,
         command: impl Future<Output = Result<T, ServiceError>>,
     ) -> Result<T, ServiceError> {
-        let view = self.view();
+        let view = self.service.view();
         let partition = match view.partition_number(topic, number) {
             Some(partition) if view.is_group(id) => partition,
             Some(_) | None => return command.await,
@@ -441,7 +447,7 @@ impl Service {
         let forget = |has_moved| {
             let action = OffsetsAction::Forget { partitions: vec![partition.id], has_moved };
             let request = OffsetsRequest { view: view.version, action };
-            self.call_group(id, GroupAction::Offsets(request), deadline)
+            self.call(id, GroupAction::Offsets(request), deadline)
         };
         forget(false).await?;
         match (command.await, forget(true).await) {

@@ -9,19 +9,18 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::SubscriptionId;
 use tokio::time::Instant;
 
-use super::GroupInfo;
 use super::commands::CONCURRENT_COMMANDS_MAX;
 use super::offsets::{CURSORS_MAX, CursorKey, CursorReport};
-use crate::Service;
+use super::{GroupInfo, Groups};
 
 /// The wait for leaders and coordinators. After it, a description goes without their part.
 const DETAILS_WAIT: Duration = Duration::from_secs(1);
 
-impl Service {
+impl Groups<'_> {
     /// Replaces each group's count of unacknowledged messages by those that it could work on now.
     /// A group whose leaders do not all report in time keeps its count.
-    pub(super) async fn add_lags(&self, groups: &mut [GroupInfo]) {
-        let view = self.view();
+    pub(super) async fn add_lags(self, groups: &mut [GroupInfo]) {
+        let view = self.service.view();
         let mut keys = Vec::new();
         let mut places = BTreeMap::new();
         for (at, group) in groups.iter().enumerate() {
@@ -43,8 +42,8 @@ impl Service {
     }
 
     /// Adds the owners of Kafka groups, which only their coordinators know, to sorted reports.
-    pub(super) async fn add_kafka_owners(&self, reports: &mut [CursorReport]) {
-        let view = self.view();
+    pub(super) async fn add_kafka_owners(self, reports: &mut [CursorReport]) {
+        let view = self.service.view();
         let mut ids: BTreeSet<SubscriptionId> =
             reports.iter().map(|report| report.key.subscription.id.clone()).collect();
         ids.retain(|id| view.is_kafka_group(id));
@@ -52,7 +51,7 @@ impl Service {
         let mut calls = Vec::new();
         for id in ids {
             calls.push(async move {
-                let found = self.group_membership(&id, deadline).await;
+                let found = self.membership(&id, deadline).await;
                 (id, found.unwrap_or_default())
             });
         }

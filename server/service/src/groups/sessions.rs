@@ -14,6 +14,7 @@ use sprawl_core::ids::{Generation, SubscriptionId};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::Groups;
 use super::members::member_gone;
 use crate::pools::{Place, Pool};
 use crate::{Caller, Service, ServiceError};
@@ -55,25 +56,25 @@ struct SessionState {
     _place: Option<Place>,
 }
 
-impl Service {
+impl Groups<'_> {
     /// Returns the session of the member that `id` names; `None` if it names no member.
     ///
     /// Fails if the member is gone, or if `id` names a group.
     pub(crate) async fn member_session(
-        &self,
+        self,
         caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<Option<MemberSession>, ServiceError> {
         if id.split_member().is_none() {
-            let is_group = self.view().is_group(id);
+            let is_group = self.service.view().is_group(id);
             return if is_group { Err(GroupError::IsAGroup(id.clone()).into()) } else { Ok(None) };
         }
         self.find_member(id).await?;
-        let claim = || self.claim_place(caller, Pool::GROUP_MEMBERS, SESSIONS_MAX);
-        let (session, is_new) = self.0.members.open(id, claim)?;
+        let claim = || self.service.pools().claim_place(caller, Pool::GROUP_MEMBERS, SESSIONS_MAX);
+        let (session, is_new) = self.members.open(id, claim)?;
         if is_new {
-            self.0.clients.record_member(id.as_str(), caller.address);
-            tokio::spawn(send_heartbeats(self.clone(), session.0.clone()));
+            self.service.clients().record_member(id.as_str(), caller.address);
+            tokio::spawn(send_heartbeats(self.service.clone(), session.0.clone()));
         }
         if !session.0.checked.is_cancelled() {
             let wait = FIRST_HEARTBEAT_WAIT.saturating_sub(session.0.started.elapsed());
@@ -166,7 +167,7 @@ impl MemberSessions {
 async fn send_heartbeats(service: Service, state: Arc<SessionState>) {
     let mut interval = HEARTBEAT_INTERVAL_MAX / HEARTBEATS_PER_TIMEOUT;
     loop {
-        match service.send_heartbeat(&state.id, HEARTBEAT_WAIT).await {
+        match service.groups().send_heartbeat(&state.id, HEARTBEAT_WAIT).await {
             Ok(info) => {
                 let share = info.member.session_timeout / HEARTBEATS_PER_TIMEOUT;
                 interval = share.min(HEARTBEAT_INTERVAL_MAX);
@@ -179,7 +180,7 @@ async fn send_heartbeats(service: Service, state: Arc<SessionState>) {
             () = state.ended.cancelled() => {}
             () = sleep(interval) => {}
         }
-        if service.0.members.remove_if_idle(&state) {
+        if service.groups().members.remove_if_idle(&state) {
             return;
         }
     }

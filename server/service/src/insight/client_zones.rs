@@ -5,20 +5,20 @@ use std::sync::Arc;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::load::ClientReport;
 
-use crate::Service;
+use super::Insights;
 
-impl Service {
+impl Insights<'_> {
     /// Collects and submits one report. A lost report is not repeated.
     pub(super) async fn report_client_zones(self) {
-        let view = self.view();
+        let view = self.service.view();
         if !view.spans_zones() {
             return;
         }
-        let (rates, missing) = self.client_rates().await;
+        let (rates, missing) = self.service.monitoring().client_rates().await;
         // Without a live node's clients, the other zones would seem to have the majority.
         if !missing.iter().any(|disk| view.is_up(*disk)) {
             let report = Arc::new(ClientReport::new(&view, rates));
-            self.0.node.control(ControlRequest::ReportClients(report)).await;
+            self.service.node().control(ControlRequest::ReportClients(report)).await;
         }
     }
 }

@@ -3,25 +3,26 @@
 use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
 use sprawl_core::insight::thresholds::{Origin, Threshold, Thresholds};
 
+use super::Insights;
 use super::state::run_blocking;
-use crate::{Service, ServiceError};
+use crate::ServiceError;
 
 /// A new value for a threshold; `None` removes the value that the API set.
 pub type ThresholdUpdate = (Threshold, Option<f64>);
 
-impl Service {
-    pub(super) fn configured_thresholds(&self) -> Result<Thresholds, ServiceError> {
-        let local = self.insight()?.local.borrow().clone();
-        merge(local, &self.view(), &[])
+impl Insights<'_> {
+    pub(super) fn configured_thresholds(self) -> Result<Thresholds, ServiceError> {
+        let local = self.enabled()?.local.borrow().clone();
+        merge(local, &self.service.view(), &[])
     }
 
     /// Validates updates against the other thresholds, and returns the result with the writes.
     pub(super) fn plan_thresholds(
-        &self,
+        self,
         updates: &[ThresholdUpdate],
     ) -> Result<(Thresholds, Vec<SettingUpdate>), ServiceError> {
-        let local = self.insight()?.local.borrow().clone();
-        let merged = merge(local, &self.view(), updates)?;
+        let local = self.enabled()?.local.borrow().clone();
+        let merged = merge(local, &self.service.view(), updates)?;
         merged.validate().map_err(invalid)?;
         let write = |(threshold, value): &ThresholdUpdate| {
             (key(*threshold), value.map(|value| SettingValue::Text(value.to_string())))
@@ -36,7 +37,7 @@ impl Service {
         loop {
             tokio::select! {
                 biased;
-                () = self.shutting_down() => return,
+                () = self.service.shutting_down() => return,
                 () = requests.next() => {}
             }
             if let Err(error) = self.reload_local_thresholds().await {
@@ -46,11 +47,11 @@ impl Service {
     }
 
     /// Reads this node's configuration file again. After an error the old values stay.
-    pub(super) async fn reload_local_thresholds(&self) -> Result<(), ServiceError> {
-        let insight = self.insight()?;
+    pub(super) async fn reload_local_thresholds(self) -> Result<(), ServiceError> {
+        let insight = self.enabled()?;
         let Some(source) = insight.settings.threshold_source.clone() else { return Ok(()) };
         let local = run_blocking(move || source.load()).await?.map_err(ServiceError::Invalid)?;
-        merge(local.clone(), &self.view(), &[])?.validate().map_err(invalid)?;
+        merge(local.clone(), &self.service.view(), &[])?.validate().map_err(invalid)?;
         insight.local.send_replace(local);
         Ok(())
     }

@@ -10,12 +10,13 @@ use sprawl_core::insight::series::Subject;
 use sprawl_server_formats::duration::wall_now;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Insights;
 use super::analysis::{Analysis, advised_nodes};
 use super::events::{self, Announcer};
 use super::resource::Resource;
 use super::rpc::Call;
 use super::state::Insight;
-use crate::{Service, ServiceError};
+use crate::ServiceError;
 
 /// The time between samples grows by a second for each this many nodes.
 const NODES_PER_SECOND: usize = 25;
@@ -30,22 +31,26 @@ const COPY_AGE_MAX: Duration = Duration::from_secs(30);
 /// The time that the controller has to accept a load report. A lost report is not repeated.
 const REPORT_WAIT_MAX: Duration = Duration::from_millis(500);
 
-impl Service {
+impl Insights<'_> {
     /// Starts the loop, which runs until shutdown, if the settings enable it.
-    pub fn start_insight(&self) {
-        if self.0.insight.is_none() {
+    pub fn start(self) {
+        if self.state.is_none() {
             return;
         }
         #[cfg(not(madsim))]
-        tokio::spawn(self.clone().reload_thresholds_on_request());
-        let service = self.clone();
+        {
+            let service = self.service.clone();
+            tokio::spawn(async move { service.insights().reload_thresholds_on_request().await });
+        }
+        let service = self.service.clone();
         tokio::spawn(async move {
-            let Ok(insight) = service.insight() else { return };
+            let Ok(insight) = service.insights().enabled() else { return };
             let mut announcer = Announcer::start(&service, insight);
             let work = async {
                 loop {
-                    service.follow(insight).await;
-                    if let Err(error) = service.coordinate(insight, &mut announcer).await {
+                    service.insights().follow(insight).await;
+                    if let Err(error) = service.insights().coordinate(insight, &mut announcer).await
+                    {
                         tracing::error!(%error, "the analysis failed; starting it again");
                         sleep(POLL_INTERVAL).await;
                     }
@@ -55,13 +60,13 @@ impl Service {
                 biased;
                 () = service.shutting_down() => {}
                 () = work => {}
-                () = service.report_sizes() => {}
+                () = service.insights().report_sizes() => {}
             }
         });
     }
 
     /// Returns when this node is the coordinator.
-    async fn follow(&self, insight: &Insight) {
+    async fn follow(self, insight: &Insight) {
         let mut asked = Instant::now();
         let mut answered = Instant::now();
         while !self.is_coordinator() {
@@ -83,7 +88,7 @@ impl Service {
 
     /// Returns when this node is no longer the coordinator.
     async fn coordinate(
-        &self,
+        self,
         insight: &Insight,
         announcer: &mut Announcer,
     ) -> Result<(), ServiceError> {
@@ -100,7 +105,8 @@ impl Service {
             } else if led.elapsed() >= COPY_AGE_MAX {
                 insight.discard_advice();
             }
-            let seconds = (1 + self.view().nodes.len() / NODES_PER_SECOND).min(SAMPLE_SECONDS_MAX);
+            let seconds =
+                (1 + self.service.view().nodes.len() / NODES_PER_SECOND).min(SAMPLE_SECONDS_MAX);
             let late = (wall_now().0 + 1_000 - SAMPLE_OFFSET_MILLIS) % 1_000;
             sleep(Duration::from_millis(seconds as u64 * 1_000 - late)).await;
         }
@@ -108,12 +114,12 @@ impl Service {
     }
 
     async fn analyse_sample(
-        &self,
+        self,
         insight: &Insight,
         announcer: &mut Announcer,
     ) -> Result<(), ServiceError> {
-        let sample = self.cluster_sample().await;
-        let view = self.view();
+        let sample = self.service.monitoring().cluster_sample().await;
+        let view = self.service.view();
         let thresholds = self.configured_thresholds()?;
         let settings = insight.settings.clone();
         let outcome = insight.with_analysis(move |analysis| {
@@ -128,15 +134,15 @@ impl Service {
         insight.hot.send_replace(Arc::new(outcome.hot));
         self.resize_automatically(outcome.resizes);
         if outcome.needs_refit {
-            let service = self.clone();
+            let service = self.service.clone();
             tokio::spawn(async move {
-                if let Err(error) = service.refit().await {
+                if let Err(error) = service.insights().refit().await {
                     tracing::warn!(%error, "failed to refit the forecasts; will try again");
                 }
             });
         }
         for change in &outcome.advice {
-            let view = self.view();
+            let view = self.service.view();
             let publishes = outcome.was_active || view.topics.contains_key(&events::topic_name());
             announcer.advice(change, advised_nodes(outcome.recommended_nodes, &view), publishes);
         }
@@ -144,8 +150,9 @@ impl Service {
             announcer.anomaly(anomaly, outcome.is_active);
         }
         if let Some(report) = outcome.load {
-            tokio::spawn(self.clone().report_client_zones());
-            let sent = self.control(ControlRequest::ReportLoad(Arc::new(report)));
+            let service = self.service.clone();
+            tokio::spawn(async move { service.insights().report_client_zones().await });
+            let sent = self.service.control(ControlRequest::ReportLoad(Arc::new(report)));
             if timeout(REPORT_WAIT_MAX, sent).await.is_err() {
                 tracing::debug!("the controller did not accept a load report in time");
             }

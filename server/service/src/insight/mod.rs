@@ -63,25 +63,37 @@ pub struct ThresholdReport {
     pub not_reloaded: Option<Vec<String>>,
 }
 
-impl Service {
+/// Forecasts, anomalies, advice and thresholds.
+#[derive(Clone, Copy, Debug)]
+pub struct Insights<'a> {
+    service: &'a Service,
+    /// `None` if the node runs without prediction.
+    state: Option<&'a Insight>,
+}
+
+impl<'a> Insights<'a> {
+    pub(crate) fn new(service: &'a Service, state: Option<&'a Insight>) -> Self {
+        Self { service, state }
+    }
+
     /// Returns the state of the cluster's models.
-    pub async fn insight_status(&self, caller: &Caller) -> Result<InsightStatus, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
+    pub async fn status(self, caller: &Caller) -> Result<InsightStatus, ServiceError> {
+        self.service.access().authorize(caller, Need::MONITOR)?;
         self.ask_coordinator(Call::Status).await
     }
 
     /// Forecasts a resource of the cluster, of a node or of a topic.
     pub async fn predict(
-        &self,
+        self,
         caller: &Caller,
         query: PredictionQuery,
     ) -> Result<Prediction, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
+        self.service.access().authorize(caller, Need::MONITOR)?;
         let PredictionQuery { resource, horizon, topic, node } = query;
         if !(Duration::from_secs(1)..=HORIZON_MAX).contains(&horizon) {
             return Err(ServiceError::invalid("horizon", "must be between 1s and 7d"));
         }
-        let view = self.view();
+        let view = self.service.view();
         let node = node.map(|name| find_node(&view, &name)).transpose()?;
         match &topic {
             Some(_) if !resource.is_traffic() => {
@@ -100,57 +112,54 @@ impl Service {
     }
 
     /// Returns the recent anomalies, newest first.
-    pub async fn anomalies(&self, caller: &Caller) -> Result<AnomalyList, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
+    pub async fn anomalies(self, caller: &Caller) -> Result<AnomalyList, ServiceError> {
+        self.service.access().authorize(caller, Need::MONITOR)?;
         self.ask_coordinator(Call::Anomalies).await
     }
 
     /// Returns the active advice.
     pub async fn recommendations(
-        &self,
+        self,
         caller: &Caller,
     ) -> Result<RecommendationList, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
+        self.service.access().authorize(caller, Need::MONITOR)?;
         self.ask_coordinator(Call::Recommendations).await
     }
 
     /// Refits the cluster's forecasters from the stored history.
-    pub async fn train(&self, caller: &Caller) -> Result<TrainingResult, ServiceError> {
-        self.authorize(caller, Need::ADMIN)?;
+    pub async fn train(self, caller: &Caller) -> Result<TrainingResult, ServiceError> {
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let Refit { status, series, samples } = self.ask_coordinator::<Refit>(Call::Train).await?;
-        let partial = self.insight_status(caller).await?.partial;
+        let partial = self.status(caller).await?.partial;
         Ok(TrainingResult { status, series, samples, partial })
     }
 
     /// Returns the thresholds.
-    pub async fn thresholds(&self, caller: &Caller) -> Result<ThresholdReport, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
+    pub async fn thresholds(self, caller: &Caller) -> Result<ThresholdReport, ServiceError> {
+        self.service.access().authorize(caller, Need::MONITOR)?;
         Ok(self.report_thresholds(self.configured_thresholds()?).await)
     }
 
     /// Changes thresholds for the whole cluster, all or none.
     pub async fn update_thresholds(
-        &self,
+        self,
         caller: &Caller,
         updates: &[ThresholdUpdate],
     ) -> Result<ThresholdReport, ServiceError> {
-        self.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let (configured, writes) = self.plan_thresholds(updates)?;
         if !writes.is_empty() {
-            self.change_metadata(ControlRequest::Set(writes)).await?;
+            self.service.change_metadata(ControlRequest::Set(writes)).await?;
         }
         Ok(self.report_thresholds(configured).await)
     }
 
     /// Makes this node, and if that succeeds all others, read their configuration files again.
-    pub async fn reload_thresholds(
-        &self,
-        caller: &Caller,
-    ) -> Result<ThresholdReport, ServiceError> {
-        self.authorize(caller, Need::ADMIN)?;
+    pub async fn reload_thresholds(self, caller: &Caller) -> Result<ThresholdReport, ServiceError> {
+        self.service.access().authorize(caller, Need::ADMIN)?;
         self.reload_local_thresholds().await?;
-        let view = self.view();
-        let own = self.0.node.identity().disk;
+        let view = self.service.view();
+        let own = self.service.node().identity().disk;
         let others: Vec<_> = view.nodes.keys().copied().filter(|disk| *disk != own).collect();
         let calls = others.iter().map(|disk| self.ask::<()>(*disk, Call::ReloadThresholds));
         let results = futures_util::future::join_all(calls.collect::<Vec<_>>()).await;
@@ -164,7 +173,7 @@ impl Service {
         Ok(ThresholdReport { not_reloaded: Some(failed), ..self.thresholds(caller).await? })
     }
 
-    async fn report_thresholds(&self, configured: Thresholds) -> ThresholdReport {
+    async fn report_thresholds(self, configured: Thresholds) -> ThresholdReport {
         let effective = self.ask_coordinator(Call::EffectiveThresholds).await.ok();
         ThresholdReport { configured, effective, not_reloaded: None }
     }

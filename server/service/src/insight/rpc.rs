@@ -10,12 +10,13 @@ use sprawl_core::ids::DiskId;
 use sprawl_core::insight::thresholds::Threshold;
 use sprawl_core::wire;
 
+use super::Insights;
 use super::analysis::Analysis;
 use super::models::HORIZON_MAX;
 use super::resource::Resource;
 use super::warnings::Scope;
+use crate::ServiceError;
 use crate::cluster::node_name;
-use crate::{Service, ServiceError};
 
 /// A request. Its answer is a `Result` of the named type and an error message.
 ///
@@ -44,18 +45,18 @@ pub(super) enum Call {
     Warnings(Scope),
 }
 
-impl Service {
+impl Insights<'_> {
     /// Answers a call from another node. Returns `None` if the request cannot be decoded.
-    pub(crate) async fn on_insight_call(&self, request: Bytes) -> Option<Bytes> {
+    pub(crate) async fn on_insight_call(self, request: Bytes) -> Option<Bytes> {
         let answer = self.answer(wire::decode(&request).ok()?).await;
         Some(answer.unwrap_or_else(|error| wire::encode(&Err::<(), _>(error.to_string())).into()))
     }
 
     pub(super) async fn ask_coordinator<T: DeserializeOwned>(
-        &self,
+        self,
         call: Call,
     ) -> Result<T, ServiceError> {
-        self.insight()?;
+        self.enabled()?;
         let coordinator = self.coordinator().ok_or_else(|| {
             ServiceError::Unavailable("the cluster has no leader to run the models".to_owned())
         })?;
@@ -63,30 +64,33 @@ impl Service {
     }
 
     pub(super) async fn ask<T: DeserializeOwned>(
-        &self,
+        self,
         node: DiskId,
         call: Call,
     ) -> Result<T, ServiceError> {
-        let answer = if node == self.0.node.identity().disk {
+        let answer = if node == self.service.node().identity().disk {
             Some(self.answer(call).await?)
         } else {
-            self.call_insight(node, wire::encode(&call).into()).await
+            self.service.monitoring().call_insight(node, wire::encode(&call).into()).await
         };
         let answer = answer.and_then(|bytes| wire::decode::<Result<T, String>>(&bytes).ok());
         answer.unwrap_or_else(|| Err("no answer; try again".to_owned())).map_err(|why| {
-            ServiceError::Unavailable(format!("node {}: {why}", node_name(&self.view(), node)))
+            ServiceError::Unavailable(format!(
+                "node {}: {why}",
+                node_name(&self.service.view(), node)
+            ))
         })
     }
 
-    async fn answer(&self, call: Call) -> Result<Bytes, ServiceError> {
-        let insight = self.insight()?;
+    async fn answer(self, call: Call) -> Result<Bytes, ServiceError> {
+        let insight = self.enabled()?;
         if !matches!(call, Call::ReloadThresholds | Call::Warnings(_)) && !self.is_coordinator() {
             return Err(ServiceError::Unavailable("the leader has changed; try again".to_owned()));
         }
-        let view = self.view();
+        let view = self.service.view();
         match call {
             Call::Status => {
-                let name = self.node_id().to_owned();
+                let name = self.service.node_id().to_owned();
                 self.read(move |analysis| analysis.status(name, &view)).await
             }
             Call::Predict { resource, horizon } => {
@@ -116,10 +120,10 @@ impl Service {
     }
 
     async fn read<T: Serialize>(
-        &self,
+        self,
         read: impl FnOnce(&Analysis) -> T + Send + 'static,
     ) -> Result<Bytes, ServiceError> {
-        self.insight()?.with_analysis(|analysis| success(read(analysis))).await
+        self.enabled()?.with_analysis(|analysis| success(read(analysis))).await
     }
 }
 

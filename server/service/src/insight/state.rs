@@ -8,10 +8,11 @@ use sprawl_core::ids::{DiskId, PartitionId};
 use sprawl_core::insight::thresholds::Thresholds;
 use tokio::sync::{Mutex, Semaphore, watch};
 
+use super::Insights;
 use super::analysis::{Analysis, advised_nodes};
 use super::warnings::WarningLists;
+use crate::ServiceError;
 use crate::settings::InsightSettings;
-use crate::{Service, ServiceError};
 
 /// The maximum number of models that are fitted from history at the same time.
 const FITS_MAX: usize = 2;
@@ -71,26 +72,29 @@ impl Insight {
     }
 }
 
-impl Service {
+impl<'a> Insights<'a> {
     /// Returns the advised number of nodes and the counters, or `None` if the node runs no models.
-    pub fn insight_metrics(&self) -> Option<(u32, &Counters)> {
-        let insight = self.0.insight.as_ref()?;
+    pub fn metrics(self) -> Option<(u32, &'a Counters)> {
+        let insight = self.state?;
         let advised = Some(insight.recommended_nodes.load(Ordering::Relaxed));
-        Some((advised_nodes(advised.filter(|nodes| *nodes > 0), &self.view()), &insight.counters))
+        Some((
+            advised_nodes(advised.filter(|nodes| *nodes > 0), &self.service.view()),
+            &insight.counters,
+        ))
     }
 
-    pub(super) fn insight(&self) -> Result<&Insight, ServiceError> {
+    pub(super) fn enabled(self) -> Result<&'a Insight, ServiceError> {
         let disabled = || ServiceError::Conflict("this node runs without prediction".to_owned());
-        self.0.insight.as_ref().ok_or_else(disabled)
+        self.state.ok_or_else(disabled)
     }
 
     /// Returns the node that runs the models: the leader of the metadata Raft group.
-    pub(super) fn coordinator(&self) -> Option<DiskId> {
-        self.view().disk_of(self.0.node.group().leader?)
+    pub(super) fn coordinator(self) -> Option<DiskId> {
+        self.service.view().disk_of(self.service.node().group().leader?)
     }
 
-    pub(super) fn is_coordinator(&self) -> bool {
-        self.coordinator() == Some(self.0.node.identity().disk)
+    pub(super) fn is_coordinator(self) -> bool {
+        self.coordinator() == Some(self.service.node().identity().disk)
     }
 }
 

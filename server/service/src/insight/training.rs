@@ -9,27 +9,28 @@ use sprawl_core::time::WallTime;
 use sprawl_server_formats::duration::wall_now;
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::Insights;
 use super::analysis::fit_all;
 use super::models::{SCALES, SeriesModel, StoredSeries};
 use super::report::{Prediction, Refit};
 use super::resource::Resource;
 use super::state::run_blocking;
+use crate::ServiceError;
 use crate::monitor::HistoryQuery;
-use crate::{Service, ServiceError};
 
 /// The longest time that a request waits for its turn to fit a model.
 const FIT_WAIT_MAX: Duration = Duration::from_secs(5);
 
-impl Service {
+impl Insights<'_> {
     /// Refits the coordinator's forecasters. The old ones keep working meanwhile.
-    pub(super) async fn refit(&self) -> Result<Refit, ServiceError> {
+    pub(super) async fn refit(self) -> Result<Refit, ServiceError> {
         let permit = self.fit_permit().await?;
         let (stored, missing) = self.stored_series(&Resource::ALL, Subject::Node, None).await;
         let lengths = || stored.values().flatten().map(|points| points.len() as u64);
         let series = lengths().filter(|length| *length > 0).count() as u64;
         let samples = lengths().sum();
         let (models, _permit) = run_blocking(move || (fit_all(&stored), permit)).await?;
-        let status = self.insight()?.with_analysis(|analysis| {
+        let status = self.enabled()?.with_analysis(|analysis| {
             analysis.replace_models(models, missing);
             analysis.state()
         });
@@ -38,7 +39,7 @@ impl Service {
 
     /// Fits a model to the history of a topic, of a node, or of a topic on a node, and forecasts.
     pub(super) async fn predict_from_history(
-        &self,
+        self,
         resource: Resource,
         horizon: Duration,
         topic: Option<TopicName>,
@@ -59,7 +60,7 @@ impl Service {
 
     /// Returns the merged history of resources at every scale, and the nodes that it lacks.
     pub(super) async fn stored_series(
-        &self,
+        self,
         resources: &[Resource],
         subject: Subject,
         node: Option<DiskId>,
@@ -67,7 +68,7 @@ impl Service {
         let key = |one: &Resource| SeriesKey { subject: subject.clone(), metric: one.metric() };
         let now = wall_now();
         let queries = SCALES.iter().map(|scale| {
-            self.cluster_history(HistoryQuery {
+            self.service.monitoring().cluster_history(HistoryQuery {
                 keys: resources.iter().map(key).collect(),
                 resolution: scale.resolution,
                 since: WallTime(now.0.saturating_sub(scale.history * 1_000)),
@@ -100,8 +101,8 @@ impl Service {
         (resources.iter().map(series).collect(), missing)
     }
 
-    async fn fit_permit(&self) -> Result<OwnedSemaphorePermit, ServiceError> {
-        let permit = self.insight()?.fits.clone().acquire_owned();
+    async fn fit_permit(self) -> Result<OwnedSemaphorePermit, ServiceError> {
+        let permit = self.enabled()?.fits.clone().acquire_owned();
         tokio::time::timeout(FIT_WAIT_MAX, permit).await.ok().and_then(Result::ok).ok_or_else(
             || ServiceError::Unavailable("too many models are being fitted; try again".to_owned()),
         )

@@ -1,15 +1,13 @@
 //! Carries encoded warnings between nodes, for the crate that detects them.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use sprawl_core::ids::DiskId;
 use tokio::time::{Instant, timeout};
 
+use super::Insights;
 use super::rpc::Call;
-use crate::Service;
-use crate::host::Host;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The age at which a node stops offering its warnings.
@@ -27,26 +25,21 @@ pub enum Scope {
 /// The latest list of each scope, with its time.
 pub(super) type WarningLists = [Option<(Instant, Vec<u8>)>; 2];
 
-impl Service {
-    /// Returns the source of host statistics, if there is one.
-    pub fn host_source(&self) -> Option<Arc<dyn Host>> {
-        self.0.host.clone()
-    }
-
+impl Insights<'_> {
     /// Offers a list to all nodes.
-    pub fn offer_warnings(&self, scope: Scope, list: Vec<u8>) {
-        let Some(insight) = &self.0.insight else { return };
+    pub fn offer_warnings(self, scope: Scope, list: Vec<u8>) {
+        let Some(insight) = self.state else { return };
         insight.warnings.send_modify(|all| all[scope as usize] = Some((Instant::now(), list)));
     }
 
     /// Returns the list that a node offers, if it responds.
-    pub async fn warnings_of(&self, node: DiskId, scope: Scope) -> Option<Vec<u8>> {
+    pub async fn warnings_of(self, node: DiskId, scope: Scope) -> Option<Vec<u8>> {
         let call = self.ask::<Option<Vec<u8>>>(node, Call::Warnings(scope));
         timeout(CALL_TIMEOUT, call).await.ok()?.ok()?
     }
 
-    pub(super) fn offered_warnings(&self, scope: Scope) -> Option<Vec<u8>> {
-        let (at, list) = self.0.insight.as_ref()?.warnings.borrow()[scope as usize].clone()?;
+    pub(super) fn offered_warnings(self, scope: Scope) -> Option<Vec<u8>> {
+        let (at, list) = self.state?.warnings.borrow()[scope as usize].clone()?;
         (at.elapsed() <= AGE_MAX).then_some(list)
     }
 }

@@ -14,12 +14,13 @@ use sprawl_core::cluster::access::Action;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{KafkaProducer, NUMBER_MAX, Offset, TopicName};
 
+use super::Messages;
 use super::admission::Permit;
 use super::publish::{check_metadata, parse_topic};
 use crate::authorization::Need;
 use crate::quotas::Write;
 use crate::schemas::Incoming;
-use crate::{Caller, Service, ServiceError, response};
+use crate::{Caller, ServiceError, response};
 
 /// A batch as a client sent it.
 pub struct NewBatch {
@@ -35,18 +36,18 @@ pub struct NewBatch {
     pub expected_offset: Option<u64>,
 }
 
-impl Service {
+impl Messages<'_> {
     /// Validates a batch and stores it as a whole. An error means that none of it was stored,
     /// unless [`ServiceError::may_be_stored`] is true.
     pub async fn append(
-        &self,
+        self,
         caller: &Caller,
         _permit: &Permit,
         batch: NewBatch,
     ) -> Result<Appended, ServiceError> {
         let NewBatch { topic, partition, mut messages, writer, expected_offset } = batch;
         let topic = parse_topic(topic.as_str())?;
-        self.authorize(caller, Need::Topics(Action::Publish, topic.as_str()))?;
+        self.service.access().authorize(caller, Need::Topics(Action::Publish, topic.as_str()))?;
         for (at, message) in messages.iter_mut().enumerate() {
             remove_redrive_headers(message.id.as_ref(), &mut message.headers);
             check_message(message)
@@ -62,8 +63,8 @@ impl Service {
             AppendBatch { source, messages, writer, expected_offset, leader_epoch: None };
         batch.validate_new().map_err(Refused::Append)?;
 
-        let checks = self.schema_checks(Incoming::batch(&topic, &batch.messages));
-        match self.run_schema_checks(checks).await.into_iter().next() {
+        let checks = self.service.schemas().schema_checks(Incoming::batch(&topic, &batch.messages));
+        match self.service.schemas().run_schema_checks(checks).await.into_iter().next() {
             Some((at, ServiceError::Invalid(reason))) => {
                 return Err(ServiceError::invalid(&format!("messages[{at}]"), reason));
             }
@@ -71,27 +72,29 @@ impl Service {
             None => {}
         }
 
-        self.await_first_level().await;
-        let charge = self.charge_writes(
+        self.service.await_first_level().await;
+        let charge = self.service.quotas().charge_writes(
             caller,
             std::iter::once_with(|| Write::atomic(&topic, &batch.messages)),
         )?;
-        let spans = self.trace_append(caller, &topic, partition, &mut batch.messages);
+        let spans = self.service.trace_append(caller, &topic, partition, &mut batch.messages);
         let result = self.submit_append(topic, partition, batch).await;
         spans.end_atomic(&result);
-        self.settle_writes(charge, [result.as_ref().err()]);
+        self.service.quotas().settle_writes(charge, [result.as_ref().err()]);
         result
     }
 
     /// Submits a batch to the leader of a partition.
     pub(crate) async fn submit_append(
-        &self,
+        self,
         topic: TopicName,
         partition: u32,
         batch: AppendBatch,
     ) -> Result<Appended, ServiceError> {
         let command = PartitionCommand { topic, partition, command: Command::Append(batch) };
-        response::appended(self.request(Request::Command(command.into()), Duration::ZERO).await)
+        response::appended(
+            self.service.request(Request::Command(command.into()), Duration::ZERO).await,
+        )
     }
 }
 

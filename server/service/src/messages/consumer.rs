@@ -15,6 +15,7 @@ use sprawl_core::small_limits::Limit;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+use super::Messages;
 use super::fetch::{check_count, check_wait};
 use super::prefetch::{PROBE_INTERVAL_MAX, Prefetcher};
 use crate::authorization::{AccessWatch, Need};
@@ -92,10 +93,10 @@ struct MemberStream {
     on_close: oneshot::Sender<(Vec<AckToken>, Option<PendingPull>)>,
 }
 
-impl Service {
+impl Messages<'_> {
     /// Leases up to `count_max` messages, and waits up to `wait` for the first one.
     pub async fn pull(
-        &self,
+        self,
         caller: &Caller,
         subscription: &SubscriptionId,
         count_max: usize,
@@ -107,7 +108,7 @@ impl Service {
     /// Like [`pull`](Self::pull). With `prefetch`, the client has a free handler, but may buffer
     /// messages, so the expiry of a lease counts no attempt unless it is a suspect's (rule S10).
     pub async fn pull_or_prefetch(
-        &self,
+        self,
         caller: &Caller,
         subscription: &SubscriptionId,
         count_max: usize,
@@ -115,14 +116,14 @@ impl Service {
         prefetch: bool,
     ) -> Result<Deliveries, ServiceError> {
         let need = Need::Subscription(Action::Consume, subscription);
-        self.authorize(caller, need)?;
+        self.service.access().authorize(caller, need)?;
         check_count(count_max)?;
         check_wait(wait)?;
-        let _place = self.claim_consumer_place(caller, subscription)?;
-        let session = self.member_session(caller, subscription).await?;
-        let count_max = self.pull_allowance(caller, subscription, count_max)?;
+        let _place = self.service.pools().claim_consumer_place(caller, subscription)?;
+        let session = self.service.groups().member_session(caller, subscription).await?;
+        let count_max = self.service.quotas().pull_allowance(caller, subscription, count_max)?;
         // During shutdown, do not wait for messages that might be leased but never delivered.
-        let wait = if self.0.shutdown.is_cancelled() { Duration::ZERO } else { wait };
+        let wait = if self.service.shutdown_token().is_cancelled() { Duration::ZERO } else { wait };
         let request = Request::Pull {
             subscription: subscription.clone(),
             count_max,
@@ -133,36 +134,40 @@ impl Service {
         let messages = tokio::select! {
             biased;
             messages = self.lease(subscription, session.as_ref(), request, wait) => messages?,
-            () = self.shutting_down(), if !wait.is_zero() => Vec::new(),
-            error = self.access_lost(caller, need) => return Err(error),
+            () = self.service.shutting_down(), if !wait.is_zero() => Vec::new(),
+            error = self.service.access().access_lost(caller, need) => return Err(error),
         };
-        self.authorize_deliveries(caller, subscription, &messages)?;
-        self.charge_consumed(caller, messages.iter().map(|one| (&one.topic, &one.record)));
-        self.trace_deliveries("pull", subscription, &messages);
+        self.service.access().authorize_deliveries(caller, subscription, &messages)?;
+        self.service
+            .quotas()
+            .charge_consumed(caller, messages.iter().map(|one| (&one.topic, &one.record)));
+        self.service.trace_deliveries("pull", subscription, &messages);
         Ok(self.deliveries(subscription, session.as_ref(), messages))
     }
 
     /// Checks that `id` names a plain subscription or a current member of a group.
     pub async fn consumer_source(
-        &self,
+        self,
         caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<ConsumerSource, ServiceError> {
-        self.authorize(caller, Need::Subscription(Action::Consume, id))?;
-        let place = self.claim_consumer_place(caller, id)?;
-        let session = self.member_session(caller, id).await?;
-        let subscription = self.subscription(caller, &id.without_member())?;
+        self.service.access().authorize(caller, Need::Subscription(Action::Consume, id))?;
+        let place = self.service.pools().claim_consumer_place(caller, id)?;
+        let session = self.service.groups().member_session(caller, id).await?;
+        let subscription =
+            self.service.subscriptions().subscription(caller, &id.without_member())?;
         Ok(ConsumerSource { subscription, id: id.clone(), session, place })
     }
 
     /// Opens a consumer without credit. Once its source is gone, its pulls fail.
-    pub fn consume(&self, caller: &Caller, source: ConsumerSource) -> Consumer {
+    pub fn consume(self, caller: &Caller, source: ConsumerSource) -> Consumer {
         let ConsumerSource { id, session, place, .. } = source;
         let (keepalive, member) = match session {
-            None => (tokio::spawn(keep_alive(self.clone(), id.clone())), None),
+            None => (tokio::spawn(keep_alive(self.service.clone(), id.clone())), None),
             Some(session) => {
                 let (on_close, closed) = oneshot::channel();
-                let task = tokio::spawn(keep_alive_and_release(self.clone(), id.clone(), closed));
+                let task =
+                    tokio::spawn(keep_alive_and_release(self.service.clone(), id.clone(), closed));
                 (
                     task,
                     Some(MemberStream {
@@ -176,8 +181,8 @@ impl Service {
         };
         Consumer {
             keepalive,
-            access: self.watch_access(caller, &id),
-            service: self.clone(),
+            access: self.service.access().watch(caller, &id),
+            service: self.service.clone(),
             caller: caller.clone(),
             subscription: id,
             credit: 0,
@@ -191,7 +196,7 @@ impl Service {
 
     /// Runs a pull request. That of a member fails as soon as the member is gone.
     async fn lease(
-        &self,
+        self,
         id: &SubscriptionId,
         session: Option<&MemberSession>,
         request: Request,
@@ -199,7 +204,7 @@ impl Service {
     ) -> Result<Vec<Delivered>, ServiceError> {
         let pull = async {
             self.mark_local_use(id).await?;
-            let messages = response::pulled(self.request(request, wait).await)?;
+            let messages = response::pulled(self.service.request(request, wait).await)?;
             self.release_unless_sendable(id, messages)
         };
         let Some(session) = session else { return pull.await };
@@ -212,7 +217,7 @@ impl Service {
             return pulled;
         }
         // A shard gets a new view a moment after the service.
-        if self.view().is_group(&id.without_member()) {
+        if self.service.view().is_group(&id.without_member()) {
             Ok(Vec::new())
         } else {
             Err(member_gone(id))
@@ -221,25 +226,27 @@ impl Service {
 
     /// Releases leased messages if the node has no memory to send them.
     fn release_unless_sendable(
-        &self,
+        self,
         id: &SubscriptionId,
         messages: Vec<Delivered>,
     ) -> Result<Vec<Delivered>, ServiceError> {
         let sizes = messages.iter().map(|one| one.record.len());
-        if let Err(error) = self.check_memory_for_response(sizes) {
-            self.release_in_background(id, messages.iter().map(|one| one.token).collect());
+        if let Err(error) = self.service.memory().check_for_response(sizes) {
+            self.service
+                .access()
+                .release_in_background(id, messages.iter().map(|one| one.token).collect());
             return Err(error);
         }
         Ok(messages)
     }
 
     fn deliveries(
-        &self,
+        self,
         subscription: &SubscriptionId,
         session: Option<&MemberSession>,
         messages: Vec<Delivered>,
     ) -> Deliveries {
-        let scope = TokenScope::to_issue(&self.view(), subscription);
+        let scope = TokenScope::to_issue(&self.service.view(), subscription);
         Deliveries { messages, scope, generation: session.and_then(MemberSession::generation) }
     }
 }
@@ -299,8 +306,9 @@ impl Consumer {
         }
         // The new source claims a place of its own.
         self._place = None;
-        let source = self.service.consumer_source(&self.caller, &self.subscription).await?;
-        let mut next = self.service.consume(&self.caller, source);
+        let source =
+            self.service.messages().consumer_source(&self.caller, &self.subscription).await?;
+        let mut next = self.service.messages().consume(&self.caller, source);
         next.credit = self.credit;
         next.access = self.access.take();
         next.prefetcher = self.prefetcher.take();
@@ -343,7 +351,7 @@ impl Consumer {
             self.pull = Some(Box::pin(pause_pulls(PROBE_INTERVAL_MAX, session)));
             return;
         }
-        let count_max = match service.pull_allowance(&self.caller, &id, count_max) {
+        let count_max = match service.quotas().pull_allowance(&self.caller, &id, count_max) {
             Ok(allowed) => allowed,
             Err(error) => {
                 let pause = error.retry_after().unwrap_or(wait).min(wait).min(QUOTA_PAUSE_MAX);
@@ -364,7 +372,7 @@ impl Consumer {
                 tokio::time::sleep(PULL_BACKOFF).await;
             }
             let Some(request) = request.await? else { return Ok(Vec::new()) };
-            service.lease(&id, session.as_ref(), request, wait).await
+            service.messages().lease(&id, session.as_ref(), request, wait).await
         }));
     }
 
@@ -405,7 +413,7 @@ impl Consumer {
         let messages = result?;
         self.credit = self.credit.saturating_sub(messages.len());
         let consumed = messages.iter().map(|one| (&one.topic, &one.record));
-        self.service.charge_consumed(&self.caller, consumed);
+        self.service.quotas().charge_consumed(&self.caller, consumed);
         let protocol = self.caller.protocol;
         let api = if protocol == Protocol::Http { "sse" } else { protocol.name() };
         self.service.trace_deliveries(api, &self.subscription, &messages);
@@ -413,7 +421,7 @@ impl Consumer {
             member.record_received(&messages);
         }
         let session = self.member.as_ref().map(|member| &member.session);
-        Ok(self.service.deliveries(&self.subscription, session, messages))
+        Ok(self.service.messages().deliveries(&self.subscription, session, messages))
     }
 
     /// Returns whether [`abandon`](Self::abandon) has an effect.
@@ -481,7 +489,7 @@ async fn pause_pulls(
 
 async fn keep_alive(service: Service, id: SubscriptionId) {
     loop {
-        service.record_use(&id).await;
+        service.messages().record_use(&id).await;
         tokio::time::sleep(KEEPALIVE_INTERVAL).await;
     }
 }
@@ -502,6 +510,6 @@ async fn keep_alive_and_release(
     let unread = pull.and_then(|pull| pull.now_or_never()?.ok()).unwrap_or_default();
     tokens.extend(unread.iter().map(|one| one.token));
     if !tokens.is_empty() {
-        service.release(&id, tokens).await;
+        service.messages().release(&id, tokens).await;
     }
 }

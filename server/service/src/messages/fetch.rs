@@ -11,10 +11,11 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::{MessageId, TopicName};
 use tokio::time::Instant;
 
+use super::Messages;
 use crate::access::budget::BudgetShare;
 use crate::authorization::Need;
 pub(crate) use crate::response::Page;
-use crate::{Caller, Service, ServiceError, response};
+use crate::{Caller, ServiceError, response};
 
 /// The maximum number of messages that one read returns.
 pub const MESSAGES_MAX: usize = 1_000;
@@ -40,20 +41,16 @@ pub struct FetchRequest {
     pub wait: Duration,
 }
 
-impl Service {
+impl Messages<'_> {
     /// Reads messages from an offset or a time. Shutdown ends the wait early.
-    pub async fn fetch(
-        &self,
-        caller: &Caller,
-        request: FetchRequest,
-    ) -> Result<Page, ServiceError> {
+    pub async fn fetch(self, caller: &Caller, request: FetchRequest) -> Result<Page, ServiceError> {
         self.fetch_in_zone(caller, request, None, None).await
     }
 
     /// Like [`Self::fetch`], but a read by offset prefers an in-sync follower in `zone`. With a
     /// `share` of the read budget, returns only the messages for which that can grow.
     pub async fn fetch_in_zone(
-        &self,
+        self,
         caller: &Caller,
         request: FetchRequest,
         zone: Option<&str>,
@@ -61,19 +58,19 @@ impl Service {
     ) -> Result<Page, ServiceError> {
         let FetchRequest { topic, partition, from, partition_id, count_max, wait } = request;
         let need = Need::Topics(Action::Consume, topic.as_str());
-        self.authorize(caller, need)?;
+        self.service.access().authorize(caller, need)?;
         check_count(count_max)?;
         check_wait(wait)?;
         zone.map_or(Ok(()), check_zone)?;
-        let count_max = self.fetch_allowance(caller, &topic, count_max)?;
+        let count_max = self.service.quotas().fetch_allowance(caller, &topic, count_max)?;
         if let FetchFrom::Time(at) = from
             && !wait.is_zero()
         {
             // With a future time, the wait would return the next message, which is older than that
             // time.
-            self.await_cluster_time("at", at).await?;
+            self.service.subscriptions().await_cluster_time("at", at).await?;
         }
-        let known = self.view().partition_number(&topic, partition).map(|known| known.id.0);
+        let known = self.service.view().partition_number(&topic, partition).map(|known| known.id.0);
         // The leader's response decides, but a read that will probably be rejected does not wait.
         let is_stale = partition_id.is_some() && partition_id != known;
         let wait = if is_stale { Duration::ZERO } else { wait };
@@ -86,16 +83,16 @@ impl Service {
             if is_stale {
                 return None;
             }
-            let view = self.view();
+            let view = self.service.view();
             let from = from.plain_offset()?;
             let of = view.partition_number(&topic, partition)?;
-            let replica = follower_in_zone(&view, of, zone, self.identity().disk)?;
+            let replica = follower_in_zone(&view, of, zone, self.service.identity().disk)?;
             Some(ReplicaFetch { partition: of.id, replica, from, count_max, wait })
         });
         let read_nearest = async {
             let Some(fetch) = nearby else { return read(wait).await };
             let deadline = Instant::now() + wait;
-            let response = self.submit_local(LocalRequest::ReplicaFetch(fetch), wait).await;
+            let response = self.service.submit_local(LocalRequest::ReplicaFetch(fetch), wait).await;
             // A follower may be out of date, so only the leader reports that there is no message.
             if matches!(&response, Response::Fetched { of, records, .. }
                 if *of == fetch.partition && !records.is_empty())
@@ -107,31 +104,33 @@ impl Service {
         let response = tokio::select! {
             biased;
             response = read_nearest => response,
-            () = self.shutting_down() => read(Duration::ZERO).await,
-            error = self.access_lost(caller, need) => return Err(error),
+            () = self.service.shutting_down() => read(Duration::ZERO).await,
+            error = self.service.access().access_lost(caller, need) => return Err(error),
         };
-        self.authorize(caller, need)?;
+        self.service.access().authorize(caller, need)?;
         let mut page = response::fetched(response)?;
-        self.hide_marked(&topic, from.clone(), count_max, &mut page).await?;
+        self.service.redrives().hide_marked(&topic, from.clone(), count_max, &mut page).await?;
         check_position(&topic, &from, partition_id, &page)?;
         // An offset that is assigned but not committed is valid, but a failover may reassign it.
         page.next = page.next.min(page.end);
         if let Some(share) = share {
             fit_to_budget(&mut page, share);
         }
-        self.check_memory_for_response(page.records.iter().map(|record| record.len()))?;
-        self.charge_consumed(caller, page.records.iter().map(|record| (&topic, record)));
-        self.trace_reads("fetch", (&topic, page.partition), &page.records);
+        self.service.memory().check_for_response(page.records.iter().map(|record| record.len()))?;
+        self.service
+            .quotas()
+            .charge_consumed(caller, page.records.iter().map(|record| (&topic, record)));
+        self.service.trace_reads("fetch", (&topic, page.partition), &page.records);
         Ok(page)
     }
 
     /// Sends a read. A partition serves only once its leader has committed an entry, which may be
     /// after the creation of its topic was acknowledged.
-    pub(crate) async fn read_from_leader(&self, request: Request, wait: Duration) -> Response {
+    pub(crate) async fn read_from_leader(self, request: Request, wait: Duration) -> Response {
         let deadline = Instant::now() + LEADER_WAIT;
         let mut pause = LEADER_PAUSE;
         loop {
-            let response = self.request(request.clone(), wait).await;
+            let response = self.service.request(request.clone(), wait).await;
             let is_early = matches!(response, Response::Refused(Refused::NotReady));
             if !is_early || Instant::now() + pause > deadline {
                 return response;
@@ -143,15 +142,15 @@ impl Service {
 
     /// Looks up a message by its id, in one partition or in all of them.
     pub async fn find_message(
-        &self,
+        self,
         caller: &Caller,
         topic: &TopicName,
         id: &MessageId,
         partition: Option<u32>,
     ) -> Result<Page, ServiceError> {
-        self.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
-        self.fetch_allowance(caller, topic, 1)?;
-        let count = self.partition_count(topic);
+        self.service.access().authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
+        self.service.quotas().fetch_allowance(caller, topic, 1)?;
+        let count = self.service.partition_count(topic);
         let mut response = Response::Refused(Refused::NoMessage(id.clone()));
         for partition in partition.map_or(0..count, |one| one..one.saturating_add(1)) {
             let topic = topic.clone();
@@ -169,8 +168,10 @@ impl Service {
             }
         }
         let page = response::fetched(response)?;
-        self.charge_consumed(caller, page.records.iter().map(|record| (topic, record)));
-        self.trace_reads("fetch", (topic, page.partition), &page.records);
+        self.service
+            .quotas()
+            .charge_consumed(caller, page.records.iter().map(|record| (topic, record)));
+        self.service.trace_reads("fetch", (topic, page.partition), &page.records);
         Ok(page)
     }
 }

@@ -96,7 +96,7 @@ impl RecencySearch {
         let from = FetchFrom::offset(*next);
         let wait = COMMIT_WAIT;
         let request = Request::Fetch { topic, partition, from, count_max: MESSAGES_MAX, wait };
-        let mut page = response::fetched(service.read_from_leader(request, wait).await)?;
+        let mut page = response::fetched(service.messages().read_from_leader(request, wait).await)?;
         for (recency, later) in &mut self.messages {
             let has_gap = later.get(&partition).is_some_and(|from| page.start > (*from).max(*next));
             if has_gap && *recency == Recency::Newest {
@@ -222,5 +222,5 @@ pub(crate) async fn peek(
     let topic = topic.clone();
     let wait = Duration::ZERO;
     let request = Request::Fetch { topic, partition, from, count_max: 1, wait };
-    response::fetched(service.read_from_leader(request, wait).await)
+    response::fetched(service.messages().read_from_leader(request, wait).await)
 }

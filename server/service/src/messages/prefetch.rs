@@ -86,7 +86,7 @@ enum Leftover {
 
 impl Prefetcher {
     pub(super) fn new(service: Service, subscription: SubscriptionId, is_declared: bool) -> Self {
-        let stream = StreamId::MIN.saturating_add(service.0.ids.number());
+        let stream = StreamId::MIN.saturating_add(service.random_number());
         // Bounded by the stream's pauses, which are seconds apart and add one item each.
         let (leftovers, queue) = mpsc::unbounded_channel();
         tokio::spawn(end_leases(service.clone(), subscription.clone(), queue));
@@ -205,7 +205,10 @@ impl Prefetcher {
             if self.is_catching_up(credit) || !is_idle {
                 self.drained_pulls = DRAINED_PULLS_MAX;
                 messages.clear();
-                return self.service.release_in_background(&self.subscription, vec![first]);
+                return self
+                    .service
+                    .access()
+                    .release_in_background(&self.subscription, vec![first]);
             }
             // The leader would hold back further suspects of this key, which hides a stall.
             self.drained_pulls = u32::from(!self.is_declared);

@@ -1,5 +1,5 @@
-//! Publishing, in three steps: [`Service::admit`], [`Service::prepare`], and [`Service::publish`]
-//! or [`Service::publish_batch`].
+//! Publishing, in three steps: [`Messages::admit`], [`Messages::prepare`], and
+//! [`Messages::publish`] or [`Messages::publish_batch`].
 //!
 //! 1. `admit` waits for room in the node's admission window. The front end keeps the permit until
 //!    it has the outcome, so the window covers all the work of a publish.
@@ -26,6 +26,7 @@ use sprawl_core::ids::{MessageId, NUMBER_MAX, Offset, Priority, Sequence, Source
 use sprawl_core::mqtt_topic::message_expiry;
 use sprawl_server_formats::duration::{SPAN_MAX, parse_time};
 
+use super::Messages;
 use super::admission::Permit;
 use crate::authorization::Need;
 use crate::quotas::Write;
@@ -113,11 +114,11 @@ pub struct PublishOutcome {
     pub result: Result<StoredAt, ServiceError>,
 }
 
-impl Service {
+impl Messages<'_> {
     /// Waits until a publish request of `bytes` bytes is admitted.
-    pub async fn admit(&self, caller: &Caller, bytes: usize) -> Result<Permit, ServiceError> {
-        self.check_memory_for_publish()?;
-        let permit = self.0.gate.acquire(caller.share_key(), bytes);
+    pub async fn admit(self, caller: &Caller, bytes: usize) -> Result<Permit, ServiceError> {
+        self.service.memory().check_for_publish()?;
+        let permit = self.gate.acquire(caller.share_key(), bytes);
         tokio::time::timeout(ADMISSION_WAIT_MAX, permit)
             .await
             .map_err(|_| ServiceError::AdmissionTimeout)
@@ -125,12 +126,12 @@ impl Service {
 
     /// Validates a message, and gives it an id if it has none.
     pub fn prepare(
-        &self,
+        self,
         caller: &Caller,
         message: NewMessage,
     ) -> Result<PreparedMessage, ServiceError> {
         // The id exists before the first attempt, so a client can retry after an unknown outcome.
-        let id = message.id.unwrap_or_else(|| self.generate_id());
+        let id = message.id.unwrap_or_else(|| self.service.generate_id());
         let mut envelope = Envelope {
             id: id.parse().map_err(|error| ServiceError::invalid("id", error))?,
             key: message.key,
@@ -151,7 +152,7 @@ impl Service {
 
         let topic = parse_topic(&message.topic)?;
         let source = self.publish_source(caller, &topic);
-        self.authorize(caller, Need::Publish(&topic))?;
+        self.service.access().authorize(caller, Need::Publish(&topic))?;
 
         if options.ttl.is_some_and(|ttl| ttl.as_millis() == 0) {
             let reason = "must be at least 1 ms; omit it to use the topic's ttl";
@@ -159,16 +160,17 @@ impl Service {
         }
         check_envelope(&envelope)?;
         let draft = Draft { envelope, payload: message.payload };
-        self.check_retained(caller, &topic, &draft)?;
+        self.service.mqtt().check_retained(caller, &topic, &draft)?;
         let request = PublishRequest { source, topic, draft, options };
         Ok(PreparedMessage { request, verdict: None })
     }
 
     /// Returns the source of a publish that is about to be authorized. If its topic exists, nothing
     /// checks that the caller may create it, so it must not do that after a deletion (rule Z12).
-    pub(crate) fn publish_source(&self, caller: &Caller, topic: &TopicName) -> Source {
-        let view = self.view();
-        let is_checked = self.checks_permissions() || !view.access().quotas.is_empty();
+    pub(crate) fn publish_source(self, caller: &Caller, topic: &TopicName) -> Source {
+        let view = self.service.view();
+        let is_checked =
+            self.service.access().checks_permissions() || !view.access().quotas.is_empty();
         if is_checked && view.topics.contains_key(topic) {
             caller.share_key().without_creation()
         } else {
@@ -178,12 +180,14 @@ impl Service {
 
     /// Checks payloads against the schemas that their topics require. Publishing does this too, and
     /// reports the result. A front end that orders submissions calls it first, because it may wait.
-    pub async fn check_schemas(&self, messages: &mut [PreparedMessage]) {
+    pub async fn check_schemas(self, messages: &mut [PreparedMessage]) {
         let checks = {
             let unchecked = messages.iter().enumerate().filter(|(_, one)| one.verdict.is_none());
-            self.schema_checks(unchecked.map(|(at, one)| (at, Incoming::published(&one.request))))
+            self.service
+                .schemas()
+                .schema_checks(unchecked.map(|(at, one)| (at, Incoming::published(&one.request))))
         };
-        for (at, error) in self.run_schema_checks(checks).await {
+        for (at, error) in self.service.schemas().run_schema_checks(checks).await {
             messages[at].verdict = Some(Err(Box::new(error)));
         }
         for message in messages {
@@ -194,7 +198,7 @@ impl Service {
     /// Stores one message. After [`check_schemas`](Self::check_schemas), the message is enqueued
     /// when the future is first polled.
     pub async fn publish(
-        &self,
+        self,
         caller: &Caller,
         _permit: &Permit,
         mut message: PreparedMessage,
@@ -209,28 +213,35 @@ impl Service {
         }
 
         // Charging first keeps concurrent publishes from all spending the same remaining quota.
-        let charge = match self.charge_writes(caller, [&request].into_iter().map(Write::publish)) {
+        let charge = match self
+            .service
+            .quotas()
+            .charge_writes(caller, [&request].into_iter().map(Write::publish))
+        {
             Ok(charge) => charge,
             Err(error) => return PublishOutcome { id, topic, result: Err(error) },
         };
 
         // Nothing may wait between the schema check and this request. Front ends rely on that to
         // enqueue the messages of a connection in order.
-        let spans = self.trace_publishes(caller, std::slice::from_mut(&mut request));
-        let tombstones = self.tombstones_among(std::slice::from_ref(&request));
-        let response = self.request(Request::Publish(request), Duration::ZERO).await;
+        let spans = self.service.trace_publishes(caller, std::slice::from_mut(&mut request));
+        let tombstones = self.service.tombstones().tombstones_among(std::slice::from_ref(&request));
+        let response = self.service.request(Request::Publish(request), Duration::ZERO).await;
         let mut result = response::published(response);
-        self.copy_tombstones(tombstones, std::slice::from_mut(&mut result)).await;
+        self.service
+            .tombstones()
+            .copy_tombstones(tombstones, std::slice::from_mut(&mut result))
+            .await;
         spans.end(std::slice::from_ref(&result));
 
         // The charge is refunded only if the message was certainly not stored.
-        self.settle_writes(charge, [result.as_ref().err()]);
+        self.service.quotas().settle_writes(charge, [result.as_ref().err()]);
         PublishOutcome { id, topic, result }
     }
 
     /// Stores each message independently, and returns the outcomes in the same order.
     pub async fn publish_batch(
-        &self,
+        self,
         caller: &Caller,
         _permit: &Permit,
         mut messages: Vec<PreparedMessage>,
@@ -253,7 +264,8 @@ impl Service {
             verdicts.push((names, rejection));
         }
 
-        let mut results = self.submit_within_quota(caller, items).await?.into_iter();
+        let mut results =
+            self.service.quotas().submit_within_quota(caller, items).await?.into_iter();
         let outcomes = verdicts.into_iter().map(|((id, topic), rejection)| {
             let result = match rejection {
                 Some(error) => Err(*error),
@@ -271,7 +283,7 @@ impl PreparedMessage {
         Self { verdict: Some(Ok(())), ..self }
     }
 
-    /// Returns the result of [`Service::check_schemas`] for a message that is stored another way.
+    /// Returns the result of [`Messages::check_schemas`] for a message that is stored another way.
     pub fn into_verdict(self) -> Result<(), ServiceError> {
         self.verdict.expect("the message was checked").map_err(|error| *error)
     }

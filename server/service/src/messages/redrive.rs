@@ -23,6 +23,7 @@ use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 use sprawl_core::tasks::connectors::connector_topic;
 use sprawl_server_formats::duration;
 
+use super::Redrives;
 use super::origin::{Recency, RecencySearch};
 use super::redrive_chosen::ChosenLetters;
 use super::redrive_claims::{ClaimDriver, CopyPermit, PlannedCopy};
@@ -30,7 +31,7 @@ use crate::authorization::Need;
 use crate::quotas::Write;
 use crate::schemas::Incoming;
 use crate::topics::topic_settings::is_dead_letter_topic;
-use crate::{Caller, Page, Service, ServiceError, response};
+use crate::{Caller, Page, ServiceError, response};
 
 /// The maximum number of messages that one request redrives.
 pub const REDRIVE_MAX: usize = 1_000;
@@ -92,26 +93,26 @@ impl RedriveOutcome {
     }
 }
 
-impl Service {
+impl Redrives<'_> {
     /// Moves up to `max` of the oldest dead letters of `topic` back to their original topics.
     /// Those that are skipped stay in `topic`. After an error, some may have been moved.
     pub async fn redrive(
-        &self,
+        self,
         caller: &Caller,
         topic: &TopicName,
         max: usize,
         to: Recipients,
     ) -> Result<RedriveOutcome, ServiceError> {
-        self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
+        self.service.access().authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
         crate::topics::check_not_internal(topic)?;
         if !(1..=REDRIVE_MAX).contains(&max) {
             let reason = format!("{max} is not from 1 to {REDRIVE_MAX}");
             return Err(ServiceError::invalid("max", reason));
         }
         // A topic that another node has just created must not count as gone.
-        self.catch_up_view().await;
+        self.service.catch_up_view().await;
         let mut total = RedriveOutcome::default();
-        for partition in 0..self.partition_count(topic) {
+        for partition in 0..self.service.partition_count(topic) {
             let redrive = |max| self.redrive_partition(caller, topic, partition, max, to);
             let done = match redrive(max - total.redriven).await {
                 // A rejection would claim that nothing was moved, so only count the rest.
@@ -123,7 +124,7 @@ impl Service {
         if total.redriven == 0 && total.skipped as u64 == total.remaining {
             // Nothing is held up, so a missing permission is the most useful answer.
             for missing in &total.missing_topics {
-                self.authorize_origin(caller, topic, missing)?;
+                self.service.access().authorize_origin(caller, topic, missing)?;
             }
         }
         self.hide_origins(caller, topic, &mut total);
@@ -132,25 +133,26 @@ impl Service {
 
     /// Removes the original topics whose names the caller has no other way to learn.
     pub(super) fn hide_origins(
-        &self,
+        self,
         caller: &Caller,
         topic: &TopicName,
         outcome: &mut RedriveOutcome,
     ) {
         if !self.reads_letters(caller, topic) {
-            let is_visible =
-                |name: &TopicName| self.permits(caller, Need::DescribeTopic(name.as_str()));
+            let is_visible = |name: &TopicName| {
+                self.service.access().permits(caller, Need::DescribeTopic(name.as_str()))
+            };
             outcome.missing_topics.retain(is_visible);
         }
     }
 
-    fn reads_letters(&self, caller: &Caller, topic: &TopicName) -> bool {
-        self.permits(caller, Need::Topics(Action::Consume, topic.as_str()))
+    fn reads_letters(self, caller: &Caller, topic: &TopicName) -> bool {
+        self.service.access().permits(caller, Need::Topics(Action::Consume, topic.as_str()))
     }
 
     /// Handles the pages of a partition up to the first that has something to redrive.
     async fn redrive_partition(
-        &self,
+        self,
         caller: &Caller,
         topic: &TopicName,
         partition: u32,
@@ -174,7 +176,7 @@ impl Service {
 
     /// Handles the page at `start`. Also returns it, if it advances and all of it was handled.
     pub(super) async fn redrive_page(
-        &self,
+        self,
         caller: &Caller,
         start: PageStart<'_>,
         max: usize,
@@ -186,11 +188,13 @@ impl Service {
         let wait = Duration::ZERO;
         let at = FetchFrom::offset(from);
         let request = Request::Fetch { topic: topic.clone(), partition, from: at, count_max, wait };
-        let partition_id = || self.view().partition_number(topic, partition).map(|one| one.id);
+        let partition_id =
+            || self.service.view().partition_number(topic, partition).map(|one| one.id);
         // Marks are forgotten after a trim, so they must be read before the page.
         let read_from = partition_id();
-        let marks = Marks::of(&self.view(), topic, partition);
-        let mut page = response::fetched(self.read_from_leader(request, wait).await)?;
+        let marks = Marks::of(&self.service.view(), topic, partition);
+        let mut page =
+            response::fetched(self.service.messages().read_from_leader(request, wait).await)?;
         let records = page.records.clone();
         let is_oldest = from <= page.start;
         let mut letters = records.clone();
@@ -211,13 +215,17 @@ impl Service {
                 return Err(error);
             }
         }
-        let mut claim = ClaimDriver::new(self, topic, &page);
+        let mut claim = ClaimDriver::new(self.service, topic, &page);
         let planned = steps.len();
         if !steps.is_empty() {
             // The grant may have been revoked during the read.
-            self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
-            let charge =
-                self.charge_writes(caller, steps.iter().map(|step| step.request.write()))?;
+            self.service
+                .access()
+                .authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
+            let charge = self
+                .service
+                .quotas()
+                .charge_writes(caller, steps.iter().map(|step| step.request.write()))?;
             // Count only the stored prefix, so that every removed message has been stored again.
             let mut done = 0;
             let copies = planned_copies(topic, partition, &letters, &steps);
@@ -234,7 +242,7 @@ impl Service {
                 }
                 Err(error) => Err(error),
             };
-            self.settle_writes(
+            self.service.quotas().settle_writes(
                 charge,
                 (0..planned).map(|at| if at < done { None } else { result.as_ref().err() }),
             );
@@ -254,7 +262,7 @@ impl Service {
         // The leader leaves marked letters out of the page.
         let begins_with_marked = is_oldest && marks.count(page.start, below) > 0;
         if trimmed > 0 || begins_with_marked {
-            page.start = self.trim(topic, partition, below).await?;
+            page.start = self.service.topics().trim(topic, partition, below).await?;
         }
         let updated = marks.clone().with(&marked, page.start);
         if updated != marks {
@@ -272,7 +280,7 @@ impl Service {
     /// Plans the redrive of up to `max` of `records`. Stops before the first that is rejected, and
     /// fails if no earlier one can be redriven.
     pub(super) async fn plan_redrive(
-        &self,
+        self,
         caller: &Caller,
         topic: &TopicName,
         partition: u32,
@@ -286,13 +294,13 @@ impl Service {
             // The target comes from a header, which any publisher can write.
             let target = request.topic().clone();
             if let RepublishRequest::Published(publish) = &mut request {
-                publish.source = self.publish_source(caller, &target);
+                publish.source = self.service.messages().publish_source(caller, &target);
             }
             self.follow_key(&mut request);
-            let authorize = || self.authorize_origin(caller, topic, &target);
+            let authorize = || self.service.access().authorize_origin(caller, topic, &target);
             let is_created = matches!(request, RepublishRequest::Published(_))
-                && self.creates_implicitly(&target);
-            if self.view().topics.contains_key(&target) {
+                && self.service.quotas().creates_implicitly(&target);
+            if self.service.view().topics.contains_key(&target) {
                 authorize()?;
             } else if !is_created || authorize().is_err() {
                 return Ok(Step {
@@ -327,8 +335,13 @@ impl Service {
             }
         }
         let originals = steps.iter().enumerate().filter(|(_, step)| step.kept.is_none());
-        let checks = self.schema_checks(originals.map(|(at, step)| (at, step.request.incoming())));
-        if let Some((at, error)) = self.run_schema_checks(checks).await.into_iter().next() {
+        let checks = self
+            .service
+            .schemas()
+            .schema_checks(originals.map(|(at, step)| (at, step.request.incoming())));
+        if let Some((at, error)) =
+            self.service.schemas().run_schema_checks(checks).await.into_iter().next()
+        {
             steps.truncate(at);
             rejection = Some(error);
         }
@@ -339,8 +352,8 @@ impl Service {
     }
 
     /// Whether the partitions of a topic can tell which readers have had a copy's original.
-    fn keeps_recipients(&self, topic: &TopicName) -> bool {
-        let view = self.view();
+    fn keeps_recipients(self, topic: &TopicName) -> bool {
+        let view = self.service.view();
         // After a key has moved, another partition's compaction decides about its original.
         !self.is_compacted(topic)
             || view.level >= SAFE_DEFAULTS_LEVEL && !view.has_moved_ranges(topic)
@@ -349,13 +362,13 @@ impl Service {
     /// Limits a copy to the subscription or connector that failed (rule S7b). An error names that
     /// only if the caller `may_read` the dead letter.
     fn address_to_failed(
-        &self,
+        self,
         copy: &mut RepublishRequest,
         offset: Offset,
         may_read: bool,
     ) -> Result<(), ServiceError> {
         let message = copy.message();
-        let view = self.view();
+        let view = self.service.view();
         let topic = copy.topic();
         // Every consumer would skip the copy for one that is gone, and the job would be lost.
         let gone = |consumer: String| {
@@ -386,8 +399,8 @@ impl Service {
 
     /// Sends a sink's dead letter to the partition that has its key now, so that it precedes the
     /// key's next message for every reader.
-    fn follow_key(&self, original: &mut RepublishRequest) {
-        let view = self.view();
+    fn follow_key(self, original: &mut RepublishRequest) {
+        let view = self.service.view();
         if let Some((key, _)) = original.origin()
             && let RepublishRequest::Appended(topic, partition, batch) = original
             && header(&batch.messages[0], REDRIVEN_CONNECTOR).is_some()
@@ -400,7 +413,7 @@ impl Service {
     }
 
     /// Searches each compacted topic for newer messages, which a copy would replace (rule F7c).
-    async fn start_searches(&self, steps: &mut [Step]) -> Result<Searches, ServiceError> {
+    async fn start_searches(self, steps: &mut [Step]) -> Result<Searches, ServiceError> {
         let mut topics = BTreeMap::<_, Vec<_>>::new();
         for Step { request, search, .. } in steps.iter_mut().filter(|step| step.kept.is_none()) {
             if self.is_compacted(request.topic())
@@ -414,15 +427,15 @@ impl Service {
         let mut searches = Searches::new();
         for (topic, origins) in topics {
             let mut search =
-                RecencySearch::start(self, &topic, origins, |_| Offset(u64::MAX)).await?;
-            search.advance(self, 0, Offset(0)).await?;
+                RecencySearch::start(self.service, &topic, origins, |_| Offset(u64::MAX)).await?;
+            search.advance(self.service, 0, Offset(0)).await?;
             searches.insert(topic, search);
         }
         for step in steps {
             let Some(index) = step.search else { continue };
             let search = &searches[step.request.topic()];
             let message = step.request.message();
-            if search.verify(self, index, &message).await? == Recency::Unknown {
+            if search.verify(self.service, index, &message).await? == Recency::Unknown {
                 step.kept = Some(KeepReason::Unverified);
                 step.search = None;
             }
@@ -430,13 +443,13 @@ impl Service {
         Ok(searches)
     }
 
-    fn is_compacted(&self, topic: &TopicName) -> bool {
-        self.view().partition_number(topic, 0).is_some_and(|first| first.config.compaction)
+    fn is_compacted(self, topic: &TopicName) -> bool {
+        self.service.view().partition_number(topic, 0).is_some_and(|first| first.config.compaction)
     }
 
     /// Stores the copies that are still needed. `done` counts all steps before the first failure.
     async fn store_cleared(
-        &self,
+        self,
         steps: Vec<Step>,
         searches: Searches,
         copy_permit: &CopyPermit,
@@ -465,7 +478,7 @@ impl Service {
 
     /// Stores messages in order up to the first failure. `done` also counts the outdated ones.
     async fn store_originals(
-        &self,
+        self,
         steps: Vec<Step>,
         mut searches: Searches,
         done: &mut usize,
@@ -483,8 +496,8 @@ impl Service {
                 (None, RepublishRequest::Appended(topic, partition, batch)) => {
                     self.republish(std::mem::take(&mut published), done).await?;
                     // The topic may have been created again with fewer partitions.
-                    let partition = partition % self.partition_count(&topic);
-                    self.submit_append(topic, partition, batch).await?;
+                    let partition = partition % self.service.partition_count(&topic);
+                    self.service.messages().submit_append(topic, partition, batch).await?;
                     *done += 1;
                 }
             }
@@ -495,12 +508,12 @@ impl Service {
     /// Stores a message, or returns `false` if its key has a newer one. The leader refuses it
     /// unless it can rule that out for the messages that the search has not read.
     async fn store_if_newest(
-        &self,
+        self,
         original: &RepublishRequest,
         search: &mut RecencySearch,
         index: usize,
     ) -> Result<bool, ServiceError> {
-        let view = self.view();
+        let view = self.service.view();
         let topic = original.topic();
         let mut end = Offset(0);
         let message = original.message();
@@ -509,11 +522,13 @@ impl Service {
         let owner = owner.and_then(|id| view.partitions.get(&id));
         let number = match original {
             RepublishRequest::Published(_) => owner.map_or(0, |partition| partition.number),
-            RepublishRequest::Appended(_, number, _) => number % self.partition_count(topic),
+            RepublishRequest::Appended(_, number, _) => {
+                number % self.service.partition_count(topic)
+            }
         };
         for _ in 0..CATCH_UPS_MAX {
-            let searched = Some(search.advance(self, number, end).await?);
-            match search.verify(self, index, &message).await? {
+            let searched = Some(search.advance(self.service, number, end).await?);
+            match search.verify(self.service, index, &message).await? {
                 Recency::Newest => {}
                 Recency::Outdated => return Ok(false),
                 Recency::Unknown => break,
@@ -529,7 +544,7 @@ impl Service {
                 RepublishRequest::Appended(topic, _, mut batch) => {
                     batch.expected_offset = searched;
                     batch.messages[0].headers.push((name, Some(value.into())));
-                    self.submit_append(topic, number, batch).await.map(drop)
+                    self.service.messages().submit_append(topic, number, batch).await.map(drop)
                 }
             };
             match result {
@@ -542,11 +557,11 @@ impl Service {
     }
 
     async fn republish(
-        &self,
+        self,
         items: Vec<PublishRequest>,
         stored: &mut usize,
     ) -> Result<(), ServiceError> {
-        for response in self.submit_batch(items).await {
+        for response in self.service.submit_batch(items).await {
             response::published(response)?;
             *stored += 1;
         }

@@ -8,10 +8,11 @@ use sprawl_core::broker::request::FetchFrom;
 use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
 
+use super::Redrives;
 use super::origin::peek;
 use super::redrive::{PageStart, REDRIVE_MAX, Recipients, RedriveOutcome};
 use crate::authorization::Need;
-use crate::{Caller, Page, Service, ServiceError};
+use crate::{Caller, Page, ServiceError};
 
 /// The chosen dead letters of one partition.
 pub(super) struct ChosenLetters {
@@ -26,25 +27,25 @@ impl ChosenLetters {
     }
 }
 
-impl Service {
+impl Redrives<'_> {
     /// Moves the dead letters at `offsets` back to their original topics. If one of them is
     /// rejected, nothing changes. The other dead letters stay where they are.
     pub async fn redrive_chosen(
-        &self,
+        self,
         caller: &Caller,
         topic: &TopicName,
         partition: u32,
         offsets: Vec<Offset>,
         to: Recipients,
     ) -> Result<RedriveOutcome, ServiceError> {
-        self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
+        self.service.access().authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
         crate::topics::check_not_internal(topic)?;
         if !(1..=REDRIVE_MAX).contains(&offsets.len()) {
             let reason = format!("there must be from 1 to {REDRIVE_MAX}");
             return Err(ServiceError::invalid("offsets", reason));
         }
-        self.catch_up_view().await;
-        self.sync_catalog().await?;
+        self.service.catch_up_view().await;
+        self.service.sync_catalog().await?;
         let offsets = BTreeSet::from_iter(offsets);
         let choice = self.choose(caller, topic, partition, &offsets, to).await?;
         let not_found = offsets.difference(&choice.offsets).copied().collect();
@@ -67,9 +68,9 @@ impl Service {
             }
         }
         total.remaining = 0;
-        for number in 0..self.partition_count(topic) {
-            let marks = Marks::of(&self.view(), topic, number);
-            let page = peek(self, topic, number, FetchFrom::offset(Offset(0))).await?;
+        for number in 0..self.service.partition_count(topic) {
+            let marks = Marks::of(&self.service.view(), topic, number);
+            let page = peek(self.service, topic, number, FetchFrom::offset(Offset(0))).await?;
             total.remaining += marks.remaining(page.start, page.end);
         }
         self.hide_origins(caller, topic, &mut total);
@@ -78,18 +79,18 @@ impl Service {
 
     /// Finds and checks the dead letters at `wanted`, before any is moved.
     async fn choose(
-        &self,
+        self,
         caller: &Caller,
         topic: &TopicName,
         partition: u32,
         wanted: &BTreeSet<Offset>,
         to: Recipients,
     ) -> Result<ChosenLetters, ServiceError> {
-        let marks = Marks::of(&self.view(), topic, partition);
-        let log = peek(self, topic, partition, FetchFrom::offset(Offset(0))).await?;
+        let marks = Marks::of(&self.service.view(), topic, partition);
+        let log = peek(self.service, topic, partition, FetchFrom::offset(Offset(0))).await?;
         let mut offsets = BTreeSet::new();
         for &offset in wanted.range(..log.end) {
-            let page = peek(self, topic, partition, FetchFrom::offset(offset)).await?;
+            let page = peek(self.service, topic, partition, FetchFrom::offset(offset)).await?;
             if page
                 .records
                 .first()

@@ -9,18 +9,19 @@ use sprawl_core::cluster::metadata::{CatalogChange, WriteMode};
 use sprawl_core::error::{AppendError, Refused};
 use sprawl_core::ids::TopicName;
 
-use crate::{MESSAGES_MAX, Page, Service, ServiceError, response};
+use super::Redrives;
+use crate::{MESSAGES_MAX, Page, ServiceError, response};
 
-impl Service {
+impl Redrives<'_> {
     /// Checks that `records` of `page` can be marked, before their originals are stored.
     pub(super) async fn check_marks(
-        &self,
+        self,
         topic: &TopicName,
         page: &Page,
         records: &[&Record],
     ) -> Result<(), ServiceError> {
-        self.sync_catalog().await?;
-        let view = self.view();
+        self.service.sync_catalog().await?;
+        let view = self.service.view();
         let partition = page.partition;
         if view.write_mode(topic) != WriteMode::Writable {
             return Err(Refused::Append(AppendError::ReadOnly).into());
@@ -36,21 +37,23 @@ impl Service {
 
     /// Marks `records` of `page`, and forgets the marks below its start.
     pub(super) async fn store_marks(
-        &self,
+        self,
         topic: &TopicName,
         page: &Page,
         records: &[&Record],
     ) -> Result<(), ServiceError> {
-        self.edit_catalog(|view| {
-            let mut change = CatalogChange::default();
-            let number = page.partition;
-            if view.partition_number(topic, number).is_some_and(|it| it.id == page.partition_id) {
-                let marks = Marks::of(view, topic, number).with(records, page.start);
-                change.updates.push(marks.joined(&page.records).to_update(topic, number));
-            }
-            Ok((change, ()))
-        })
-        .await
+        self.service
+            .edit_catalog(|view| {
+                let mut change = CatalogChange::default();
+                let number = page.partition;
+                if view.partition_number(topic, number).is_some_and(|it| it.id == page.partition_id)
+                {
+                    let marks = Marks::of(view, topic, number).with(records, page.start);
+                    change.updates.push(marks.joined(&page.records).to_update(topic, number));
+                }
+                Ok((change, ()))
+            })
+            .await
     }
 
     /// Removes the marked messages from a page that was read at `from`. Reads on if none is left,
@@ -58,7 +61,7 @@ impl Service {
     ///
     /// The leader hides them too, but its view may lack the marks that this node has just stored.
     pub(super) async fn hide_marked(
-        &self,
+        self,
         topic: &TopicName,
         mut from: FetchFrom,
         wanted: usize,
@@ -66,7 +69,7 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let partition = page.partition;
         let wait = Duration::ZERO;
-        let marks = Marks::of(&self.view(), topic, partition);
+        let marks = Marks::of(&self.service.view(), topic, partition);
         if marks.is_empty() {
             return Ok(());
         }
@@ -87,7 +90,8 @@ impl Service {
                 count_max: MESSAGES_MAX,
                 wait,
             };
-            *page = response::fetched(self.read_from_leader(request, wait).await)?;
+            *page =
+                response::fetched(self.service.messages().read_from_leader(request, wait).await)?;
         }
         page.next = page.records.get(wanted).map_or(page.next, |next| next.header().offset);
         page.records.truncate(wanted);

@@ -74,6 +74,6 @@ impl CopySearch<'_> {
             count_max,
             wait: Duration::ZERO,
         };
-        response::fetched(self.service.read_from_leader(request, Duration::ZERO).await)
+        response::fetched(self.service.messages().read_from_leader(request, Duration::ZERO).await)
     }
 }

@@ -10,8 +10,9 @@ use sprawl_core::cluster::access::Action;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::SubscriptionId;
 
+use super::Messages;
 use crate::authorization::Need;
-use crate::{Caller, Service, ServiceError, response};
+use crate::{Caller, ServiceError, response};
 
 /// The maximum number of tokens in one request.
 const TOKENS_MAX: usize = 10_000;
@@ -99,18 +100,22 @@ impl SettleRequest {
     }
 }
 
-impl Service {
+impl Messages<'_> {
     /// Settles messages. Tokens that were issued for another subscription count as expired.
     pub async fn settle(
-        &self,
+        self,
         caller: &Caller,
         subscription: &SubscriptionId,
         request: SettleRequest,
     ) -> Result<SettleOutcome, ServiceError> {
-        self.authorize(caller, Need::Group(Action::Consume, subscription.as_str()))?;
+        self.service
+            .access()
+            .authorize(caller, Need::Group(Action::Consume, subscription.as_str()))?;
         let SettleRequest { mut tokens, settlement, error } = request;
-        let _session = self.member_session(caller, subscription).await?;
-        self.authorize(caller, Need::Subscription(Action::Consume, subscription))?;
+        let _session = self.service.groups().member_session(caller, subscription).await?;
+        self.service
+            .access()
+            .authorize(caller, Need::Subscription(Action::Consume, subscription))?;
         let scope = self.token_scope(subscription);
         let in_scope = |one: &ClientToken| one.scope.is_none_or(|its| its == scope);
         let own: Vec<_> = tokens.iter().filter(|one| in_scope(one)).map(|one| one.token).collect();
@@ -119,9 +124,11 @@ impl Service {
         }
         let request =
             Request::Settle { subscription: subscription.clone(), tokens: own.clone(), settlement };
-        let (accepted, rejected) = response::settled(self.request(request, Duration::ZERO).await)?;
+        let (accepted, rejected) =
+            response::settled(self.service.request(request, Duration::ZERO).await)?;
         // A partition cannot tell an unknown subscription from one without leases.
-        if accepted == 0 && !self.view().subscriptions.contains_key(&subscription.without_member())
+        if accepted == 0
+            && !self.service.view().subscriptions.contains_key(&subscription.without_member())
         {
             return Err(Refused::NoSubscription(subscription.clone()).into());
         }
@@ -138,8 +145,8 @@ impl Service {
 
     /// Passes a handler's error to the leaders of the tokens' partitions. The nack matters more
     /// than its explanation, so it goes ahead even if this fails.
-    async fn report_failure(&self, consumer: &SubscriptionId, tokens: &[AckToken], error: &str) {
-        let view = self.view();
+    async fn report_failure(self, consumer: &SubscriptionId, tokens: &[AckToken], error: &str) {
+        let view = self.service.view();
         let mut by_partition = BTreeMap::<_, Vec<_>>::new();
         for token in tokens {
             by_partition.entry(token.partition).or_default().push((token.offset, token.attempt));
@@ -154,31 +161,31 @@ impl Service {
                 partition: partition.number,
                 command: Command::Failure(report),
             };
-            requests.push(self.request(Request::Command(command.into()), Duration::ZERO));
+            requests.push(self.service.request(Request::Command(command.into()), Duration::ZERO));
         }
         let _ = tokio::time::timeout(REPORT_WAIT, join_all(requests)).await;
     }
 
     /// Makes leased messages available again at once, without counting an attempt. If this fails,
     /// they are redelivered when their leases expire.
-    pub async fn release(&self, subscription: &SubscriptionId, tokens: Vec<AckToken>) {
+    pub async fn release(self, subscription: &SubscriptionId, tokens: Vec<AckToken>) {
         let subscription = subscription.clone();
-        self.0
-            .node
+        self.service
+            .node()
             .request(Request::Settle { subscription, tokens, settlement: Settlement::Release })
             .await;
     }
 
     /// Postpones the expiry of a subscription, or of a member's group.
-    pub async fn record_use(&self, subscription: &SubscriptionId) {
+    pub async fn record_use(self, subscription: &SubscriptionId) {
         // A settle request without tokens counts as use, and has no other effect.
         self.release(subscription, Vec::new()).await;
     }
 
     /// Returns the scope of a subscription's tokens. It changes when the subscription is deleted
     /// and created again.
-    pub fn token_scope(&self, subscription: &SubscriptionId) -> TokenScope {
-        TokenScope::of(&self.view(), subscription)
+    pub fn token_scope(self, subscription: &SubscriptionId) -> TokenScope {
+        TokenScope::of(&self.service.view(), subscription)
     }
 }
 

@@ -11,7 +11,8 @@ use sprawl_core::ids::Offset;
 use sprawl_core::time::WallTime;
 use sprawl_server_formats::duration;
 
-use crate::{Service, ServiceError};
+use super::Subscriptions;
+use crate::ServiceError;
 
 /// The hint in errors about an offset beyond the end of the log, which is usually a Unix timestamp
 /// passed as an offset.
@@ -25,11 +26,11 @@ const END_READS_MAX: u32 = 5;
 /// The interval between reads of a partition's end offset.
 const END_READ_INTERVAL: Duration = Duration::from_millis(100);
 
-impl Service {
+impl Subscriptions<'_> {
     /// Checks that the start position `from` is not in the future, where a new subscription would
     /// receive messages from before it.
     pub(crate) async fn check_start_position(
-        &self,
+        self,
         from: StartFrom,
         topics: &[TopicPattern],
     ) -> Result<(), ServiceError> {
@@ -43,11 +44,11 @@ impl Service {
     /// Waits until cluster time has reached `at`. Rejects `field` as invalid if `at` is more than
     /// `CLOCK_SKEW_MAX` ahead.
     pub(crate) async fn await_cluster_time(
-        &self,
+        self,
         field: &str,
         at: WallTime,
     ) -> Result<(), ServiceError> {
-        let now = self.cluster_time();
+        let now = self.service.cluster_time();
         let ahead = Duration::from_millis(at.0.saturating_sub(now.0));
         if ahead > CLOCK_SKEW_MAX {
             let at = duration::rfc3339(at);
@@ -62,15 +63,16 @@ impl Service {
     }
 
     async fn check_start_offset(
-        &self,
+        self,
         offset: Offset,
         topics: &[TopicPattern],
     ) -> Result<(), ServiceError> {
-        let view = self.view();
+        let view = self.service.view();
         let mut unchecked = matching_partitions(&view, offset, topics)?;
         let mut reads = 0;
         loop {
-            let stats = self.partition_stats(unchecked.iter().map(|one| one.id).collect()).await?;
+            let stats =
+                self.service.partition_stats(unchecked.iter().map(|one| one.id).collect()).await?;
             // Every replica's end is a lower bound of the true end.
             unchecked.retain(|one| stats.get(&one.id).is_none_or(|stats| stats.end < offset));
             let Some(partition) = unchecked.first() else { return Ok(()) };

@@ -14,11 +14,12 @@ use sprawl_core::cluster::subscription::{
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{PartitionId, SubscriptionId, TopicName};
 
+use super::Subscriptions;
 use super::delivery_settings::DeliverySettings;
 use crate::authorization::Need;
 use crate::cluster::node::StatsByPartition;
 use crate::topics::{RESERVED_NAME, is_reserved};
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The validated id and topic patterns of a subscription to create.
 pub struct NewSubscription {
@@ -48,25 +49,29 @@ pub struct SubscriptionInfo {
     pub in_flight: Option<u64>,
 }
 
-impl Service {
+impl Subscriptions<'_> {
     /// Validates the id and topic patterns for [`subscribe`](Self::subscribe). Generates the id if
     /// it is absent.
-    pub fn prepare_subscription(
-        &self,
+    pub fn prepare(
+        self,
         caller: &Caller,
         id: Option<String>,
         topics: &[String],
     ) -> Result<NewSubscription, ServiceError> {
         let is_generated = id.is_none();
-        let id = id.unwrap_or_else(|| self.generate_id_for(caller));
+        let id = id.unwrap_or_else(|| self.service.access().generate_id_for(caller));
         let id = id.parse().map_err(|error| ServiceError::invalid("id", error))?;
-        self.authorize_subscription(caller, Action::Consume, &id, Some(topics))?;
-        Ok(NewSubscription { id, topics: parse_patterns(&self.view(), topics)?, is_generated })
+        self.service.access().authorize_subscription(caller, Action::Consume, &id, Some(topics))?;
+        Ok(NewSubscription {
+            id,
+            topics: parse_patterns(&self.service.view(), topics)?,
+            is_generated,
+        })
     }
 
     /// Creates a subscription, or finds an equal one with the same id.
     pub async fn subscribe(
-        &self,
+        self,
         caller: &Caller,
         subscription: NewSubscription,
         from: StartFrom,
@@ -79,44 +84,47 @@ impl Service {
             delivery.expires = delivery.expires.or(Some(EXPIRES_TEMPORARY));
         }
         let mut authorized = Vec::new();
-        if !self.view().subscriptions.contains_key(&id) {
-            authorized = self.authorize_auto_creation(caller, &topics).await?;
-            self.check_subscription_share(caller, &id).await?;
+        if !self.service.view().subscriptions.contains_key(&id) {
+            authorized = self.service.access().authorize_auto_creation(caller, &topics).await?;
+            self.service.pools().check_subscription_share(caller, &id).await?;
             self.check_start_position(from, &topics).await?;
         }
-        let created = self.topics_of_new_subscription(&id, &topics);
+        let created = self.service.quotas().topics_of_new_subscription(&id, &topics);
         let request = ControlRequest::Subscribe { id: id.clone(), topics, from, delivery };
-        let subscribed = self.await_subscribed(&id, self.creating_only(authorized, request));
-        let topics = self.within_topic_quota(caller, created, subscribed).await?;
+        let subscribed =
+            self.await_subscribed(&id, self.service.access().creating_only(authorized, request));
+        let topics = self.service.quotas().within_topic_quota(caller, created, subscribed).await?;
         Ok(SubscribeOutcome { id, topics })
     }
 
     /// Creates a subscription to one existing topic, for a front end that has checked permissions.
     pub async fn subscribe_authorized(
-        &self,
+        self,
         caller: &Caller,
         (id, topic): (&SubscriptionId, &TopicName),
         from: StartFrom,
         delivery: DeliveryPatch,
     ) -> Result<(), ServiceError> {
-        self.check_subscription_share(caller, id).await?;
+        self.service.pools().check_subscription_share(caller, id).await?;
         let topics = vec![topic.clone().into()];
         let request = ControlRequest::Subscribe { id: id.clone(), topics, from, delivery };
-        self.await_subscribed(id, self.creating_only(Vec::new(), request)).await.map(drop)
+        self.await_subscribed(id, self.service.access().creating_only(Vec::new(), request))
+            .await
+            .map(drop)
     }
 
     /// Sends a request that creates a subscription or group, and returns its topic patterns.
     pub(crate) async fn await_subscribed(
-        &self,
+        self,
         id: &SubscriptionId,
         request: ControlRequest,
     ) -> Result<Vec<TopicPattern>, ServiceError> {
-        let is_new = !self.view().subscriptions.contains_key(id);
-        match self.control(request).await {
+        let is_new = !self.service.view().subscriptions.contains_key(id);
+        match self.service.control(request).await {
             ControlResponse::Subscribed { topics } => {
                 // Declaring a mirror's copy again, as a deployment tool does, is no use of it.
                 if is_new {
-                    self.mark_local_creation(id).await?;
+                    self.service.messages().mark_local_creation(id).await?;
                 }
                 Ok(topics)
             }
@@ -124,42 +132,39 @@ impl Service {
                 panic!("wrong response type for a subscribe request")
             }
             ControlResponse::Refused(refused) => Err(refused.into()),
-            ControlResponse::Unknown => Err(subscribe_timeout(&self.view(), id)),
+            ControlResponse::Unknown => Err(subscribe_timeout(&self.service.view(), id)),
         }
     }
 
     /// Returns the definition of a subscription from the local metadata.
     pub fn subscription(
-        &self,
+        self,
         caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<Arc<Subscription>, ServiceError> {
-        self.authorize(caller, Need::DescribeGroup(id.as_str()))?;
-        find(&self.view(), id).cloned()
+        self.service.access().authorize(caller, Need::DescribeGroup(id.as_str()))?;
+        find(&self.service.view(), id).cloned()
     }
 
     /// Describes the subscriptions that the caller may see, ordered by id.
-    pub async fn list_subscriptions(
-        &self,
-        caller: &Caller,
-    ) -> Result<Vec<SubscriptionInfo>, ServiceError> {
-        let view = self.view();
+    pub async fn list(self, caller: &Caller) -> Result<Vec<SubscriptionInfo>, ServiceError> {
+        let view = self.service.view();
         let all = view.subscriptions.values().cloned().collect();
-        self.describe_subscriptions(caller, &view, all).await
+        self.describe_all(caller, &view, all).await
     }
 
     /// Adds the backlog to each of these subscriptions that the caller may see.
-    pub(crate) async fn describe_subscriptions(
-        &self,
+    pub(crate) async fn describe_all(
+        self,
         caller: &Caller,
         view: &View,
         mut all: Vec<Arc<Subscription>>,
     ) -> Result<Vec<SubscriptionInfo>, ServiceError> {
-        let visible = self.visibility(caller)?;
+        let visible = self.service.access().visibility(caller)?;
         all.retain(|one| visible.has_group(&one.id));
         let partitions: BTreeSet<PartitionId> =
             all.iter().flat_map(|one| view.partitions_of(one)).map(|one| one.id).collect();
-        let stats = self.partition_stats(partitions.into_iter().collect()).await?;
+        let stats = self.service.partition_stats(partitions.into_iter().collect()).await?;
         Ok(all
             .iter()
             .map(|one| SubscriptionInfo::new(view, &stats, &visible.filter_subscription(one)))
@@ -167,44 +172,43 @@ impl Service {
     }
 
     /// Describes one subscription.
-    pub async fn describe_subscription(
-        &self,
+    pub async fn describe(
+        self,
         caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<SubscriptionInfo, ServiceError> {
-        self.authorize(caller, Need::DescribeGroup(id.as_str()))?;
-        let view = self.view();
-        let subscription = &self.visibility(caller)?.filter_subscription(find(&view, id)?);
+        self.service.access().authorize(caller, Need::DescribeGroup(id.as_str()))?;
+        let view = self.service.view();
+        let subscription =
+            &self.service.access().visibility(caller)?.filter_subscription(find(&view, id)?);
         let partitions = view.partitions_of(subscription).map(|partition| partition.id).collect();
-        let stats = self.partition_stats(partitions).await?;
+        let stats = self.service.partition_stats(partitions).await?;
         Ok(SubscriptionInfo::new(&view, &stats, subscription))
     }
 
     /// Changes the delivery settings of a subscription, which keeps its position.
-    pub async fn update_subscription(
-        &self,
+    pub async fn update(
+        self,
         caller: &Caller,
         id: &SubscriptionId,
         settings: DeliverySettings,
     ) -> Result<SubscriptionInfo, ServiceError> {
-        self.authorize(caller, Need::Group(Action::Manage, id.as_str()))?;
+        self.service.access().authorize(caller, Need::Group(Action::Manage, id.as_str()))?;
         let patch = settings.validate()?;
-        self.change_metadata(ControlRequest::UpdateSubscription { id: id.clone(), patch }).await?;
-        self.describe_subscription(caller, id).await
+        self.service
+            .change_metadata(ControlRequest::UpdateSubscription { id: id.clone(), patch })
+            .await?;
+        self.describe(caller, id).await
     }
 
     /// Deletes a subscription and its position, or removes a member from its group.
-    pub async fn delete_subscription(
-        &self,
-        caller: &Caller,
-        id: &SubscriptionId,
-    ) -> Result<(), ServiceError> {
-        self.authorize(caller, Need::Unsubscribe(id))?;
+    pub async fn delete(self, caller: &Caller, id: &SubscriptionId) -> Result<(), ServiceError> {
+        self.service.access().authorize(caller, Need::Unsubscribe(id))?;
         if id.split_member().is_some() {
-            return self.leave_group(caller, id).await;
+            return self.service.groups().leave(caller, id).await;
         }
-        self.check_offsets_removable(id).await?;
-        self.change_metadata(ControlRequest::Unsubscribe { id: id.clone() }).await
+        self.service.groups().check_offsets_removable(id).await?;
+        self.service.change_metadata(ControlRequest::Unsubscribe { id: id.clone() }).await
     }
 }
 

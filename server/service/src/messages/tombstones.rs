@@ -72,19 +72,30 @@ struct SearchResult {
     values: Vec<(usize, Option<Offset>)>,
 }
 
-impl Service {
+/// The copying of tombstones to the partitions that hold older values of their keys.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Tombstones<'a> {
+    service: &'a Service,
+    stray_keys: &'a StrayKeyCache,
+}
+
+impl<'a> Tombstones<'a> {
+    pub(crate) fn new(service: &'a Service, stray_keys: &'a StrayKeyCache) -> Self {
+        Self { service, stray_keys }
+    }
+
     /// Returns the tombstones among these publishes that may need copies.
-    pub(crate) fn tombstones_among(&self, publishes: &[PublishRequest]) -> Vec<Tombstone> {
+    pub(crate) fn tombstones_among(self, publishes: &[PublishRequest]) -> Vec<Tombstone> {
         let mut tombstones = Vec::new();
         for (index, publish) in publishes.iter().enumerate() {
             if !publish.draft.payload.is_empty() {
                 continue;
             }
-            let view = self.view();
+            let view = self.service.view();
             let topic = &publish.topic;
             // The publish may find a topic that this view lacks.
             if (may_need_copies(&view, topic) || !view.topics.contains_key(topic))
-                && let Some(copy) = stray_keys::tombstone_copy(publish, self.cluster_time())
+                && let Some(copy) = stray_keys::tombstone_copy(publish, self.service.cluster_time())
             {
                 let source = publish.source.client();
                 tombstones.push(Tombstone { index, topic: topic.clone(), source, copy });
@@ -96,7 +107,7 @@ impl Service {
     /// Stores the copies of the tombstones that have succeeded. Where that fails, the tombstone's
     /// result becomes an unknown outcome.
     pub(crate) async fn copy_tombstones(
-        &self,
+        self,
         tombstones: Vec<Tombstone>,
         results: &mut [Result<StoredAt, ServiceError>],
     ) {
@@ -125,16 +136,16 @@ impl Service {
     }
 
     async fn copy_in_topic(
-        &self,
+        self,
         topic: &TopicName,
         tombstones: &[StoredTombstone],
     ) -> Result<(), ServiceError> {
-        let view = self.view();
+        let view = self.service.view();
         if !may_need_copies(&view, topic) {
             return Ok(());
         }
         let mut searches = Vec::new();
-        for partition in 0..self.partition_count(topic) {
+        for partition in 0..self.service.partition_count(topic) {
             searches.push(self.find_stray_values(topic, partition, tombstones));
         }
         let searches_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
@@ -145,9 +156,9 @@ impl Service {
         }
         let mut order = KeyOrder::default();
         for result in &results {
-            order.on_fetched(&self.view(), topic, result.partition, result.end);
+            order.on_fetched(&self.service.view(), topic, result.partition, result.end);
         }
-        self.sync_key_order(topic, &mut order).await?;
+        self.service.sync_key_order(topic, &mut order).await?;
         let newest_values = self.values_after_tombstones(topic, tombstones, &results).await?;
         for SearchResult { partition, values, .. } in results {
             for chunk in values.chunks(APPEND_COPIES_MAX) {
@@ -159,7 +170,7 @@ impl Service {
                     let is_ordered = |at| stray_keys::is_ordered((partition, at), *stored, &order);
                     let is_redundant = newest.is_some_and(|offset| *offset > stored.1)
                         || offset.is_none_or(is_ordered);
-                    copy.id = Some(copy_id(&self.generate_id(), is_redundant));
+                    copy.id = Some(copy_id(&self.service.generate_id(), is_redundant));
                     messages.push(copy);
                 }
                 let batch = AppendBatch {
@@ -169,7 +180,7 @@ impl Service {
                     expected_offset: None,
                     leader_epoch: None,
                 };
-                self.submit_append(topic.clone(), partition, batch).await?;
+                self.service.messages().submit_append(topic.clone(), partition, batch).await?;
             }
         }
         Ok(())
@@ -178,7 +189,7 @@ impl Service {
     /// Returns the offset of the newest value of each key that its own partition has after the
     /// first tombstone that needs a copy.
     async fn values_after_tombstones(
-        &self,
+        self,
         topic: &TopicName,
         tombstones: &[StoredTombstone],
         results: &[SearchResult],
@@ -215,26 +226,26 @@ impl Service {
 
     /// Looks in one partition for the keys of the tombstones that are stored elsewhere.
     async fn find_stray_values(
-        &self,
+        self,
         topic: &TopicName,
         partition: u32,
         tombstones: &[StoredTombstone],
     ) -> Result<SearchResult, ServiceError> {
         let mut contents = self.partition_contents(topic, partition).await?;
         let mut result = SearchResult { partition, end: contents.end, values: Vec::new() };
-        let view = self.view();
+        let view = self.service.view();
         if !stray_keys::may_have_strays(&view, topic, &contents) {
             return Ok(result);
         }
         let found = view.partition_number(topic, partition).map(|found| found.id);
         let id = found.ok_or_else(|| Refused::NoPartition(topic.clone(), partition))?;
-        let cached = self.0.stray_keys.of_partition(id, &view);
+        let cached = self.stray_keys.of_partition(id, &view);
         let mut cached = cached.lock().await;
         if cached.keys.has_read_beyond(contents.end) {
             // Another request has read on meanwhile, unless the log has become shorter.
             contents = self.partition_contents(topic, partition).await?;
         }
-        cached.keys.prepare(&self.view(), topic, &contents);
+        cached.keys.prepare(&self.service.view(), topic, &contents);
         cached.recount();
         let mut has_open_transaction = false;
         while let Some(offset) = cached.keys.unread(contents.end) {
@@ -260,7 +271,7 @@ impl Service {
     }
 
     async fn read_keys_from(
-        &self,
+        self,
         topic: &TopicName,
         partition: u32,
         offset: Offset,
@@ -272,16 +283,18 @@ impl Service {
             count_max: MESSAGES_MAX,
             wait: READ_WAIT,
         };
-        response::fetched(self.read_from_leader(request, READ_WAIT).await)
+        response::fetched(self.service.messages().read_from_leader(request, READ_WAIT).await)
     }
 
     async fn partition_contents(
-        &self,
+        self,
         topic: &TopicName,
         partition: u32,
     ) -> Result<PartitionContents, ServiceError> {
         let request = stray_keys::contents_request(topic, partition);
-        let response = response::command(self.read_from_leader(request, Duration::ZERO).await)?;
+        let response = response::command(
+            self.service.messages().read_from_leader(request, Duration::ZERO).await,
+        )?;
         let CommandResponse::Range(RangeResponse::Contents(contents)) = response else {
             let detail = format!("{topic}/{partition} does not report its contents");
             return Err(ServiceError::Unavailable(detail));

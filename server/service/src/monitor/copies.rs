@@ -12,8 +12,8 @@ use sprawl_core::ids::DiskId;
 use sprawl_core::insight::history::History;
 use sprawl_core::time::WallTime;
 
+use super::Monitoring;
 use super::state::{Monitor, blocking, lock};
-use crate::Service;
 
 /// The number of nodes that keep a copy of a history.
 const KEEPERS: usize = 2;
@@ -22,16 +22,16 @@ const COPY_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum size of a copy, in bytes. A whole copy must fit in a peer frame.
 const COPY_BYTES_MAX: usize = 4 << 20;
 
-impl Service {
+impl Monitoring<'_> {
     /// Keeps this node's copies current. Once, it also takes back the samples that its own keepers
     /// have and that it had not saved before its start.
-    pub(super) async fn copy_histories(&self) {
-        let me = self.identity().disk;
+    pub(super) async fn copy_histories(self) {
+        let me = self.service.identity().disk;
         let mut has_recovered = false;
         loop {
             tokio::time::sleep(COPY_INTERVAL).await;
             let Some(monitor) = self.sampled_monitor().await else { continue };
-            let view = self.view();
+            let view = self.service.view();
             let kept: Vec<DiskId> =
                 others_after(&view, me).into_iter().rev().take(KEEPERS).collect();
             lock(&monitor.copies).retain(|disk, _| kept.contains(disk));
@@ -49,25 +49,25 @@ impl Service {
     }
 
     /// Encodes the latest steps of this node's history, or of its copy of another's.
-    pub(super) async fn encode_excerpt(&self, of: DiskId, since: WallTime) -> Option<Bytes> {
+    pub(super) async fn encode_excerpt(self, of: DiskId, since: WallTime) -> Option<Bytes> {
         let encode = move |history: &History| history.excerpt(since, COPY_BYTES_MAX).encode();
         self.read_history_of(of, encode).await.map(Bytes::from)
     }
 
     /// Runs `read` on this node's history, or on its copy of another's.
     pub(super) async fn read_history_of<T: Send + 'static>(
-        &self,
+        self,
         of: DiskId,
         read: impl FnOnce(&History) -> T + Send + 'static,
     ) -> Option<T> {
         let monitor = self.sampled_monitor().await?;
-        if of == self.identity().disk {
+        if of == self.service.identity().disk {
             return monitor.read_history(read).await;
         }
         monitor.query(move |monitor| lock(&monitor.copies).get(&of).map(read)).await?
     }
 
-    async fn update_copy(&self, monitor: &Arc<Monitor>, of: DiskId) -> Option<()> {
+    async fn update_copy(self, monitor: &Arc<Monitor>, of: DiskId) -> Option<()> {
         let since = lock(&monitor.copies).get(&of).map(History::latest).unwrap_or_default();
         let content = self.fetch_excerpt(of, of, since).await?;
         let monitor = monitor.clone();
@@ -81,8 +81,8 @@ impl Service {
         blocking(update).await?
     }
 
-    async fn recover_history(&self, monitor: &Arc<Monitor>, keeper: DiskId) -> Option<()> {
-        let content = self.fetch_excerpt(keeper, self.identity().disk, WallTime(0)).await?;
+    async fn recover_history(self, monitor: &Arc<Monitor>, keeper: DiskId) -> Option<()> {
+        let content = self.fetch_excerpt(keeper, self.service.identity().disk, WallTime(0)).await?;
         let monitor = monitor.clone();
         let recover = move || {
             let copy = History::decode(&content, usize::MAX).ok()?;

@@ -1,6 +1,7 @@
 //! The metrics history: every node samples itself once a second, and keeps the history of its own
 //! share. A partition counts at its leader, so a series of the cluster is the sum over the nodes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use sprawl_core::broker::activity::Traffic;
@@ -33,46 +34,63 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The disk space that a save must leave for messages, in bytes.
 const FREE_BYTES_MIN: u64 = 32 << 20;
 
-impl Service {
+/// The samples and the metrics history of all nodes.
+#[derive(Clone, Copy, Debug)]
+pub struct Monitoring<'a> {
+    service: &'a Service,
+    /// `None` if the node keeps no history.
+    monitor: Option<&'a Arc<Monitor>>,
+}
+
+impl<'a> Monitoring<'a> {
+    pub(crate) fn new(service: &'a Service, monitor: Option<&'a Arc<Monitor>>) -> Self {
+        Self { service, monitor }
+    }
+
     /// Starts sampling, if the monitor is configured. Its tasks end with the node.
-    pub fn start_monitor(&self) {
-        let Some(monitor) = self.0.monitor.clone() else { return };
-        let link = self.0.node.monitor();
+    pub fn start(self) {
+        let Some(monitor) = self.monitor.cloned() else { return };
+        let link = self.service.node().monitor();
         // Makes the shards count from before the first client request.
         drop(link.take_activity());
-        tokio::spawn(sampler::run(self.clone(), monitor));
-        let service = self.clone();
+        tokio::spawn(sampler::run(self.service.clone(), monitor));
+        let service = self.service.clone();
         let requests = link.listen();
         tokio::spawn(async move {
             let serve = async {
                 if let Some(requests) = requests {
-                    service.clone().serve_monitors(requests).await;
+                    service.monitoring().serve_monitors(requests).await;
                 }
             };
             let save = async {
                 loop {
                     tokio::time::sleep(SAVE_INTERVAL).await;
-                    service.save_history().await;
+                    service.monitoring().save_history().await;
                 }
             };
             tokio::select! {
                 biased;
-                _ = service.0.node.ended() => {}
+                _ = service.node().ended() => {}
                 ((), ()) = futures_util::future::join(serve, save) => {}
-                () = service.copy_histories() => {}
+                () = service.monitoring().copy_histories() => {}
             }
         });
     }
 
     /// Saves the history to the data directory, unless the disk is nearly full.
-    pub async fn save_history(&self) {
-        let Some(monitor) = self.0.monitor.clone() else { return };
+    pub async fn save_history(self) {
+        let Some(monitor) = self.monitor.cloned() else { return };
         let Some(directory) = monitor.settings.directory.clone() else { return };
         // Before the first sample, the saved history may not be loaded yet.
         let Some((sample, _)) = lock(&monitor.latest).clone() else { return };
-        let is_full = self.view().nodes.get(&self.identity().disk).is_some_and(|me| me.is_full);
+        let is_full = self
+            .service
+            .view()
+            .nodes
+            .get(&self.service.identity().disk)
+            .is_some_and(|me| me.is_full);
         let free_bytes = sample.host.as_ref().map_or(u64::MAX, |host| host.disk_free_bytes);
-        let keys = self.0.node.encryption().cloned();
+        let keys = self.service.node().encryption().cloned();
         let save = blocking(move || {
             let _saving = lock(&monitor.saving);
             let content = lock(&monitor.history).encode();
@@ -88,12 +106,12 @@ impl Service {
     }
 
     /// Returns this node's usage as of its latest sample.
-    pub fn own_usage(&self) -> NodeUsage {
-        self.0.monitor.as_ref().map_or_else(NodeUsage::default, |one| lock(&one.usage).clone())
+    pub fn own_usage(self) -> NodeUsage {
+        self.monitor.map_or_else(NodeUsage::default, |one| lock(&one.usage).clone())
     }
 
     /// Returns the traffic since the start in the partitions that this node led, by topic label.
-    pub fn topic_totals(&self) -> Vec<(String, Traffic)> {
-        self.0.monitor.as_ref().map_or_else(Vec::new, |monitor| lock(&monitor.topics).totals())
+    pub fn topic_totals(self) -> Vec<(String, Traffic)> {
+        self.monitor.map_or_else(Vec::new, |monitor| lock(&monitor.topics).totals())
     }
 }

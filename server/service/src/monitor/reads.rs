@@ -10,8 +10,8 @@ use sprawl_core::broker::log::Record;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
 
+use super::Monitoring;
 use super::state::lock;
-use crate::Service;
 
 /// The deliveries and acknowledgements since the previous sample.
 #[derive(Debug, Default)]
@@ -23,12 +23,12 @@ pub(super) struct Reads {
     total: Traffic,
 }
 
-impl Service {
+impl Monitoring<'_> {
     /// Counts the records that a client has fetched as deliveries.
-    pub fn count_fetched(&self, partition: PartitionId, records: &[Record]) {
+    pub fn count_fetched(self, partition: PartitionId, records: &[Record]) {
         let count: u64 = records.iter().map(Record::count).sum();
         if count > 0
-            && let Some(monitor) = &self.0.monitor
+            && let Some(monitor) = self.monitor
         {
             let mut reads = lock(&monitor.reads);
             *reads.partitions.entry(partition).or_default() += count;
@@ -37,8 +37,8 @@ impl Service {
     }
 
     /// Counts a message that an MQTT session sends as a delivery.
-    pub fn count_pushed(&self, topic: &TopicName) {
-        if let Some(monitor) = &self.0.monitor {
+    pub fn count_pushed(self, topic: &TopicName) {
+        if let Some(monitor) = self.monitor {
             let mut reads = lock(&monitor.reads);
             reads.topics.entry(topic.clone()).or_default().deliveries += 1;
             reads.total.deliveries += 1;
@@ -46,8 +46,8 @@ impl Service {
     }
 
     /// Counts an MQTT client's receipt for such a message as an acknowledgement.
-    pub fn count_receipt(&self, topic: TopicName) {
-        if let Some(monitor) = &self.0.monitor {
+    pub fn count_receipt(self, topic: TopicName) {
+        if let Some(monitor) = self.monitor {
             let mut reads = lock(&monitor.reads);
             reads.topics.entry(topic).or_default().acks += 1;
             reads.total.acks += 1;
@@ -55,8 +55,8 @@ impl Service {
     }
 
     /// Returns the totals of these deliveries and acknowledgements since the start.
-    pub fn direct_traffic(&self) -> Traffic {
-        self.0.monitor.as_ref().map(|monitor| lock(&monitor.reads).total).unwrap_or_default()
+    pub fn direct_traffic(self) -> Traffic {
+        self.monitor.map(|monitor| lock(&monitor.reads).total).unwrap_or_default()
     }
 }
 

@@ -13,11 +13,12 @@ use sprawl_core::insight::series::{Metric, Point, Resolution, SeriesKey, Subject
 use sprawl_core::time::WallTime;
 use sprawl_server_formats::duration::wall_now;
 
+use super::Monitoring;
 use super::merge::{ClusterHistory, HistoryQuery};
 use super::sample::{ClusterSample, NodeSample, PartitionSample, SubscriptionSample};
 use super::usage::NodeUsage;
 use crate::authorization::{Need, Visibility};
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// Maximum number of topics, and of subscriptions, in a report.
 const LISTED_MAX: usize = 1_000;
@@ -100,15 +101,15 @@ pub struct TopicRates {
     pub partitions: BTreeMap<PartitionId, PartitionSample>,
 }
 
-impl Service {
+impl Monitoring<'_> {
     /// Collects the metrics of all nodes.
     pub async fn metrics_report(
-        &self,
+        self,
         caller: &Caller,
         query: MetricsQuery,
     ) -> Result<MetricsReport, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
-        let visible = self.visibility(caller)?;
+        self.service.access().authorize(caller, Need::MONITOR)?;
+        let visible = self.service.access().visibility(caller)?;
         let report = self.visible_report(&visible, query);
         let (report, usage) = futures_util::future::join(report, self.cluster_usage()).await;
         Ok(MetricsReport { usage, ..report? })
@@ -117,22 +118,22 @@ impl Service {
     /// Like [`Self::metrics_report`], for any caller. Of the topics, subscriptions and series, it
     /// has only those that the caller may see; the other fields are not for the caller.
     pub async fn traffic_report(
-        &self,
+        self,
         caller: &Caller,
         query: MetricsQuery,
     ) -> Result<MetricsReport, ServiceError> {
         if query.node.is_some() {
-            self.authorize(caller, Need::MONITOR)?;
+            self.service.access().authorize(caller, Need::MONITOR)?;
         }
-        let visible = self.visibility(caller)?;
+        let visible = self.service.access().visibility(caller)?;
         let mut has_series = false;
         if let Some(topic) = &query.topic {
-            self.authorize(caller, Need::DescribeTopic(topic.as_str()))?;
+            self.service.access().authorize(caller, Need::DescribeTopic(topic.as_str()))?;
             has_series = true;
         }
         if let Some(id) = &query.subscription {
-            self.authorize(caller, Need::DescribeGroup(id.as_str()))?;
-            has_series = sees_rates(&visible, &self.view(), id);
+            self.service.access().authorize(caller, Need::DescribeGroup(id.as_str()))?;
+            has_series = sees_rates(&visible, &self.service.view(), id);
         }
         let mut report = self.visible_report(&visible, query).await?;
         if !has_series {
@@ -142,14 +143,14 @@ impl Service {
     }
 
     async fn visible_report(
-        &self,
+        self,
         visible: &Visibility,
         query: MetricsQuery,
     ) -> Result<MetricsReport, ServiceError> {
-        let Some(monitor) = &self.0.monitor else {
+        let Some(monitor) = self.monitor else {
             return Err(ServiceError::NotFound("this node keeps no metrics history".to_owned()));
         };
-        let view = self.view();
+        let view = self.service.view();
         let history_query = history_query(&query, &view)?;
         let HistoryQuery { keys, since, node, .. } = history_query.clone();
         let sample = monitor.recent_sample(self.cluster_sample());

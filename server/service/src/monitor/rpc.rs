@@ -20,12 +20,12 @@ use sprawl_server_formats::duration::wall_now;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use super::Monitoring;
 use super::copies::keepers_of;
 use super::merge::{ClusterHistory, HistoryQuery, NodeHistory, NodeSeries};
 use super::sample::{ClusterSample, NodeSample};
 use super::state::{Monitor, lock};
 use super::usage::NodeUsage;
-use crate::Service;
 use crate::clients::{ClientRequest, ClientResponse};
 
 /// The time that a node has to send its sample or history.
@@ -78,26 +78,26 @@ enum PeerQuery {
     },
 }
 
-impl Service {
+impl<'a> Monitoring<'a> {
     /// Returns the latest rates of every node.
-    pub(crate) async fn cluster_sample(&self) -> ClusterSample {
+    pub(crate) async fn cluster_sample(self) -> ClusterSample {
         let (nodes, missing) = self.ask_nodes(None, |disk| self.sample_of(disk)).await;
         ClusterSample { time: wall_now(), nodes, missing }
     }
 
     /// Returns the usage of each node that responds.
-    pub(super) async fn cluster_usage(&self) -> BTreeMap<DiskId, NodeUsage> {
+    pub(super) async fn cluster_usage(self) -> BTreeMap<DiskId, NodeUsage> {
         self.ask_nodes(None, |disk| self.usage_of(disk)).await.0
     }
 
     /// Returns the rates of every node's clients by partition, and the nodes that gave none.
-    pub(crate) async fn client_rates(&self) -> (BTreeMap<DiskId, ClientRates>, Vec<DiskId>) {
+    pub(crate) async fn client_rates(self) -> (BTreeMap<DiskId, ClientRates>, Vec<DiskId>) {
         self.ask_nodes(None, |disk| self.client_rates_of(disk)).await
     }
 
     /// Returns the sizes of all replicas; `None` unless every live node reports its own.
-    pub(crate) async fn replica_sizes(&self) -> Option<Vec<(PartitionId, u64)>> {
-        let view = self.view();
+    pub(crate) async fn replica_sizes(self) -> Option<Vec<(PartitionId, u64)>> {
+        let view = self.service.view();
         let (sizes, missing) = self.ask_nodes(None, |disk| self.replica_sizes_of(disk)).await;
         if missing.iter().any(|disk| view.is_up(*disk)) {
             return None;
@@ -106,7 +106,7 @@ impl Service {
     }
 
     /// Returns some series from every node, or from the node that the query names.
-    pub(crate) async fn cluster_history(&self, query: HistoryQuery) -> ClusterHistory {
+    pub(crate) async fn cluster_history(self, query: HistoryQuery) -> ClusterHistory {
         let ask = |disk| self.history_of(disk, disk, &query);
         let (mut nodes, missing) = self.ask_nodes(query.node, ask).await;
         let mut calls = Vec::new();
@@ -120,27 +120,27 @@ impl Service {
 
     /// Asks `holder` for the encoded steps of a node's history from `since` on, unless it is down.
     pub(super) async fn fetch_excerpt(
-        &self,
+        self,
         holder: DiskId,
         of: DiskId,
         since: WallTime,
     ) -> Option<Bytes> {
-        if !self.view().is_up(holder) {
+        if !self.service.view().is_up(holder) {
             return None;
         }
         let request = wire::encode(&PeerQuery::Excerpt { of, since });
-        self.0.node.monitor().call(holder, &request, CALL_TIMEOUT).await
+        self.service.node().monitor().call(holder, &request, CALL_TIMEOUT).await
     }
 
     /// Returns the highest version of any node's view; `None` unless every node reports its own.
     ///
     /// A node runs one such query at a time, so that clients cannot crowd out the monitors' calls.
-    pub(crate) async fn newest_view_version(&self) -> Option<ChangeIndex> {
-        let view = self.view();
+    pub(crate) async fn newest_view_version(self) -> Option<ChangeIndex> {
+        let view = self.service.view();
         if view.nodes.values().any(|node| node.down.is_some()) {
             return None;
         }
-        let _turn = self.0.monitor.as_ref()?.version_query.lock().await;
+        let _turn = self.monitor?.version_query.lock().await;
         let (versions, missing) = self.ask_nodes(None, |disk| self.view_version_of(disk)).await;
         if !missing.is_empty() {
             return None;
@@ -149,13 +149,13 @@ impl Service {
     }
 
     /// Returns the version of the view of each node that responds.
-    pub async fn view_versions(&self) -> BTreeMap<DiskId, ChangeIndex> {
+    pub async fn view_versions(self) -> BTreeMap<DiskId, ChangeIndex> {
         self.ask_nodes(None, |disk| self.view_version_of(disk)).await.0
     }
 
     /// Asks the client registries of all nodes, or `only` one. Also returns the silent nodes.
     pub(crate) async fn ask_clients(
-        &self,
+        self,
         only: Option<DiskId>,
         request: ClientRequest,
     ) -> (ClientResponse, Vec<DiskId>) {
@@ -165,16 +165,15 @@ impl Service {
     }
 
     /// Runs `on_insight_call` on a node. Returns `None` if it gives no response in time.
-    pub(crate) async fn call_insight(&self, to: DiskId, request: Bytes) -> Option<Bytes> {
+    pub(crate) async fn call_insight(self, to: DiskId, request: Bytes) -> Option<Bytes> {
         let request = wire::encode(&PeerQuery::Insight(request.into()));
-        self.0.node.monitor().call(to, &request, INSIGHT_TIMEOUT).await
+        self.service.node().monitor().call(to, &request, INSIGHT_TIMEOUT).await
     }
 
     /// Serves the requests of other nodes until this one stops.
     pub(super) async fn serve_monitors(self, mut requests: mpsc::Receiver<MonitorRequest>) {
-        let service = &self;
         let respond = |MonitorRequest { body, responder }| async move {
-            if let Some(response) = service.on_peer_query(&body).await {
+            if let Some(response) = self.on_peer_query(&body).await {
                 responder.answer(response);
             }
         };
@@ -182,7 +181,7 @@ impl Service {
         requests.for_each_concurrent(CONCURRENT_CALLS_MAX, respond).await;
     }
 
-    async fn on_peer_query(&self, body: &[u8]) -> Option<Bytes> {
+    async fn on_peer_query(self, body: &[u8]) -> Option<Bytes> {
         match wire::decode(body).ok()? {
             PeerQuery::Sample => Some(wire::encode(&self.own_sample().await?).into()),
             PeerQuery::History { keys, .. } | PeerQuery::CopiedHistory { keys, .. }
@@ -191,34 +190,36 @@ impl Service {
                 None
             }
             PeerQuery::History { keys, resolution, since } => {
-                let me = self.identity().disk;
+                let me = self.service.identity().disk;
                 Some(wire::encode(&self.held_history(me, keys, resolution, since).await?).into())
             }
             PeerQuery::CopiedHistory { of, keys, resolution, since } => {
                 Some(wire::encode(&self.held_history(of, keys, resolution, since).await?).into())
             }
             PeerQuery::Excerpt { of, since } => self.encode_excerpt(of, since).await,
-            PeerQuery::Insight(request) => self.on_insight_call(request.into()).await,
+            PeerQuery::Insight(request) => {
+                self.service.insights().on_insight_call(request.into()).await
+            }
             PeerQuery::Clients(request) => {
                 Some(wire::encode(&self.own_clients(request).await?).into())
             }
             PeerQuery::Usage => Some(wire::encode(&self.sampled_usage().await?).into()),
             PeerQuery::ClientRates => {
-                Some(wire::encode(&self.0.node.take_client_rates().await?).into())
+                Some(wire::encode(&self.service.node().take_client_rates().await?).into())
             }
             PeerQuery::ReplicaSizes => Some(wire::encode(&self.own_replica_sizes().await?).into()),
-            PeerQuery::ViewVersion => Some(wire::encode(&self.view().version).into()),
+            PeerQuery::ViewVersion => Some(wire::encode(&self.service.view().version).into()),
         }
     }
 
     /// Asks all nodes, or `only` one. Returns the responses, and the nodes that gave none.
     async fn ask_nodes<T, F: Future<Output = Option<T>>>(
-        &self,
+        self,
         only: Option<DiskId>,
         ask: impl Fn(DiskId) -> F,
     ) -> (BTreeMap<DiskId, T>, Vec<DiskId>) {
-        let view = self.view();
-        let me = self.identity().disk;
+        let view = self.service.view();
+        let me = self.service.identity().disk;
         let mut disks: Vec<DiskId> = view.nodes.keys().copied().collect();
         disks.extend(Some(me).filter(|me| !view.nodes.contains_key(me)));
         if let Some(only) = only {
@@ -238,74 +239,75 @@ impl Service {
         (responses, disks)
     }
 
-    async fn sample_of(&self, disk: DiskId) -> Option<NodeSample> {
-        match disk == self.identity().disk {
+    async fn sample_of(self, disk: DiskId) -> Option<NodeSample> {
+        match disk == self.service.identity().disk {
             true => self.own_sample().await,
             false => self.call_monitor(disk, PeerQuery::Sample).await,
         }
     }
 
-    async fn clients_of(&self, disk: DiskId, request: ClientRequest) -> Option<ClientResponse> {
-        match disk == self.identity().disk {
+    async fn clients_of(self, disk: DiskId, request: ClientRequest) -> Option<ClientResponse> {
+        match disk == self.service.identity().disk {
             true => self.own_clients(request).await,
             false => self.call_monitor(disk, PeerQuery::Clients(request)).await,
         }
     }
 
-    async fn own_clients(&self, request: ClientRequest) -> Option<ClientResponse> {
-        let registry = self.clients().clone();
+    async fn own_clients(self, request: ClientRequest) -> Option<ClientResponse> {
+        let registry = self.service.clients().clone();
         super::blocking(move || registry.handle(&request)).await
     }
 
-    async fn usage_of(&self, disk: DiskId) -> Option<NodeUsage> {
-        match disk == self.identity().disk {
+    async fn usage_of(self, disk: DiskId) -> Option<NodeUsage> {
+        match disk == self.service.identity().disk {
             true => self.sampled_usage().await,
             false => self.call_monitor(disk, PeerQuery::Usage).await,
         }
     }
 
-    async fn sampled_usage(&self) -> Option<NodeUsage> {
+    async fn sampled_usage(self) -> Option<NodeUsage> {
         self.sampled_monitor().await?;
-        Some(NodeUsage { relays: self.0.node.relays_by_peer(), ..self.own_usage() })
+        Some(NodeUsage { relays: self.service.node().relays_by_peer(), ..self.own_usage() })
     }
 
-    async fn client_rates_of(&self, disk: DiskId) -> Option<ClientRates> {
-        match disk == self.identity().disk {
-            true => timeout(CALL_TIMEOUT, self.0.node.take_client_rates()).await.ok()?,
+    async fn client_rates_of(self, disk: DiskId) -> Option<ClientRates> {
+        match disk == self.service.identity().disk {
+            true => timeout(CALL_TIMEOUT, self.service.node().take_client_rates()).await.ok()?,
             false => self.call_monitor(disk, PeerQuery::ClientRates).await,
         }
     }
 
-    async fn replica_sizes_of(&self, disk: DiskId) -> Option<Vec<(PartitionId, u64)>> {
-        match disk == self.identity().disk {
+    async fn replica_sizes_of(self, disk: DiskId) -> Option<Vec<(PartitionId, u64)>> {
+        match disk == self.service.identity().disk {
             true => self.own_replica_sizes().await,
             false => self.call_monitor(disk, PeerQuery::ReplicaSizes).await,
         }
     }
 
-    async fn own_replica_sizes(&self) -> Option<Vec<(PartitionId, u64)>> {
-        let mut sizes = timeout(CALL_TIMEOUT, self.0.node.replica_sizes()).await.ok().flatten()?;
+    async fn own_replica_sizes(self) -> Option<Vec<(PartitionId, u64)>> {
+        let mut sizes =
+            timeout(CALL_TIMEOUT, self.service.node().replica_sizes()).await.ok().flatten()?;
         sizes.retain(|(_, bytes)| *bytes >= REPLICA_BYTES_MIN);
         sizes.sort_by_key(|(_, bytes)| Reverse(*bytes));
         sizes.truncate(REPLICA_SIZES_MAX);
         Some(sizes)
     }
 
-    async fn view_version_of(&self, disk: DiskId) -> Option<ChangeIndex> {
-        match disk == self.identity().disk {
-            true => Some(self.view().version),
+    async fn view_version_of(self, disk: DiskId) -> Option<ChangeIndex> {
+        match disk == self.service.identity().disk {
+            true => Some(self.service.view().version),
             false => self.call_monitor(disk, PeerQuery::ViewVersion).await,
         }
     }
 
     /// Returns the series of a node from the first of its keepers that has a copy.
     async fn copied_history_of(
-        &self,
+        self,
         of: DiskId,
         silent: &[DiskId],
         query: &HistoryQuery,
     ) -> Option<NodeHistory> {
-        let view = self.view();
+        let view = self.service.view();
         for keeper in keepers_of(&view, of) {
             if view.is_up(keeper)
                 && !silent.contains(&keeper)
@@ -318,7 +320,7 @@ impl Service {
     }
 
     async fn history_of(
-        &self,
+        self,
         of: DiskId,
         holder: DiskId,
         query: &HistoryQuery,
@@ -329,7 +331,7 @@ impl Service {
         let keys_max = Limit::MonitorKeys.applied_to(query.keys.len(), KEYS_MAX);
         for keys in query.keys.chunks(keys_max) {
             let keys = keys.to_vec();
-            let mut part: NodeHistory = if holder == self.identity().disk {
+            let mut part: NodeHistory = if holder == self.service.identity().disk {
                 self.held_history(of, keys, resolution, since).await?
             } else if holder == of {
                 self.call_monitor(holder, PeerQuery::History { keys, resolution, since }).await?
@@ -343,26 +345,27 @@ impl Service {
         Some(all.unwrap_or_default())
     }
 
-    async fn call_monitor<T: DeserializeOwned>(&self, to: DiskId, query: PeerQuery) -> Option<T> {
-        let response = self.0.node.monitor().call(to, &wire::encode(&query), CALL_TIMEOUT).await?;
+    async fn call_monitor<T: DeserializeOwned>(self, to: DiskId, query: PeerQuery) -> Option<T> {
+        let response =
+            self.service.node().monitor().call(to, &wire::encode(&query), CALL_TIMEOUT).await?;
         wire::decode(&response).ok()
     }
 
     /// Returns the monitor once it has taken its first sample.
-    pub(super) async fn sampled_monitor(&self) -> Option<&std::sync::Arc<Monitor>> {
-        let monitor = self.0.monitor.as_ref()?;
+    pub(super) async fn sampled_monitor(self) -> Option<&'a std::sync::Arc<Monitor>> {
+        let monitor = self.monitor?;
         timeout(FIRST_SAMPLE_TIMEOUT, monitor.sampled.cancelled()).await.ok()?;
         Some(monitor)
     }
 
-    async fn own_sample(&self) -> Option<NodeSample> {
+    async fn own_sample(self) -> Option<NodeSample> {
         let monitor = self.sampled_monitor().await?;
         let (sample, taken) = lock(&monitor.latest).clone()?;
         (taken.elapsed() <= SAMPLE_AGE_MAX).then(|| NodeSample::clone(&sample))
     }
 
     async fn held_history(
-        &self,
+        self,
         of: DiskId,
         keys: Vec<SeriesKey>,
         resolution: Resolution,

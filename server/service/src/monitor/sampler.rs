@@ -40,7 +40,7 @@ struct Sampler {
 
 /// Loads the saved history, then samples until the node stops.
 pub(super) async fn run(service: Service, monitor: Arc<Monitor>) -> Option<()> {
-    let node = service.0.node.clone();
+    let node = service.node().clone();
     let mut sampled_at = Instant::now();
     let mut sampler = blocking(move || Sampler::new(service, monitor)).await?;
     loop {
@@ -63,10 +63,10 @@ pub(super) async fn run(service: Service, monitor: Arc<Monitor>) -> Option<()> {
 impl Sampler {
     fn new(service: Service, monitor: Arc<Monitor>) -> Self {
         let settings = &monitor.settings;
-        let host = service.0.host.as_ref().and_then(|host| host.sampler(&settings.interfaces));
-        let peer_bytes = service.0.node.traffic().bytes_by_peer();
+        let host = service.host().and_then(|host| host.sampler(&settings.interfaces));
+        let peer_bytes = service.node().traffic().bytes_by_peer();
         let directory = settings.directory.as_deref();
-        let load = |at| file::load(at, settings.history_bytes_max, service.0.node.encryption());
+        let load = |at| file::load(at, settings.history_bytes_max, service.node().encryption());
         if let Some(saved) = directory.and_then(load) {
             *lock(&monitor.history) = saved;
         }
@@ -136,7 +136,7 @@ impl Sampler {
             delivery_rate: total.deliveries as f64 / seconds,
             ack_rate: total.acks as f64 / seconds,
             backlog: activity.backlogs.values().sum(),
-            connections: self.service.0.quotas.connections() as u64,
+            connections: self.service.client_quotas().connections() as u64,
             host,
             peers,
             partitions: Vec::new(),
@@ -145,7 +145,7 @@ impl Sampler {
     }
 
     fn peers(&mut self, view: &View, seconds: f64) -> Vec<PeerSample> {
-        let node = &self.service.0.node;
+        let node = self.service.node();
         let before = std::mem::replace(&mut self.peer_bytes, node.traffic().bytes_by_peer());
         let latencies: BTreeMap<_, _> =
             node.peer_latencies().into_iter().map(|peer| (peer.disk, peer)).collect();
@@ -167,7 +167,7 @@ impl Sampler {
 
 /// Returns the bytes exchanged with clients, the object store, and by mirrors and connectors.
 fn non_peer_bytes(service: &Service) -> u64 {
-    let store = service.0.node.archive().map_or(0, |one| store_bytes(one.kind(), one.requests()));
+    let store = service.node().archive().map_or(0, |one| store_bytes(one.kind(), one.requests()));
     service.client_bytes() + store + sprawl_connectors::outside_bytes()
 }
 

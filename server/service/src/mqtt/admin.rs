@@ -13,10 +13,11 @@ use sprawl_core::tasks::mqtt::{
 use sprawl_core::time::WallTime;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::MqttStore;
 use crate::authorization::Need;
 use crate::cluster::node_name;
 use crate::groups::commands::{CHANGE_WAIT, CONCURRENT_COMMANDS_MAX, REPORT_WAIT, bad_reply};
-use crate::{Caller, ErrorKind, Service, ServiceError};
+use crate::{Caller, ErrorKind, ServiceError};
 
 /// The number of subscriptions after which a page takes no further sessions.
 const PAGE_SUBSCRIPTIONS_MAX: u32 = 10_000;
@@ -68,15 +69,15 @@ pub struct RetainedInfo {
     pub expires: Option<WallTime>,
 }
 
-impl Service {
+impl MqttStore<'_> {
     /// Lists the sessions of the cluster, sorted by client id.
-    pub async fn mqtt_sessions(
-        &self,
+    pub async fn sessions(
+        self,
         caller: &Caller,
         after: Option<&str>,
         limit: usize,
     ) -> Result<MqttPage<MqttSessionInfo>, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
+        self.service.access().authorize(caller, Need::MONITOR)?;
         check_page_limit(limit)?;
         if after.is_some_and(|after| after.len() > CLIENT_ID_BYTES_MAX) {
             return Err(ServiceError::invalid("after", "too long for a client id"));
@@ -94,22 +95,22 @@ impl Service {
     }
 
     /// Describes one session.
-    pub async fn mqtt_session(
-        &self,
+    pub async fn session(
+        self,
         caller: &Caller,
         client_id: &str,
     ) -> Result<MqttSessionInfo, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
+        self.service.access().authorize(caller, Need::MONITOR)?;
         self.find_mqtt_session(client_id).await?.ok_or_else(|| no_session(client_id))
     }
 
     /// Ends a session, closes its connection and publishes its will.
-    pub async fn delete_mqtt_session(
-        &self,
+    pub async fn delete_session(
+        self,
         caller: &Caller,
         client_id: &str,
     ) -> Result<(), ServiceError> {
-        self.authorize(caller, Need::ADMIN)?;
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let request = SessionRequest::DeleteSession(client_id.to_owned());
         let reply = self.administer_sessions(request).await?;
         reply.map(drop).ok_or_else(|| no_session(client_id))
@@ -117,14 +118,14 @@ impl Service {
 
     /// Lists the retained messages that match a filter, sorted by name. Messages that have one
     /// name but different Sprawl topics stay on one page, even if it then exceeds `limit`.
-    pub async fn mqtt_retained(
-        &self,
+    pub async fn retained(
+        self,
         caller: &Caller,
         filter: &str,
         after: Option<&str>,
         limit: usize,
     ) -> Result<MqttPage<RetainedInfo>, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
+        self.service.access().authorize(caller, Need::MONITOR)?;
         check_page_limit(limit)?;
         let filter = filter.parse::<TopicFilter>();
         let filter = filter.map_err(|error| ServiceError::invalid("filter", error))?;
@@ -151,12 +152,8 @@ impl Service {
     }
 
     /// Deletes the retained message of one MQTT topic name.
-    pub async fn delete_mqtt_retained(
-        &self,
-        caller: &Caller,
-        name: &str,
-    ) -> Result<(), ServiceError> {
-        self.authorize(caller, Need::ADMIN)?;
+    pub async fn delete_retained(self, caller: &Caller, name: &str) -> Result<(), ServiceError> {
+        self.service.access().authorize(caller, Need::ADMIN)?;
         let request = SessionRequest::DeleteRetained(parse_name("name", name)?);
         // Some names below `$share` are not filters.
         if let Ok(filter) = name.parse() {
@@ -169,14 +166,14 @@ impl Service {
 
     /// Returns the statistics of the session partitions that this node leads, with their numbers.
     /// Omits a partition that does not respond in time.
-    pub async fn mqtt_totals(
-        &self,
+    pub async fn totals(
+        self,
         caller: &Caller,
     ) -> Result<Vec<(u32, SessionStatistics)>, ServiceError> {
-        self.authorize(caller, Need::MONITOR)?;
-        let view = self.view();
+        self.service.access().authorize(caller, Need::MONITOR)?;
+        let view = self.service.view();
         let topic = sessions_topic();
-        let node = self.identity().disk;
+        let node = self.service.identity().disk;
         let led = (0..SESSIONS_PARTITIONS).filter(|number| {
             view.partition_number(&topic, *number).is_some_and(|one| one.leader == node)
         });
@@ -184,7 +181,7 @@ impl Service {
         Ok(future::join_all(reads).await.into_iter().flatten().collect())
     }
 
-    async fn session_statistics(&self, partition: u32) -> Option<(u32, SessionStatistics)> {
+    async fn session_statistics(self, partition: u32) -> Option<(u32, SessionStatistics)> {
         let request = SessionRequest::Statistics(partition);
         let reply = timeout(SCRAPE_WAIT, self.call_session_task(&request)).await.ok()?.ok()?;
         let SessionReply::Statistics(statistics) = reply else { return None };
@@ -192,7 +189,7 @@ impl Service {
     }
 
     async fn session_summaries(
-        &self,
+        self,
         partition: u32,
         after: Option<&str>,
         count_max: u32,
@@ -212,7 +209,7 @@ impl Service {
 
     /// Reads the subscriptions of a listed session. Returns `None` if it has ended meanwhile.
     async fn with_subscriptions(
-        &self,
+        self,
         summary: SessionSummary,
     ) -> Result<Option<MqttSessionInfo>, ServiceError> {
         if summary.subscriptions == 0 && (!summary.has_will || summary.connection.is_some()) {
@@ -222,7 +219,7 @@ impl Service {
     }
 
     async fn find_mqtt_session(
-        &self,
+        self,
         client_id: &str,
     ) -> Result<Option<MqttSessionInfo>, ServiceError> {
         let request = SessionRequest::DescribeSession(client_id.to_owned());
@@ -239,14 +236,14 @@ impl Service {
     }
 
     fn mqtt_session_info(
-        &self,
+        self,
         summary: SessionSummary,
         subscriptions: &[MqttSubscription],
     ) -> MqttSessionInfo {
         let describe = |one: &MqttSubscription| (one.filter.to_string(), one.options.qos.level());
         MqttSessionInfo {
             client_id: summary.client,
-            node: summary.connection.map(|id| node_name(&self.view(), id.node.disk)),
+            node: summary.connection.map(|id| node_name(&self.service.view(), id.node.disk)),
             expiry: Duration::from_secs(summary.expiry_secs.into()),
             subscriptions: subscriptions.iter().map(describe).collect(),
             queued: summary.queued.into(),
@@ -258,12 +255,12 @@ impl Service {
     /// Sends a request, and repeats it while it is rejected because its partition does not serve.
     /// Returns `None` if its target does not exist, or MQTT has never been used.
     pub(super) async fn administer_sessions(
-        &self,
+        self,
         request: SessionRequest,
     ) -> Result<Option<SessionReply>, ServiceError> {
         let topic = sessions_topic();
         let deadline = Instant::now() + CHANGE_WAIT;
-        let view = self.await_view(|view| view.topics.contains_key(&topic)).await;
+        let view = self.service.await_view(|view| view.topics.contains_key(&topic)).await;
         if !view.topics.contains_key(&topic) {
             return Ok(None);
         }

@@ -12,10 +12,11 @@ use sprawl_core::tasks::mqtt::{
 };
 use tokio::time::{Instant, sleep};
 
+use super::MqttStore;
 use super::admin::RETRY_INTERVAL;
+use crate::ServiceError;
 use crate::groups::commands::CHANGE_WAIT;
 use crate::messages::origin::peek;
-use crate::{Service, ServiceError};
 
 /// The rules by which a listener stores MQTT messages in topics.
 pub trait TopicMapping: Debug + Send + Sync {
@@ -29,19 +30,19 @@ pub trait TopicMapping: Debug + Send + Sync {
     fn is_mapped(&self, topic: &TopicName) -> bool;
 }
 
-impl Service {
+impl MqttStore<'_> {
     /// Sets the rules of the node's MQTT listeners. Only the first call counts.
-    pub fn map_mqtt_topics(&self, mapping: Box<dyn TopicMapping>) {
-        self.0.mqtt_mapping.get_or_init(|| mapping);
+    pub fn map_topics(self, mapping: Box<dyn TopicMapping>) {
+        self.mapping.get_or_init(|| mapping);
     }
 
     /// Waits until the table reflects the messages that match `filter` and are stored now.
-    pub(super) async fn await_retained(&self, filter: &TopicFilter) -> Result<(), ServiceError> {
+    pub(super) async fn await_retained(self, filter: &TopicFilter) -> Result<(), ServiceError> {
         let read = |ends, count_max| {
             let read = ReadRetained { filter: Some(filter.clone()), after: None, ends, count_max };
             self.administer_sessions(SessionRequest::ReadRetained(read))
         };
-        let mapping = self.0.mqtt_mapping.get();
+        let mapping = self.mapping.get();
         let mapped = mapping.map(|mapping| mapping.reached_by(filter)).unwrap_or_default();
         self.await_sessions_topic(&mapped).await?;
         let Some(SessionReply::Retained(page)) =
@@ -54,16 +55,18 @@ impl Service {
             page.messages.into_iter().map(|one| one.position.topic).collect();
         topics.extend(mapped);
         let mut ends = Vec::new();
-        for topic in topics.iter().filter(|topic| self.view().topics.contains_key(*topic)) {
-            ends.extend((0..self.partition_count(topic)).map(|it| self.mqtt_log_end(topic, it)));
+        for topic in topics.iter().filter(|topic| self.service.view().topics.contains_key(*topic)) {
+            ends.extend(
+                (0..self.service.partition_count(topic)).map(|it| self.mqtt_log_end(topic, it)),
+            );
         }
         read(try_join_all(ends).await?, 1).await.map(drop)
     }
 
     /// Waits for the topic of the table, which the listener creates once a mapped topic exists.
-    async fn await_sessions_topic(&self, mapped: &[TopicName]) -> Result<(), ServiceError> {
+    async fn await_sessions_topic(self, mapped: &[TopicName]) -> Result<(), ServiceError> {
         let is_missing = || {
-            let view = self.view();
+            let view = self.service.view();
             !view.topics.contains_key(&sessions_topic())
                 && mapped.iter().any(|topic| view.topics.contains_key(topic))
         };
@@ -80,11 +83,11 @@ impl Service {
 
     /// A read beyond the end needs proof of leadership (rule R9), so the end is not stale.
     async fn mqtt_log_end(
-        &self,
+        self,
         topic: &TopicName,
         number: u32,
     ) -> Result<LogPosition, ServiceError> {
-        let page = peek(self, topic, number, FetchFrom::offset(Offset(NUMBER_MAX))).await;
+        let page = peek(self.service, topic, number, FetchFrom::offset(Offset(NUMBER_MAX))).await;
         let page = page.map_err(|error| {
             ServiceError::Unavailable(format!("cannot read the end of {topic}/{number}: {error}"))
         })?;

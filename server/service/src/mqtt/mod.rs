@@ -4,6 +4,7 @@ pub mod admin;
 mod catch_up;
 mod retained;
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use sprawl_core::broker::command::CommandResponse;
@@ -12,13 +13,25 @@ use sprawl_core::tasks::mqtt::{SessionReply, SessionRequest};
 pub use self::catch_up::TopicMapping;
 use crate::{Service, ServiceError, response};
 
-impl Service {
+/// The stored MQTT sessions and retained messages.
+#[derive(Clone, Copy, Debug)]
+pub struct MqttStore<'a> {
+    service: &'a Service,
+    /// Unset if the MQTT listener is off.
+    mapping: &'a OnceLock<Box<dyn TopicMapping>>,
+}
+
+impl<'a> MqttStore<'a> {
+    pub(crate) fn new(service: &'a Service, mapping: &'a OnceLock<Box<dyn TopicMapping>>) -> Self {
+        Self { service, mapping }
+    }
+
     /// Sends one request to the session task.
     pub async fn call_session_task(
-        &self,
+        self,
         request: &SessionRequest,
     ) -> Result<SessionReply, ServiceError> {
-        let response = self.request(request.to_request(), Duration::ZERO).await;
+        let response = self.service.request(request.to_request(), Duration::ZERO).await;
         let CommandResponse::Task(reply) = response::command(response)? else {
             return Err(unexpected_reply());
         };

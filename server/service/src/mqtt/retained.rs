@@ -8,16 +8,17 @@ use sprawl_core::tasks::mqtt::{
     MqttTopic, ReadRetained, RetainedMessage, SessionReply, SessionRequest, TopicFilter,
 };
 
+use super::MqttStore;
 use super::admin::parse_name;
 use crate::authorization::Need;
 use crate::groups::commands::bad_reply;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
-impl Service {
+impl MqttStore<'_> {
     /// Returns the retained message of an MQTT topic name. `topic` is the topic in which it was
     /// stored; by default, the one to which this node maps the name.
-    pub async fn mqtt_retained_message(
-        &self,
+    pub async fn retained_message(
+        self,
         caller: &Caller,
         name: &str,
         topic: Option<&str>,
@@ -28,17 +29,22 @@ impl Service {
         let is_named = topic.is_some();
         let topic = match topic.map(str::parse::<TopicName>) {
             Some(parsed) => parsed.map_err(|error| ServiceError::invalid("topic", error))?,
-            None => self.mqtt_topic_of(name).ok_or_else(|| {
+            None => self.topic_of(name).ok_or_else(|| {
                 ServiceError::invalid("topic", "required on a node without an MQTT listener")
             })?,
         };
         let need = Need::Topics(Action::Consume, topic.as_str());
         if is_named {
-            self.authorize(caller, need)?;
+            self.service.access().authorize(caller, need)?;
         } else {
-            self.authorize_unnamed(caller, need, topic.as_str(), "the topic of this MQTT name")?;
+            self.service.access().authorize_unnamed(
+                caller,
+                need,
+                topic.as_str(),
+                "the topic of this MQTT name",
+            )?;
         }
-        self.fetch_allowance(caller, &topic, 1)?;
+        self.service.quotas().fetch_allowance(caller, &topic, 1)?;
         self.await_retained(&filter).await?;
 
         let missing =
@@ -50,7 +56,7 @@ impl Service {
         let SessionReply::Retained(page) = reply.ok_or_else(missing)? else {
             return Err(bad_reply());
         };
-        let view = self.view();
+        let view = self.service.view();
         let found = page.messages.into_iter().find(|one| {
             // The messages of a deleted topic stay in the table until the next sweep.
             let first = view.partition_number(&topic, 0);
@@ -58,26 +64,26 @@ impl Service {
             is_current && one.position.topic == topic && one.message.topic.as_str() == name
         });
         let found = found.ok_or_else(missing)?;
-        self.charge_rows(caller, &topic, 1, found.message.payload.len() as u64);
+        self.service.quotas().charge_rows(caller, &topic, 1, found.message.payload.len() as u64);
         Ok(found)
     }
 
     /// Returns the topic to which this node maps an MQTT topic name. Returns `None` if the name is
     /// invalid, or the node has no MQTT listener.
-    pub fn mqtt_topic_of(&self, name: &str) -> Option<TopicName> {
+    pub fn topic_of(self, name: &str) -> Option<TopicName> {
         let name = name.parse::<MqttTopic>().ok()?;
-        Some(self.0.mqtt_mapping.get()?.topic_for(&name).clone())
+        Some(self.mapping.get()?.topic_for(&name).clone())
     }
 
     /// Returns whether a topic stores MQTT messages, unless this node has no MQTT listener.
-    pub fn is_mqtt_topic(&self, topic: &TopicName) -> Option<bool> {
-        Some(self.0.mqtt_mapping.get()?.is_mapped(topic))
+    pub fn is_mqtt_topic(self, topic: &TopicName) -> Option<bool> {
+        Some(self.mapping.get()?.is_mapped(topic))
     }
 
     /// Refuses a retained message that the table would keep although no subscriber can get it. An
     /// empty one is accepted, because it deletes such a message.
     pub(crate) fn check_retained(
-        &self,
+        self,
         caller: &Caller,
         topic: &TopicName,
         draft: &Draft,
@@ -87,10 +93,10 @@ impl Service {
             return Ok(());
         }
         let key = draft.envelope.key.as_deref().unwrap_or_default();
-        let Some(mapped) = self.mqtt_topic_of(key).filter(|mapped| mapped != topic) else {
+        let Some(mapped) = self.topic_of(key).filter(|mapped| mapped != topic) else {
             return Ok(());
         };
-        let mapped = self.mention_topic(caller, mapped.as_str());
+        let mapped = self.service.access().mention_topic(caller, mapped.as_str());
         let reason = format!(
             "the MQTT topic name '{key}' maps to {mapped}, so it cannot be retained in '{topic}'"
         );

@@ -11,81 +11,81 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::fair_share::FairShare;
 use sprawl_core::ids::SubscriptionId;
 
-use super::{Ledger, Place, Pool};
+use super::{Ledger, Place, Pool, Pools};
 use crate::authorization::uses_group;
 use crate::memory::{Pressure, pressure};
 use crate::monitor::blocking;
 use crate::quotas::{CAPACITY_RETRY_AFTER, TopicScope, lock};
-use crate::{Caller, Protocol, Service, ServiceError};
+use crate::{Caller, Protocol, ServiceError};
 
 /// A place, or `None` while authentication is off.
 type Claim = Result<Option<Place>, ServiceError>;
 
-impl Service {
+impl Pools<'_> {
     /// Takes a place in a pool of this node that has `limit` places.
-    pub fn claim_place(&self, caller: &Caller, pool: Pool, limit: usize) -> Claim {
+    pub fn claim_place(self, caller: &Caller, pool: Pool, limit: usize) -> Claim {
         self.claim(caller, pool, 0, FairShare::within(limit))
     }
 
     /// Returns whether a new connection may stay while `used` of `limit` slots are taken. Until it
     /// authenticates, only its address tells it from those of other teams.
-    pub fn admit_connection(&self, address: IpAddr, used: usize, limit: usize) -> bool {
-        let held = || self.0.quotas.unauthenticated(address);
-        let is_admitted =
-            !self.requires_authentication() || FairShare::within(limit).admits(used, 1, held);
+    pub fn admit_connection(self, address: IpAddr, used: usize, limit: usize) -> bool {
+        let held = || self.service.client_quotas().unauthenticated(address);
+        let is_admitted = !self.service.authentication().requires_authentication()
+            || FairShare::within(limit).admits(used, 1, held);
         if !is_admitted {
-            self.count_pool_rejection(Pool::UNAUTHENTICATED);
+            self.count_rejection(Pool::UNAUTHENTICATED);
         }
         is_admitted
     }
 
     /// Takes the place of a connection.
-    pub(crate) fn claim_connection_place(&self, caller: &Caller) -> Claim {
+    pub(crate) fn claim_connection_place(self, caller: &Caller) -> Claim {
         if caller.protocol == Protocol::Mqtt
-            && let Some(share) = self.0.pools.mqtt_connections.get()
+            && let Some(share) = self.state.mqtt_connections.get()
         {
             return self.claim(caller, Pool::MQTT_CONNECTIONS, 0, *share);
         }
-        self.claim_place(caller, Pool::CONNECTIONS, self.limits().connections_max)
+        self.claim_place(caller, Pool::CONNECTIONS, self.service.limits().connections_max)
     }
 
     /// Takes the place of a pull or a stream, in the shard in which its pulls wait.
-    pub(crate) fn claim_consumer_place(&self, caller: &Caller, id: &SubscriptionId) -> Claim {
+    pub(crate) fn claim_consumer_place(self, caller: &Caller, id: &SubscriptionId) -> Claim {
         if caller.principal().is_none() {
             return Ok(None);
         }
-        let view = self.view();
+        let view = self.service.view();
         let subscription = view.subscriptions.get(&id.without_member());
         let first = subscription.and_then(|one| view.partitions_of(one).next());
-        let shard = first.map_or(0, |partition| self.node().shard_of(partition.id).0);
+        let shard = first.map_or(0, |partition| self.service.node().shard_of(partition.id).0);
         self.claim(caller, Pool::CONSUMERS, shard, FairShare::within(PULLS_MAX))
     }
 
     /// Returns whether `wanted` new topics could reach the reserve, or lack memory. This is cheap.
-    pub(crate) fn are_topics_scarce(&self, caller: &Caller, wanted: usize) -> bool {
+    pub(crate) fn are_topics_scarce(self, caller: &Caller, wanted: usize) -> bool {
         if pressure() > Pressure::Normal {
             return true;
         }
-        let share = FairShare::within(self.creation_policy().topics_max);
-        caller.principal().is_some() && self.view().topics.len() + wanted > share.open()
+        let share = FairShare::within(self.service.creation_policy().topics_max);
+        caller.principal().is_some() && self.service.view().topics.len() + wanted > share.open()
     }
 
     /// Checks that the caller may add topics. It holds those that it may manage.
     pub(crate) fn check_topic_share(
-        &self,
+        self,
         caller: &Caller,
         wanted: usize,
     ) -> Result<(), ServiceError> {
         if wanted > 0 {
-            self.check_memory_for_state()?;
+            self.service.memory().check_for_state()?;
         }
         let is_scarce = wanted > 0 && self.are_topics_scarce(caller, wanted);
         if !is_scarce {
             return Ok(());
         }
         let Some(tenant) = self.tenant(caller) else { return Ok(()) };
-        let view = self.view();
-        let share = FairShare::within(self.creation_policy().topics_max);
+        let view = self.service.view();
+        let share = FairShare::within(self.service.creation_policy().topics_max);
         let grants = tenant.grants().filter(|grant| grant.includes(Action::Manage));
         let scope = TopicScope::own(grants.flat_map(|one| &one.topics), tenant.principal().name());
         let used = view.public_topic_count();
@@ -98,14 +98,14 @@ impl Service {
 
     /// Checks that the caller may add a subscription or group. It holds those that it may use.
     pub async fn check_subscription_share(
-        &self,
+        self,
         caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<(), ServiceError> {
-        let view = self.view();
-        let limit = self.creation_policy().subscriptions_max;
+        let view = self.service.view();
+        let limit = self.service.creation_policy().subscriptions_max;
         if !view.subscriptions.contains_key(id) {
-            self.check_memory_for_state()?;
+            self.service.memory().check_for_state()?;
         }
         let used = view.subscriptions.len();
         let share = FairShare::within(limit);
@@ -126,10 +126,10 @@ impl Service {
         Err(self.over_share(&principal, Pool::SUBSCRIPTIONS, CAPACITY_RETRY_AFTER))
     }
 
-    fn claim(&self, caller: &Caller, pool: Pool, shard: u16, share: FairShare) -> Claim {
+    fn claim(self, caller: &Caller, pool: Pool, shard: u16, share: FairShare) -> Claim {
         let Some(principal) = caller.principal() else { return Ok(None) };
         let new = || Ledger::new(share);
-        let ledger = lock(&self.0.pools.ledgers).entry((pool, shard)).or_insert_with(new).clone();
+        let ledger = lock(&self.state.ledgers).entry((pool, shard)).or_insert_with(new).clone();
         match ledger.try_take(Some(principal)) {
             Some(place) => Ok(Some(place)),
             None if self.tenant(caller).is_none() => Ok(Some(ledger.force(principal))),
@@ -138,14 +138,15 @@ impl Service {
     }
 
     /// Returns the permissions of a caller that must leave room for others.
-    fn tenant(&self, caller: &Caller) -> Option<Permissions> {
-        self.permissions(caller).ok().flatten().filter(|granted| {
-            granted.cluster() != ClusterAccess::Admin && has_other_tenant(&self.view(), granted)
+    fn tenant(self, caller: &Caller) -> Option<Permissions> {
+        self.service.access().permissions(caller).ok().flatten().filter(|granted| {
+            granted.cluster() != ClusterAccess::Admin
+                && has_other_tenant(&self.service.view(), granted)
         })
     }
 
-    fn over_share(&self, principal: &Principal, pool: Pool, retry_after: Duration) -> ServiceError {
-        self.count_pool_rejection(pool);
+    fn over_share(self, principal: &Principal, pool: Pool, retry_after: Duration) -> ServiceError {
+        self.count_rejection(pool);
         let detail = format!(
             "{principal} has used its fair share of {}; the rest is reserved for other \
              principals, so close or delete some first",

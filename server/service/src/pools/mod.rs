@@ -49,19 +49,30 @@ pub(crate) struct PoolState {
     mqtt_connections: OnceLock<FairShare>,
 }
 
-impl Service {
+/// The fair shares of the pools that all principals use.
+#[derive(Clone, Copy, Debug)]
+pub struct Pools<'a> {
+    service: &'a Service,
+    state: &'a PoolState,
+}
+
+impl<'a> Pools<'a> {
+    pub(crate) fn new(service: &'a Service, state: &'a PoolState) -> Self {
+        Self { service, state }
+    }
+
     /// Counts a request that got no share of a pool.
-    pub fn count_pool_rejection(&self, pool: Pool) {
-        *lock(&self.0.pools.rejections).entry(pool.0).or_default() += 1;
+    pub fn count_rejection(self, pool: Pool) {
+        *lock(&self.state.rejections).entry(pool.0).or_default() += 1;
     }
 
     /// Returns the rejections since the node started, by the name of the pool.
-    pub fn pool_rejections(&self) -> BTreeMap<&'static str, u64> {
-        lock(&self.0.pools.rejections).clone()
+    pub fn rejections(self) -> BTreeMap<&'static str, u64> {
+        lock(&self.state.rejections).clone()
     }
 
     /// Sets the size of the pool of MQTT connections. Only the first call counts.
-    pub fn limit_mqtt_connections(&self, limit: usize) {
-        self.0.pools.mqtt_connections.get_or_init(|| FairShare::within(limit));
+    pub fn limit_mqtt_connections(self, limit: usize) {
+        self.state.mqtt_connections.get_or_init(|| FairShare::within(limit));
     }
 }

@@ -5,15 +5,14 @@ use sprawl_core::cluster::access::{AccessName, Action, Actor, Allowance, Suspens
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
 
-use super::Usage;
 use super::budget::{Budget, Limit};
 use super::ledger::{CONSUME, Cost, PUBLISH};
-use crate::Service;
+use super::{Quotas, Usage};
 use crate::owners::Hold;
 
-impl Service {
+impl Quotas<'_> {
     /// Charges an actor's owner for messages that it has consumed from, or published to, a topic.
-    pub fn charge_actor(&self, actor: &Actor, action: Action, topic: &TopicName, used: Traffic) {
+    pub fn charge_actor(self, actor: &Actor, action: Action, topic: &TopicName, used: Traffic) {
         let cost = Cost { messages: used.messages, bytes: used.bytes };
         for budget in self.actor_budgets(actor).iter().filter(|budget| budget.covers(topic)) {
             let (mut usage, _, now) = self.lock_usage();
@@ -26,7 +25,7 @@ impl Service {
     }
 
     /// Returns the traffic that the quotas allow an actor now.
-    pub(crate) fn actor_allowance(&self, actor: &Actor) -> Result<Allowance, Hold> {
+    pub(crate) fn actor_allowance(self, actor: &Actor) -> Result<Allowance, Hold> {
         let budgets = self.actor_budgets(actor);
         let mut allowance = Allowance::UNLIMITED;
         if budgets.is_empty() {
@@ -49,7 +48,7 @@ impl Service {
     }
 
     /// Returns the limit that suspends an actor, and the quotas that limit its rate.
-    pub(crate) fn actor_quotas(&self, actor: &Actor) -> (Option<Suspension>, Vec<AccessName>) {
+    pub(crate) fn actor_quotas(self, actor: &Actor) -> (Option<Suspension>, Vec<AccessName>) {
         let budgets = self.actor_budgets(actor);
         let mut names = Vec::new();
         if budgets.is_empty() {
@@ -69,12 +68,12 @@ impl Service {
     /// Returns those of the missing `topics` that an actor's owner has no room for, each with the
     /// reason, if they were created in this order.
     pub fn topics_over_quota<'a>(
-        &self,
+        self,
         actor: &Actor,
         topics: impl Iterator<Item = &'a TopicName>,
     ) -> Vec<(TopicName, Suspension)> {
         let budgets = self.actor_budgets(actor);
-        let view = self.view();
+        let view = self.service.view();
         let mut over = Vec::new();
         let room = |budget: Budget| {
             let limit = budget.limit(Limit::Topics)?;
@@ -95,18 +94,18 @@ impl Service {
         over
     }
 
-    fn actor_budgets(&self, actor: &Actor) -> Vec<Budget> {
+    fn actor_budgets(self, actor: &Actor) -> Vec<Budget> {
         if !self.has_quotas() {
             return Vec::new();
         }
-        let caller = self.acting_caller(actor.owner.as_ref());
+        let caller = self.service.actors().acting_caller(actor.owner.as_ref());
         caller.map(|caller| self.budgets(&caller, &Limit::ALL)).unwrap_or_default()
     }
 
     /// Returns the bytes that actors may write until the next measurement. An actor copies as fast
     /// as the disk allows, so unlike a client it waits for the first one, and its writes count.
     fn storage_room<'a>(
-        &self,
+        self,
         usage: &mut Usage,
         view: &View,
         budgets: impl Iterator<Item = &'a Budget>,

@@ -7,10 +7,10 @@ use std::time::Duration;
 use sprawl_core::cluster::access::{AccessName, ClusterAccess, QUOTAS_MAX};
 
 use super::budget::{Budget, BudgetKey, Limit};
-use super::lock;
+use super::{Quotas, lock};
 use crate::access::quota::{ClientQuota, ConnectionPermit};
 use crate::clients::Refusal;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The maximum number of budgets towards which one connection counts. Only a proxy that sends the
 /// requests of many principals reaches it; the connection then stops counting for the earlier ones.
@@ -30,14 +30,14 @@ struct Claim {
     counts: Arc<ConnectionCounts>,
 }
 
-impl Service {
+impl Quotas<'_> {
     /// Counts a connection towards the caller's fair share and quotas, unless it counts already. A
     /// front end calls this for each request, after authentication.
     ///
     /// A cluster admin's request that `is_management` is exempt, so that a quota can always be
     /// lifted. While authentication is off, every client is a cluster admin.
     pub fn claim_connection(
-        &self,
+        self,
         caller: &Caller,
         permit: &ConnectionPermit,
         is_management: bool,
@@ -46,16 +46,16 @@ impl Service {
             permit.connection.set_principal(principal.as_str());
         }
         let claimed = self.claim_budgets(caller, &permit.quota, is_management);
-        claimed.inspect_err(|error| self.refuse(caller, Refusal::Limit, error))
+        claimed.inspect_err(|error| self.service.refuse(caller, Refusal::Limit, error))
     }
 
     fn claim_budgets(
-        &self,
+        self,
         caller: &Caller,
         quota: &ClientQuota,
         is_management: bool,
     ) -> Result<(), ServiceError> {
-        quota.assign(caller, || self.claim_connection_place(caller))?;
+        quota.assign(caller, || self.service.pools().claim_connection_place(caller))?;
         let mut budgets = self.budgets(caller, &[Limit::Connections]);
         if budgets.is_empty() {
             return Ok(());
@@ -69,7 +69,7 @@ impl Service {
         if budgets.is_empty() || self.is_exempt(caller, is_management) {
             return Ok(());
         }
-        let shared = &self.0.quota_state.connections;
+        let shared = &self.state.connections;
         let mut counts = lock(&shared.0);
         let full = budgets.iter().find(|budget| {
             let open = counts.get(&budget.key()).copied().unwrap_or_default();
@@ -88,8 +88,8 @@ impl Service {
         Ok(())
     }
 
-    fn is_exempt(&self, caller: &Caller, is_management: bool) -> bool {
-        match self.permissions(caller) {
+    fn is_exempt(self, caller: &Caller, is_management: bool) -> bool {
+        match self.service.access().permissions(caller) {
             Ok(None) => is_management,
             Ok(Some(permissions)) => is_management && permissions.cluster() == ClusterAccess::Admin,
             // Without a valid credential, a request can only log in or probe the node.

@@ -6,19 +6,20 @@ use std::collections::BTreeMap;
 use sprawl_core::broker::log::Record;
 use sprawl_core::ids::{SubscriptionId, TopicName};
 
+use super::Quotas;
 use super::budget::{Budget, Limit};
 use super::ledger::{CONSUME, Cost};
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
-impl Service {
+impl Quotas<'_> {
     /// Returns the number of messages, from 1 to `count_max`, that the caller may read of a topic.
     pub fn fetch_allowance(
-        &self,
+        self,
         caller: &Caller,
         topic: &TopicName,
         count_max: usize,
     ) -> Result<usize, ServiceError> {
-        self.check_memory_for_read(caller)?;
+        self.service.memory().check_for_read(caller)?;
         let mut budgets = self.budgets(caller, &CONSUME);
         budgets.retain(|budget| budget.covers(topic));
         self.allowance(&budgets, count_max)
@@ -27,16 +28,16 @@ impl Service {
     /// Returns the number of messages, from 1 to `count_max`, that the caller may pull. A pull may
     /// return messages of any topic of its subscription, so the quotas of all of them apply.
     pub fn pull_allowance(
-        &self,
+        self,
         caller: &Caller,
         id: &SubscriptionId,
         count_max: usize,
     ) -> Result<usize, ServiceError> {
-        self.check_memory_for_read(caller)?;
+        self.service.memory().check_for_read(caller)?;
         self.check_dead_letter_room(caller, id)?;
         let mut budgets = self.budgets(caller, &CONSUME);
         if !budgets.is_empty() {
-            let subscription = self.view().subscriptions.get(&id.without_member()).cloned();
+            let subscription = self.service.view().subscriptions.get(&id.without_member()).cloned();
             let topics = || subscription.iter().flat_map(|found| found.matched.iter());
             budgets.retain(|budget| topics().any(|topic| budget.covers(topic)));
         }
@@ -45,7 +46,7 @@ impl Service {
 
     /// Charges the caller for the messages that it receives.
     pub fn charge_consumed<'a>(
-        &self,
+        self,
         caller: &Caller,
         messages: impl Iterator<Item = (&'a TopicName, &'a Record)>,
     ) {
@@ -69,14 +70,14 @@ impl Service {
     }
 
     /// Charges the caller for the rows that it reads of the table with this topic.
-    pub fn charge_rows(&self, caller: &Caller, topic: &TopicName, messages: u64, bytes: u64) {
+    pub fn charge_rows(self, caller: &Caller, topic: &TopicName, messages: u64, bytes: u64) {
         for budget in self.budgets(caller, &CONSUME).iter().filter(|budget| budget.covers(topic)) {
             let (mut usage, _, now) = self.lock_usage();
             usage.ledger.take(budget, CONSUME, Cost { messages, bytes }, now);
         }
     }
 
-    fn allowance(&self, budgets: &[Budget], count_max: usize) -> Result<usize, ServiceError> {
+    fn allowance(self, budgets: &[Budget], count_max: usize) -> Result<usize, ServiceError> {
         if budgets.is_empty() {
             return Ok(count_max);
         }

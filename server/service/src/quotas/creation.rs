@@ -12,9 +12,9 @@ use sprawl_core::small_limits;
 use sprawl_core::time::Time;
 
 use super::budget::{Budget, Limit};
-use super::{CAPACITY_RETRY_AFTER, Usage};
+use super::{CAPACITY_RETRY_AFTER, Quotas, Usage};
 use crate::topics::topic_settings::is_dead_letter_topic;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The maximum number of topics that are reserved at a time.
 const RESERVATIONS_MAX: usize = 10_000;
@@ -34,25 +34,25 @@ pub(super) struct TopicCounts {
     is_pruned: bool,
 }
 
-impl Service {
+impl Quotas<'_> {
     /// Runs `create`, unless creating the missing ones of `names` would exceed a quota.
     pub async fn within_topic_quota<T>(
-        &self,
+        self,
         caller: &Caller,
         mut names: Vec<TopicName>,
         create: impl Future<Output = Result<T, ServiceError>>,
     ) -> Result<T, ServiceError> {
         let budgets = self.budgets(caller, &[Limit::Topics]);
-        let view = self.view();
+        let view = self.service.view();
         names.retain(|name| !view.topics.contains_key(name));
-        self.check_topic_share(caller, names.len())?;
+        self.service.pools().check_topic_share(caller, names.len())?;
         let is_limited = |name: &TopicName| budgets.iter().any(|budget| budget.covers(name));
         names.retain(is_limited);
         if names.is_empty() {
             return create.await;
         }
         // The client may just have created or deleted a topic through another node.
-        self.catch_up_view().await;
+        self.service.catch_up_view().await;
         let reserved = self.reserve_topics(&budgets, names)?;
         let result = create.await;
         if !result.as_ref().is_err_and(ServiceError::may_be_stored) {
@@ -63,31 +63,31 @@ impl Service {
     }
 
     /// Returns the topics that subscribing to these patterns creates if they are missing.
-    pub(crate) fn implicit_topics(&self, patterns: &[TopicPattern]) -> Vec<TopicName> {
+    pub(crate) fn implicit_topics(self, patterns: &[TopicPattern]) -> Vec<TopicName> {
         let named = patterns.iter().filter_map(TopicPattern::plain);
         named.filter(|name| self.creates_implicitly(name)).collect()
     }
 
     /// Like [`implicit_topics`](Self::implicit_topics), but an existing subscription creates none.
     pub(crate) fn topics_of_new_subscription(
-        &self,
+        self,
         id: &SubscriptionId,
         patterns: &[TopicPattern],
     ) -> Vec<TopicName> {
-        let exists = self.view().subscriptions.contains_key(id);
+        let exists = self.service.view().subscriptions.contains_key(id);
         if exists { Vec::new() } else { self.implicit_topics(patterns) }
     }
 
     /// Returns whether using a missing topic creates it.
-    pub(crate) fn creates_implicitly(&self, name: &TopicName) -> bool {
+    pub(crate) fn creates_implicitly(self, name: &TopicName) -> bool {
         // A dead letter's header can name any topic, also one that only Kafka clients may create.
         !name.has_empty_level()
-            && (self.creation_policy().auto_create_topics || is_dead_letter_topic(name))
+            && (self.service.creation_policy().auto_create_topics || is_dead_letter_topic(name))
     }
 
     /// Reserves all of the topics or none, and returns those that were not reserved before.
     fn reserve_topics(
-        &self,
+        self,
         budgets: &[Budget],
         names: Vec<TopicName>,
     ) -> Result<Vec<TopicName>, ServiceError> {

@@ -8,25 +8,25 @@ use sprawl_core::cluster::access::{Action, Allowance, Traffic};
 use sprawl_core::cluster::dead_letter_route::DeadLetterRoute;
 use sprawl_core::small_limits;
 
+use super::Quotas;
 use super::budget::Limit;
 use super::creation::TopicCounts;
-use crate::Service;
 
 /// The interval at which the shards get new allowances.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of dead letters in one allowance. Like a batch, they can leave a debt.
 const ALLOWANCE_MAX: u64 = 256;
 
-impl Service {
+impl Quotas<'_> {
     /// Charges dead letters to the owners of their routes, and lets further ones start.
-    pub async fn meter_dead_letters(&self) -> Infallible {
+    pub async fn meter_dead_letters(self) -> Infallible {
         loop {
-            let view = self.view();
+            let view = self.service.view();
             if view.access().quotas.is_empty() {
-                self.node().view_after(view.version).await;
+                self.service.node().view_after(view.version).await;
                 continue;
             }
-            for shard in self.node().dead_letter_links() {
+            for shard in self.service.node().dead_letter_links() {
                 let allowances = self.charge_dead_letters(shard.renew(Allowances::new()).await);
                 if !allowances.is_empty() {
                     // Dead letters that had to be read from disk are reported late.
@@ -38,10 +38,10 @@ impl Service {
     }
 
     /// Charges a shard's usage, and returns the allowances of the topics that wait.
-    fn charge_dead_letters(&self, usage: UsageByTopic) -> Allowances {
+    fn charge_dead_letters(self, usage: UsageByTopic) -> Allowances {
         let mut allowances = Allowances::new();
         for (topic, used) in usage {
-            let Some(route) = DeadLetterRoute::of(&self.view(), &topic) else { continue };
+            let Some(route) = DeadLetterRoute::of(&self.service.view(), &topic) else { continue };
             let actor = route.actor();
             self.charge_actor(&actor, Action::Consume, &topic, used.sent);
             self.charge_actor(&actor, Action::Publish, &route.target, used.sent);
@@ -58,8 +58,10 @@ impl Service {
     }
 
     /// Counts a missing target as a topic until it exists. Returns whether the quotas have room.
-    fn reserve_target(&self, route: &DeadLetterRoute) -> bool {
-        let Some(caller) = self.acting_caller(route.owner.as_ref()) else { return true };
+    fn reserve_target(self, route: &DeadLetterRoute) -> bool {
+        let Some(caller) = self.service.actors().acting_caller(route.owner.as_ref()) else {
+            return true;
+        };
         let budgets = self.budgets(&caller, &[Limit::Topics]);
         let (mut usage, view, now) = self.lock_usage();
         let counts = &mut TopicCounts::default();

@@ -10,10 +10,11 @@ use sprawl_core::cluster::access::{
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::NUMBER_MAX;
 
+use super::Quotas;
 use super::budget::{Limit, TopicScope};
 use super::storage::{partitions_in, total_bytes};
 use crate::authorization::Need;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The maximum number of topic patterns of a quota.
 pub const QUOTA_TOPICS_MAX: usize = 100;
@@ -63,35 +64,35 @@ pub struct QuotaInfo {
     pub throttled: Vec<(Limit, u64)>,
 }
 
-impl Service {
+impl Quotas<'_> {
     /// Describes all quotas, ordered by name.
-    pub async fn list_quotas(&self, caller: &Caller) -> Result<Vec<QuotaInfo>, ServiceError> {
-        self.authorize(caller, Need::Cluster(ClusterAccess::Monitor))?;
-        let quotas = self.view().access().quotas.values().cloned().collect();
+    pub async fn list(self, caller: &Caller) -> Result<Vec<QuotaInfo>, ServiceError> {
+        self.service.access().authorize(caller, Need::Cluster(ClusterAccess::Monitor))?;
+        let quotas = self.service.view().access().quotas.values().cloned().collect();
         Ok(self.measure_quotas(quotas).await)
     }
 
     /// Describes one quota.
-    pub async fn describe_quota(
-        &self,
+    pub async fn describe(
+        self,
         caller: &Caller,
         name: &AccessName,
     ) -> Result<QuotaInfo, ServiceError> {
-        self.authorize(caller, Need::Cluster(ClusterAccess::Monitor))?;
+        self.service.access().authorize(caller, Need::Cluster(ClusterAccess::Monitor))?;
         // Another node may just have created the quota.
-        let view = self.await_view(|view| view.access().quotas.contains_key(name)).await;
+        let view = self.service.await_view(|view| view.access().quotas.contains_key(name)).await;
         let quota = find(view.access(), name)?.clone();
         Ok(self.measure_quota(quota).await)
     }
 
     /// Creates a quota. Fails if the name is taken.
-    pub async fn create_quota(
-        &self,
+    pub async fn create(
+        self,
         caller: &Caller,
         name: AccessName,
         settings: QuotaSettings,
     ) -> Result<QuotaInfo, ServiceError> {
-        self.authorize(caller, Need::Cluster(ClusterAccess::Admin))?;
+        self.service.access().authorize(caller, Need::Cluster(ClusterAccess::Admin))?;
         let quota = settings.validate(&name, None)?;
         self.store_quota(|policy| match find(policy, &name) {
             Ok(_) => Err(ServiceError::Conflict(format!("quota '{name}' already exists"))),
@@ -101,13 +102,13 @@ impl Service {
     }
 
     /// Changes an existing quota. A rate that changes starts with a full budget.
-    pub async fn update_quota(
-        &self,
+    pub async fn update(
+        self,
         caller: &Caller,
         name: AccessName,
         settings: QuotaSettings,
     ) -> Result<QuotaInfo, ServiceError> {
-        self.authorize(caller, Need::Cluster(ClusterAccess::Admin))?;
+        self.service.access().authorize(caller, Need::Cluster(ClusterAccess::Admin))?;
         self.store_quota(|policy| {
             let old: &Quota = find(policy, &name)?;
             settings.validate(&name, Some(old))
@@ -116,22 +117,18 @@ impl Service {
     }
 
     /// Deletes a quota.
-    pub async fn delete_quota(
-        &self,
-        caller: &Caller,
-        name: &AccessName,
-    ) -> Result<(), ServiceError> {
-        self.authorize(caller, Need::Cluster(ClusterAccess::Admin))?;
+    pub async fn delete(self, caller: &Caller, name: &AccessName) -> Result<(), ServiceError> {
+        self.service.access().authorize(caller, Need::Cluster(ClusterAccess::Admin))?;
         let removal = || (AccessEdit::Remove(AccessKey::Quota(name.clone())), ());
-        self.edit_access(|policy| find(policy, name).map(|_| removal())).await?;
+        self.service.access().edit(|policy| find(policy, name).map(|_| removal())).await?;
         self.lock_usage().0.ledger.retain(|other| other != name);
         Ok(())
     }
 
     /// Returns the usage of all quotas without asking other nodes. Stored bytes are those of the
     /// last measurement, which covers only the quotas that limit them.
-    pub fn quota_metrics(&self) -> Vec<QuotaInfo> {
-        let view = self.view();
+    pub fn metrics(self) -> Vec<QuotaInfo> {
+        let view = self.service.view();
         let quotas = &view.access().quotas;
         let mut sizes = Default::default();
         if quotas.values().any(|quota| quota.limits.stored_bytes.is_some()) {
@@ -147,23 +144,23 @@ impl Service {
     }
 
     async fn store_quota(
-        &self,
+        self,
         plan: impl Fn(&AccessPolicy) -> Result<Quota, ServiceError>,
     ) -> Result<QuotaInfo, ServiceError> {
         let put = |quota: Quota| (AccessEdit::from(AccessRecord::Quota(quota.clone())), quota);
-        let quota = self.edit_access(|policy| plan(policy).map(put)).await?;
+        let quota = self.service.access().edit(|policy| plan(policy).map(put)).await?;
         if quota.limits.stored_bytes.is_some() {
             self.start_measuring(&mut self.lock_usage().0.storage);
         }
         Ok(self.measure_quota(Arc::new(quota)).await)
     }
 
-    async fn measure_quota(&self, quota: Arc<Quota>) -> QuotaInfo {
+    async fn measure_quota(self, quota: Arc<Quota>) -> QuotaInfo {
         self.measure_quotas(vec![quota]).await.pop().expect("one result per quota")
     }
 
-    async fn measure_quotas(&self, quotas: Vec<Arc<Quota>>) -> Vec<QuotaInfo> {
-        let view = self.view();
+    async fn measure_quotas(self, quotas: Vec<Arc<Quota>>) -> Vec<QuotaInfo> {
+        let view = self.service.view();
         let scopes: Vec<TopicScope> = quotas.iter().map(|quota| TopicScope::of(quota)).collect();
         let mut partitions = BTreeSet::new();
         for scope in &scopes {
@@ -178,9 +175,9 @@ impl Service {
         infos.collect()
     }
 
-    fn quota_info(&self, view: &View, quota: Arc<Quota>, stored_bytes: Option<u64>) -> QuotaInfo {
+    fn quota_info(self, view: &View, quota: Arc<Quota>, stored_bytes: Option<u64>) -> QuotaInfo {
         let topics = TopicScope::of(&quota).topics(view).count() as u64;
-        let connections = self.0.quota_state.connections.total(&quota.name);
+        let connections = self.state.connections.total(&quota.name);
         let (usage, ..) = self.lock_usage();
         let counts = Limit::ALL.map(|limit| (limit, usage.ledger.throttled(&quota.name, limit)));
         let matters =

@@ -63,23 +63,34 @@ struct Usage {
     storage: storage::StoredBytes,
 }
 
-impl Service {
+/// The definitions of quotas, and their enforcement.
+#[derive(Clone, Copy, Debug)]
+pub struct Quotas<'a> {
+    service: &'a Service,
+    state: &'a QuotaState,
+}
+
+impl<'a> Quotas<'a> {
+    pub(crate) fn new(service: &'a Service, state: &'a QuotaState) -> Self {
+        Self { service, state }
+    }
+
     /// Returns whether the cluster has any quota.
-    pub fn has_quotas(&self) -> bool {
-        !self.view().access().quotas.is_empty()
+    pub fn has_quotas(self) -> bool {
+        !self.service.view().access().quotas.is_empty()
     }
 
     /// Returns the quotas that select the caller, and set at least one of `limits`.
-    fn budgets(&self, caller: &Caller, limits: &[Limit]) -> Vec<Budget> {
-        Budget::select(&self.view(), caller, limits)
+    fn budgets(self, caller: &Caller, limits: &[Limit]) -> Vec<Budget> {
+        Budget::select(&self.service.view(), caller, limits)
     }
 
     /// Locks the usage. The view and the time are read under the lock, so that neither is older
     /// than what the previous holder saw.
-    fn lock_usage(&self) -> (MutexGuard<'_, Usage>, Arc<View>, Time) {
-        let mut usage = lock(&self.0.quota_state.usage);
-        let view = self.view();
-        let now = Time(0) + self.uptime();
+    fn lock_usage(self) -> (MutexGuard<'a, Usage>, Arc<View>, Time) {
+        let mut usage = lock(&self.state.usage);
+        let view = self.service.view();
+        let now = Time(0) + self.service.uptime();
         usage.ledger.sweep(now, |name| view.access().quotas.contains_key(name));
         (usage, view, now)
     }

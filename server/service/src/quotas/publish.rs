@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use sprawl_core::broker::log::{Draft, Envelope, ExtendedMessage, PublishRequest};
 use sprawl_core::ids::TopicName;
 
+use super::Quotas;
 use super::budget::{Budget, Limit};
 use super::creation::TopicCounts;
 use super::ledger::{Cost, PUBLISH};
 use crate::response::{self, StoredAt};
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The limits that can reject a write.
 const WRITE_LIMITS: [Limit; 4] =
@@ -60,10 +61,10 @@ pub struct WriteCharge {
     rejected: BTreeMap<TopicName, ServiceError>,
 }
 
-impl Service {
+impl Quotas<'_> {
     /// Charges all of the writes or none. Without a quota, `writes` is not evaluated.
     pub fn charge_writes(
-        &self,
+        self,
         caller: &Caller,
         writes: impl Iterator<Item = Write>,
     ) -> Result<WriteCharge, ServiceError> {
@@ -75,7 +76,7 @@ impl Service {
 
     /// Refunds the writes that were certainly not stored. `errors` has an item for each write.
     pub fn settle_writes<'a>(
-        &self,
+        self,
         charge: WriteCharge,
         errors: impl IntoIterator<Item = Option<&'a ServiceError>>,
     ) {
@@ -106,7 +107,7 @@ impl Service {
     /// Submits the messages that the quotas admit, and returns a result for every message. Fails as
     /// a whole if the quotas admit none.
     pub(crate) async fn submit_within_quota(
-        &self,
+        self,
         caller: &Caller,
         mut items: Vec<PublishRequest>,
     ) -> Result<Vec<Result<StoredAt, ServiceError>>, ServiceError> {
@@ -119,11 +120,11 @@ impl Service {
             rejections.extend(items.iter().map(|item| charge.rejected.get(&item.topic).cloned()));
             items.retain(|item| !charge.rejected.contains_key(&item.topic));
         }
-        let spans = self.trace_publishes(caller, &mut items);
-        let tombstones = self.tombstones_among(&items);
-        let responses = self.submit_batch(items).await;
+        let spans = self.service.trace_publishes(caller, &mut items);
+        let tombstones = self.service.tombstones().tombstones_among(&items);
+        let responses = self.service.submit_batch(items).await;
         let mut results: Vec<_> = responses.into_iter().map(response::published).collect();
-        self.copy_tombstones(tombstones, &mut results).await;
+        self.service.tombstones().copy_tombstones(tombstones, &mut results).await;
         spans.end(&results);
         self.settle_writes(charge, results.iter().map(|result| result.as_ref().err()));
         if rejections.is_empty() {
@@ -137,27 +138,27 @@ impl Service {
 
     /// Returns the topics that the writes would create, if those exceed the caller's fair share.
     fn topics_over_share(
-        &self,
+        self,
         caller: &Caller,
         writes: &[Write],
     ) -> BTreeMap<TopicName, ServiceError> {
-        let view = self.view();
+        let view = self.service.view();
         let names = writes.iter().filter(|write| write.may_create).map(|write| &write.topic);
         let new =
             names.filter(|name| !view.topics.contains_key(*name) && self.creates_implicitly(name));
-        let error = self.check_topic_share(caller, new.clone().count()).err();
+        let error = self.service.pools().check_topic_share(caller, new.clone().count()).err();
         new.filter_map(|name| Some((name.clone(), error.clone()?))).collect()
     }
 
     /// Decides on each topic against the budgets from before the request, then charges the writes
     /// to the admitted topics.
     fn charge_each_topic(
-        &self,
+        self,
         caller: &Caller,
         writes: impl Iterator<Item = Write>,
     ) -> WriteCharge {
         let budgets = self.budgets(caller, &WRITE_LIMITS);
-        let is_scarce = self.are_topics_scarce(caller, writes.size_hint().0);
+        let is_scarce = self.service.pools().are_topics_scarce(caller, writes.size_hint().0);
         if budgets.is_empty() && !is_scarce {
             return WriteCharge::default();
         }

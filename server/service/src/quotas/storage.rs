@@ -9,10 +9,10 @@ use sprawl_core::ids::{PartitionId, SubscriptionId, TopicName};
 use sprawl_core::small_limits;
 
 use super::budget::{Budget, BudgetKey, Limit, TopicScope};
-use super::{CAPACITY_RETRY_AFTER, Usage};
+use super::{CAPACITY_RETRY_AFTER, Quotas, Usage};
 use crate::topics::partitions_of;
 use crate::topics::topic_settings::is_dead_letter_topic;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The pause between measurements.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
@@ -57,13 +57,13 @@ impl StoredBytes {
     }
 }
 
-impl Service {
+impl Quotas<'_> {
     /// Checks that the caller has room for the dead letters that a pull may cause. A consumer can
     /// reject the same messages again after each seek, so limiting publishes does not bound them.
     ///
     /// They count apart from their topics, so that neither blocks draining the other.
     pub(super) fn check_dead_letter_room(
-        &self,
+        self,
         caller: &Caller,
         id: &SubscriptionId,
     ) -> Result<(), ServiceError> {
@@ -87,22 +87,22 @@ impl Service {
     }
 
     /// Starts the task that measures, unless it runs. It ends with the last limit on stored bytes.
-    pub(super) fn start_measuring(&self, storage: &mut StoredBytes) {
+    pub(super) fn start_measuring(self, storage: &mut StoredBytes) {
         if std::mem::replace(&mut storage.is_measuring, true) {
             return;
         }
-        let service = self.clone();
+        let service = self.service.clone();
         tokio::spawn(async move {
             tokio::select! {
                 biased;
                 () = service.shutting_down() => {}
-                _ = service.0.node.ended() => {}
-                () = service.keep_measuring() => {}
+                _ = service.node().ended() => {}
+                () = service.quotas().keep_measuring() => {}
             }
         });
     }
 
-    async fn keep_measuring(&self) {
+    async fn keep_measuring(self) {
         while let Some((partitions, quotas)) = self.limited_partitions() {
             if let Ok(mut sizes) = self.partition_sizes(&partitions).await {
                 let (mut usage, ..) = self.lock_usage();
@@ -122,7 +122,7 @@ impl Service {
     }
 
     /// Returns the partitions to measure. If no quota limits stored bytes, ends the measuring.
-    fn limited_partitions(&self) -> Option<(BTreeSet<PartitionId>, MeasuredQuotas)> {
+    fn limited_partitions(self) -> Option<(BTreeSet<PartitionId>, MeasuredQuotas)> {
         let (mut usage, view, _) = self.lock_usage();
         let quotas = view.access().quotas.values();
         let limited = quotas.filter(|quota| quota.limits.stored_bytes.is_some());
@@ -141,10 +141,10 @@ impl Service {
 
     /// Measures partitions. One is missing if neither its leader nor this node reports it.
     pub(super) async fn partition_sizes(
-        &self,
+        self,
         partitions: &BTreeSet<PartitionId>,
     ) -> Result<PartitionSizes, ServiceError> {
-        let stats = self.partition_stats(partitions.iter().copied().collect()).await?;
+        let stats = self.service.partition_stats(partitions.iter().copied().collect()).await?;
         let wanted = stats.into_iter().filter(|(id, _)| partitions.contains(id));
         // A purged partition still reports the size of its last block, which only further entries
         // close. A rejected publisher could never free those bytes.

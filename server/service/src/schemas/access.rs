@@ -2,58 +2,60 @@
 
 use sprawl_core::cluster::access::{Action, ClusterAccess};
 
+use super::Schemas;
 use super::grants::{allows, grant_name, may_register};
 use super::subject::{SubjectName, VersionSelector};
 use crate::authorization::Need;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 const SUBJECT_REMEDY: &str = "it needs a grant on that name, or on the subject's topic";
 
 type Verdict = Result<(), ServiceError>;
 
-impl Service {
+impl Schemas<'_> {
     /// Checks that the caller may read a subject or, without one, the registry's settings.
     pub(super) fn authorize_subject_read(
-        &self,
+        self,
         caller: &Caller,
         subject: Option<&SubjectName>,
     ) -> Verdict {
         match subject {
             Some(subject) => self.authorize_version_read(caller, subject, VersionSelector::Latest),
-            None => self.authorize(caller, Need::Cluster(ClusterAccess::None)),
+            None => self.service.access().authorize(caller, Need::Cluster(ClusterAccess::None)),
         }
     }
 
     /// Checks that the caller may read a subject, or a schema that refers to this version of it.
     pub(super) fn authorize_version_read(
-        &self,
+        self,
         caller: &Caller,
         subject: &SubjectName,
         version: VersionSelector,
     ) -> Verdict {
         let name = resource(subject);
-        self.authorize_if(caller, Action::Consume, name, SUBJECT_REMEDY, |view, granted| {
-            let reader = self.schemas().reader(view, Some(granted));
+        let access = self.service.access();
+        access.authorize_if(caller, Action::Consume, name, SUBJECT_REMEDY, |view, granted| {
+            let reader = self.cache().reader(view, Some(granted));
             reader.has_subject(subject)
                 || matches!(version, VersionSelector::Number(n) if reader.has_reference(subject, n))
         })
     }
 
     /// Checks that the caller may read a schema. The denial names no subject.
-    pub(super) fn authorize_schema_read(&self, caller: &Caller, id: u32) -> Verdict {
+    pub(super) fn authorize_schema_read(self, caller: &Caller, id: u32) -> Verdict {
         let remedy = "it may read none of its subjects";
-        self.authorize_if(
+        self.service.access().authorize_if(
             caller,
             Action::Consume,
             format!("schema {id}"),
             remedy,
-            |view, granted| self.schemas().reader(view, Some(granted)).has_schema(id),
+            |view, granted| self.cache().reader(view, Some(granted)).has_schema(id),
         )
     }
 
     /// Checks that the caller may add a version to a subject.
-    pub(super) fn authorize_registration(&self, caller: &Caller, subject: &SubjectName) -> Verdict {
-        self.authorize_if(
+    pub(super) fn authorize_registration(self, caller: &Caller, subject: &SubjectName) -> Verdict {
+        self.service.access().authorize_if(
             caller,
             Action::Publish,
             resource(subject),
@@ -64,12 +66,14 @@ impl Service {
 
     /// Checks that the caller may delete or configure a subject or, without one, the registry.
     pub(super) fn authorize_subject_change(
-        &self,
+        self,
         caller: &Caller,
         subject: Option<&SubjectName>,
     ) -> Verdict {
-        let Some(subject) = subject else { return self.authorize(caller, Need::ADMIN) };
-        self.authorize_if(
+        let Some(subject) = subject else {
+            return self.service.access().authorize(caller, Need::ADMIN);
+        };
+        self.service.access().authorize_if(
             caller,
             Action::Manage,
             resource(subject),
@@ -80,7 +84,7 @@ impl Service {
 
     /// Checks that the caller may make a topic require a subject, which shows the subject to all
     /// clients of the topic.
-    pub(crate) fn authorize_requirement(&self, caller: &Caller, subject: Option<&str>) -> Verdict {
+    pub(crate) fn authorize_requirement(self, caller: &Caller, subject: Option<&str>) -> Verdict {
         self.authorize_subject_read(caller, subject.and_then(|name| name.parse().ok()).as_ref())
     }
 }

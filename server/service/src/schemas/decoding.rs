@@ -6,11 +6,12 @@ use sprawl_core::broker::log::Record;
 use sprawl_core::cluster::metadata::View;
 use sprawl_schemas::wire::schema_id;
 
+use super::Schemas;
 use super::cache::{DecodeError, SchemaCache};
 use super::guid::{value_header, with_schema_id};
 use super::runner::Lane;
 use super::store::Registry;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The amount of JSON after which the other messages of a response are not decoded, in bytes.
 const DECODED_BYTES_MAX: usize = 32 << 20;
@@ -59,15 +60,15 @@ pub fn encoded_payloads<'a>(
     records.into_iter().map(of).collect()
 }
 
-impl Service {
+impl Schemas<'_> {
     /// Decodes the result of [`encoded_payloads`]. It never fails as a whole, because the messages
     /// may already be leased.
     pub async fn decode_payloads(
-        &self,
+        self,
         caller: &Caller,
         payloads: Vec<Option<EncodedPayload>>,
     ) -> Vec<Option<DecodedPayload>> {
-        let view = self.view();
+        let view = self.service.view();
         let ids: Vec<Option<u32>> =
             payloads.iter().map(|one| Some(one.as_ref()?.schema_id(&view))).collect();
         if ids.iter().all(Option::is_none) {
@@ -77,11 +78,11 @@ impl Service {
             let failed = |schema_id| DecodedPayload { schema_id, json: Err(error.to_string()) };
             ids.iter().map(|id| id.map(failed)).collect::<Vec<_>>()
         };
-        let granted = match self.permissions(caller) {
+        let granted = match self.service.access().permissions(caller) {
             Ok(granted) => granted,
             Err(error) => return fail(error),
         };
-        let reader = self.schemas().reader(&view, granted.as_ref());
+        let reader = self.cache().reader(&view, granted.as_ref());
         let is_known =
             |id: &u32| Registry(&view).schema_entry(*id).is_some() && reader.has_schema(*id);
         let has_unknown = !ids.iter().flatten().all(is_known);

@@ -11,6 +11,7 @@ use sprawl_core::ids::TopicName;
 use sprawl_schemas::Schema;
 use sprawl_schemas::wire::schema_id;
 
+use super::Schemas;
 use super::cache::{DecodeError, SchemaCache};
 use super::error::RegistryError;
 use super::guid::{VALUE_SCHEMA_HEADER, value_header, with_schema_id};
@@ -18,7 +19,7 @@ use super::requirement::required_subject;
 use super::runner::Lane;
 use super::store::{Registry, SchemaType};
 use super::subject::{Subject, Version};
-use crate::{Service, ServiceError};
+use crate::ServiceError;
 
 /// The number of a subject's newest versions against which JSON without a schema id is tried.
 const PLAIN_VERSIONS_MAX: usize = 16;
@@ -97,14 +98,14 @@ pub(super) struct Rejection {
     pub(super) may_be_stale: bool,
 }
 
-impl Service {
+impl Schemas<'_> {
     /// Returns the checks that messages need. Without any, it costs one lookup per run of messages
     /// to the same topic.
     pub fn schema_checks<'a>(
-        &self,
+        self,
         messages: impl IntoIterator<Item = (usize, Incoming<'a>)>,
     ) -> Vec<SchemaCheck> {
-        let view = self.view();
+        let view = self.service.view();
         let mut checks = Vec::new();
         let mut topic = None;
         let mut required = None::<Arc<str>>;
@@ -126,7 +127,7 @@ impl Service {
 
     /// Returns the position and the error of each message that is not accepted, in order. Completes
     /// at once if there is no check.
-    pub async fn run_schema_checks(&self, checks: Vec<SchemaCheck>) -> Vec<(usize, ServiceError)> {
+    pub async fn run_schema_checks(self, checks: Vec<SchemaCheck>) -> Vec<(usize, ServiceError)> {
         if checks.is_empty() {
             return Vec::new();
         }
@@ -134,7 +135,7 @@ impl Service {
         Box::pin(self.validate_all(checks.into())).await
     }
 
-    async fn validate_all(&self, checks: Arc<[SchemaCheck]>) -> Vec<(usize, ServiceError)> {
+    async fn validate_all(self, checks: Arc<[SchemaCheck]>) -> Vec<(usize, ServiceError)> {
         let mut rejections = self.validate_once(&checks).await;
         if rejections.iter().any(|(_, rejection)| rejection.may_be_stale) {
             let outcome = self.catch_up_registry().await;
@@ -147,13 +148,13 @@ impl Service {
         let errors: Vec<_> =
             rejections.into_iter().map(|(place, one)| (place, one.error)).collect();
         let invalid = errors.iter().filter(|(_, one)| matches!(one, ServiceError::Invalid(_)));
-        let state = &self.0.schemas;
+        let state = self.state;
         state.accepted.fetch_add((checks.len() - errors.len()) as u64, Ordering::Relaxed);
         state.rejected.fetch_add(invalid.count() as u64, Ordering::Relaxed);
         errors
     }
 
-    async fn validate_once(&self, checks: &Arc<[SchemaCheck]>) -> Vec<(usize, Rejection)> {
+    async fn validate_once(self, checks: &Arc<[SchemaCheck]>) -> Vec<(usize, Rejection)> {
         let shared = checks.clone();
         let validated = self.with_registry(Lane::Validation, move |registry, cache| {
             let mut validator = Validator::new(registry, cache);

@@ -7,6 +7,7 @@ use sprawl_core::ids::TopicName;
 use sprawl_core::streams::{DataType as T, Field, OutputFormat, RowType};
 use sprawl_schemas::{Column, Format, Schema};
 
+use super::Schemas;
 use super::error::RegistryError;
 use super::registration::NewSchema;
 use super::requirement::required_subject;
@@ -39,17 +40,17 @@ enum Mismatch {
     Type(String, T, T),
 }
 
-impl Service {
+impl Schemas<'_> {
     /// Returns the id of the schema for a job's results, and registers it if necessary. Returns
     /// `None` if the job writes plain JSON.
     pub async fn output_schema(
-        &self,
+        self,
         caller: &Caller,
         topic: &TopicName,
         format: Option<OutputFormat>,
         row: &RowType,
     ) -> Result<Option<u32>, ServiceError> {
-        let view = self.view();
+        let view = self.service.view();
         let is_required = required_subject(&view, topic).is_some();
         let format = format.map(|format| match format {
             OutputFormat::Avro => Format::Avro,

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::metadata::{CatalogChange, View};
 
+use super::Schemas;
 use super::error::RegistryError;
 use super::store::{Edit, Registry, StoredSchema};
 use super::subject::{Policy, Subject};
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The subjects of a registry, with the digest of each schema that they use. This is sent between
 /// clusters: add no fields.
@@ -25,18 +26,18 @@ pub struct ExportedSubjects {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ExportedSchema(StoredSchema, String);
 
-impl Service {
+impl Schemas<'_> {
     /// Returns a number that changes with the registry.
-    pub fn schema_revision(&self) -> u64 {
-        Registry(&self.view()).state().map_or(0, |state| state.revision)
+    pub fn schema_revision(self) -> u64 {
+        Registry(&self.service.view()).state().map_or(0, |state| state.revision)
     }
 
     /// Returns the subjects that the caller may read.
-    pub fn export_subjects(&self, caller: &Caller) -> Result<ExportedSubjects, ServiceError> {
-        let view = self.view();
+    pub fn export_subjects(self, caller: &Caller) -> Result<ExportedSubjects, ServiceError> {
+        let view = self.service.view();
         let mut subjects = Registry(&view).subjects().map_err(into_error)?;
-        let granted = self.permissions(caller)?;
-        let reader = self.schemas().reader(&view, granted.as_ref());
+        let granted = self.service.access().permissions(caller)?;
+        let reader = self.cache().reader(&view, granted.as_ref());
         // Deserializers fetch referenced versions by their subjects, so the copy needs those too.
         subjects.retain_mut(|Subject { name, versions, .. }| {
             reader.has_subject(name) || {
@@ -48,14 +49,14 @@ impl Service {
     }
 
     /// Returns a schema in the form that a mirror copies.
-    pub fn export_schema(&self, caller: &Caller, id: u32) -> Result<ExportedSchema, ServiceError> {
+    pub fn export_schema(self, caller: &Caller, id: u32) -> Result<ExportedSchema, ServiceError> {
         self.authorize_schema_read(caller, id)?;
-        read_schema(Registry(&self.view()), id)
+        read_schema(Registry(&self.service.view()), id)
     }
 
     /// Returns the ids of the source's schemas that this registry lacks, ascending.
-    pub fn missing_schemas(&self, source: &ExportedSubjects) -> Vec<u32> {
-        let view = self.view();
+    pub fn missing_schemas(self, source: &ExportedSubjects) -> Vec<u32> {
+        let view = self.service.view();
         source
             .digests
             .keys()
@@ -65,11 +66,7 @@ impl Service {
     }
 
     /// Stores a schema of another cluster under the same id.
-    pub async fn import_schema(
-        &self,
-        id: u32,
-        source: &ExportedSchema,
-    ) -> Result<(), ServiceError> {
+    pub async fn import_schema(self, id: u32, source: &ExportedSchema) -> Result<(), ServiceError> {
         let ExportedSchema(schema, text) = source;
         let schema = StoredSchema { text_bytes: text.len(), ..schema.clone() };
         self.edit_imported(|edit| match edit.registry.schema_entry(id) {
@@ -81,12 +78,12 @@ impl Service {
 
     /// Adds the versions that are missing here. Reports the first clash, after it has handled the
     /// other subjects.
-    pub async fn import_subjects(&self, source: &ExportedSubjects) -> Result<(), ServiceError> {
+    pub async fn import_subjects(self, source: &ExportedSubjects) -> Result<(), ServiceError> {
         let mut result = Ok(());
         for subject in &source.subjects {
             let merge = |registry: Registry<'_>| merged(registry, subject, &source.digests);
             let is_current = {
-                let view = self.view();
+                let view = self.service.view();
                 merge(Registry(&view))
                     .ok()
                     .zip(Registry(&view).subject(&subject.name).ok())
@@ -102,7 +99,7 @@ impl Service {
     }
 
     /// Adds the registry in another cluster's metadata backup.
-    pub async fn restore_schemas(&self, backup: &View) -> Result<(), ServiceError> {
+    pub async fn restore_schemas(self, backup: &View) -> Result<(), ServiceError> {
         let archived = Registry(backup);
         let state = archived.state().map_err(into_error)?;
         self.edit_imported(|edit| {
@@ -122,17 +119,18 @@ impl Service {
     }
 
     async fn edit_imported(
-        &self,
+        self,
         change: impl Fn(&mut Edit<'_>) -> Result<(), RegistryError>,
     ) -> Result<(), ServiceError> {
-        self.edit_catalog(|view| {
-            let mut edit = Edit::new(Registry(view)).map_err(into_error)?;
-            change(&mut edit).map_err(into_error)?;
-            // A copy holds the schemas of many principals, so it may use the whole reserve.
-            edit.check_share(|_| false).map_err(into_error)?;
-            Ok((CatalogChange { updates: edit.finish(), topics: Vec::new() }, ()))
-        })
-        .await
+        self.service
+            .edit_catalog(|view| {
+                let mut edit = Edit::new(Registry(view)).map_err(into_error)?;
+                change(&mut edit).map_err(into_error)?;
+                // A copy holds the schemas of many principals, so it may use the whole reserve.
+                edit.check_share(|_| false).map_err(into_error)?;
+                Ok((CatalogChange { updates: edit.finish(), topics: Vec::new() }, ()))
+            })
+            .await
     }
 }
 

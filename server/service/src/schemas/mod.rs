@@ -40,3 +40,18 @@ pub use search::VersionFilter;
 pub use sprawl_schemas::Metadata;
 pub use store::SchemaType;
 pub use subject::{Compatibility, Mode, SubjectName, VersionSelector};
+
+use crate::Service;
+
+/// The operations of the schema registry, and the checks of messages against it.
+#[derive(Clone, Copy, Debug)]
+pub struct Schemas<'a> {
+    service: &'a Service,
+    state: &'a SchemaState,
+}
+
+impl<'a> Schemas<'a> {
+    pub(crate) fn new(service: &'a Service, state: &'a SchemaState) -> Self {
+        Self { service, state }
+    }
+}

@@ -9,9 +9,9 @@ use super::registration::{self, Candidate, NewSchema};
 use super::runner::Lane;
 use super::store::{Registry, SchemaReference, SchemaType};
 use super::subject::{Compatibility, Mode, SubjectName, Version, VersionSelector};
-use super::{deletion, policy};
+use super::{Schemas, deletion, policy};
 use crate::authorization::Need;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 type Outcome<T> = Result<T, RegistryError>;
 
@@ -67,9 +67,9 @@ impl Deleted {
     }
 }
 
-impl Service {
+impl Schemas<'_> {
     /// Returns the schema with an id.
-    pub async fn schema(&self, caller: &Caller, id: u32, form: TextForm) -> Outcome<SchemaInfo> {
+    pub async fn schema(self, caller: &Caller, id: u32, form: TextForm) -> Outcome<SchemaInfo> {
         self.find_readable_schema(caller, id).await?;
         self.with_registry(Lane::Requests, move |registry, cache| {
             describe_schema(registry, cache, id, form)
@@ -78,12 +78,7 @@ impl Service {
     }
 
     /// Converts JSON to a payload in the wire format of a schema.
-    pub async fn encode_payload(
-        &self,
-        caller: &Caller,
-        id: u32,
-        json: Vec<u8>,
-    ) -> Outcome<Vec<u8>> {
+    pub async fn encode_payload(self, caller: &Caller, id: u32, json: Vec<u8>) -> Outcome<Vec<u8>> {
         self.find_readable_schema(caller, id).await?;
         let encoded = self.with_registry(Lane::Requests, move |registry, cache| {
             cache.encode(registry.0, id, &json)
@@ -93,13 +88,13 @@ impl Service {
 
     /// Returns the subjects and versions that have a schema, as far as the caller may see them.
     pub async fn schema_versions(
-        &self,
+        self,
         caller: &Caller,
         id: u32,
         deleted: Deleted,
     ) -> Outcome<Vec<(SubjectName, u32)>> {
         self.find_readable_schema(caller, id).await?;
-        let granted = self.permissions(caller)?;
+        let granted = self.service.access().permissions(caller)?;
         self.read_registry(move |registry, cache| {
             let reader = cache.reader(registry.0, granted.as_ref());
             registry.schema(id)?;
@@ -116,8 +111,8 @@ impl Service {
     }
 
     /// Returns the subjects that the caller may see, ordered by name.
-    pub async fn subjects(&self, caller: &Caller, deleted: Deleted) -> Outcome<Vec<SubjectName>> {
-        let granted = self.permissions(caller)?;
+    pub async fn subjects(self, caller: &Caller, deleted: Deleted) -> Outcome<Vec<SubjectName>> {
+        let granted = self.service.access().permissions(caller)?;
         self.read_registry(move |registry, cache| {
             let reader = cache.reader(registry.0, granted.as_ref());
             let mut subjects = registry.subjects()?;
@@ -133,7 +128,7 @@ impl Service {
 
     /// Returns the numbers of a subject's versions, in ascending order.
     pub async fn subject_versions(
-        &self,
+        self,
         caller: &Caller,
         name: SubjectName,
         deleted: Deleted,
@@ -149,17 +144,17 @@ impl Service {
 
     /// Returns one version of a subject.
     pub async fn subject_version(
-        &self,
+        self,
         caller: &Caller,
         (name, selector): (SubjectName, VersionSelector),
         with_deleted: bool,
         form: TextForm,
     ) -> Outcome<VersionInfo> {
-        let view = self.view();
-        let granted = self.permissions(caller)?;
-        if !self.schemas().reader(&view, granted.as_ref()).has_subject(&name) {
+        let view = self.service.view();
+        let granted = self.service.access().permissions(caller)?;
+        if !self.cache().reader(&view, granted.as_ref()).has_subject(&name) {
             // The schema that refers to this version may be new.
-            self.catch_up_view().await;
+            self.service.catch_up_view().await;
             self.authorize_version_read(caller, &name, selector)?;
         }
         self.read_registry(move |registry, cache| {
@@ -171,12 +166,12 @@ impl Service {
 
     /// Returns the ids of the readable schemas that refer to a version.
     pub async fn referring_schemas(
-        &self,
+        self,
         caller: &Caller,
         (name, selector): (SubjectName, VersionSelector),
     ) -> Outcome<Vec<u32>> {
         self.authorize_subject_read(caller, Some(&name))?;
-        let granted = self.permissions(caller)?;
+        let granted = self.service.access().permissions(caller)?;
         self.read_registry(move |registry, cache| {
             let version = registry.subject(&name)?.find(selector, true)?;
             let mut ids = deletion::referrers(registry, &name, version.number)?;
@@ -189,7 +184,7 @@ impl Service {
 
     /// Returns the version of a subject that has a schema.
     pub async fn look_up_schema(
-        &self,
+        self,
         caller: &Caller,
         (name, new): (SubjectName, NewSchema),
         with_deleted: bool,
@@ -210,7 +205,7 @@ impl Service {
     /// Returns the reasons why a schema cannot follow one version of a subject or, without one, the
     /// versions that its compatibility level covers.
     pub async fn check_compatibility(
-        &self,
+        self,
         caller: &Caller,
         (name, new): (SubjectName, NewSchema),
         selector: Option<VersionSelector>,
@@ -231,7 +226,7 @@ impl Service {
 
     /// Adds a schema to a subject, unless it is there, and returns its id.
     pub async fn register_schema(
-        &self,
+        self,
         caller: &Caller,
         (name, new): (SubjectName, NewSchema),
     ) -> Outcome<u32> {
@@ -250,7 +245,7 @@ impl Service {
         self.authorize_registration(caller, &name)?;
         // All subjects share the ids.
         if new.id.is_some() {
-            self.authorize(caller, Need::ADMIN)?;
+            self.service.access().authorize(caller, Need::ADMIN)?;
         }
         self.edit_registry(caller, move |edit, cache| {
             registration::register(edit, cache, &name, &new)
@@ -260,7 +255,7 @@ impl Service {
 
     /// Deletes all versions of a subject, and returns their numbers.
     pub async fn delete_subject(
-        &self,
+        self,
         caller: &Caller,
         name: SubjectName,
         permanent: bool,
@@ -272,7 +267,7 @@ impl Service {
 
     /// Deletes one version of a subject, and returns its number.
     pub async fn delete_subject_version(
-        &self,
+        self,
         caller: &Caller,
         (name, selector): (SubjectName, VersionSelector),
         permanent: bool,
@@ -287,7 +282,7 @@ impl Service {
     /// Returns the compatibility level of a subject or of the registry. With `inherit`, a subject
     /// without one has that of the registry.
     pub async fn compatibility(
-        &self,
+        self,
         caller: &Caller,
         name: Option<SubjectName>,
         inherit: bool,
@@ -303,7 +298,7 @@ impl Service {
     /// Sets or removes the compatibility level of a subject or of the registry, and returns the
     /// previous one.
     pub async fn set_compatibility(
-        &self,
+        self,
         caller: &Caller,
         name: Option<SubjectName>,
         level: Option<Compatibility>,
@@ -318,7 +313,7 @@ impl Service {
     /// Returns the mode of a subject or of the registry. With `inherit`, a subject without one has
     /// that of the registry.
     pub async fn registry_mode(
-        &self,
+        self,
         caller: &Caller,
         name: Option<SubjectName>,
         inherit: bool,
@@ -333,7 +328,7 @@ impl Service {
 
     /// Sets or removes the mode of a subject or of the registry, and returns the previous one.
     pub async fn set_registry_mode(
-        &self,
+        self,
         caller: &Caller,
         name: Option<SubjectName>,
         mode: Option<Mode>,
@@ -347,22 +342,22 @@ impl Service {
     }
 
     /// Checks that a schema exists, and that the caller may read it.
-    async fn find_readable_schema(&self, caller: &Caller, id: u32) -> Outcome<()> {
-        let view = self.view();
-        let granted = self.permissions(caller)?;
+    async fn find_readable_schema(self, caller: &Caller, id: u32) -> Outcome<()> {
+        let view = self.service.view();
+        let granted = self.service.access().permissions(caller)?;
         // A schema never changes, so only a refusal needs a newer view.
         if Registry(&view).schema_entry(id).is_none()
-            || !self.schemas().reader(&view, granted.as_ref()).has_schema(id)
+            || !self.cache().reader(&view, granted.as_ref()).has_schema(id)
         {
             self.catch_up_registry().await?;
-            Registry(&self.view()).schema(id)?;
+            Registry(&self.service.view()).schema(id)?;
             self.authorize_schema_read(caller, id)?;
         }
         Ok(())
     }
 
     /// Checks that the caller may read a subject, and those to which a schema refers.
-    fn authorize_reads(&self, caller: &Caller, name: &SubjectName, new: &NewSchema) -> Outcome<()> {
+    fn authorize_reads(self, caller: &Caller, name: &SubjectName, new: &NewSchema) -> Outcome<()> {
         let mut names = new.references.iter().map(|reference| &reference.subject).chain([name]);
         Ok(names.try_for_each(|name| self.authorize_subject_read(caller, Some(name)))?)
     }

@@ -9,13 +9,14 @@ use sprawl_core::zoo::is_planted;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::timeout;
 
+use super::Schemas;
 use super::cache::SchemaCache;
 use super::error::RegistryError;
 use super::grants::may_register;
 use super::store::{Edit, Registry};
 use crate::monitor::blocking;
 use crate::pools::Pool;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The maximum number of threads that work for one [`Lane`] at a time.
 const THREADS_MAX: usize = 4;
@@ -70,34 +71,34 @@ pub struct SchemaStatistics {
     pub cache_misses: u64,
 }
 
-impl Service {
+impl<'a> Schemas<'a> {
     /// Returns this node's cache of parsed schemas.
-    pub fn schemas(&self) -> &SchemaCache {
-        &self.0.schemas.cache
+    pub fn cache(self) -> &'a SchemaCache {
+        &self.state.cache
     }
 
     /// Returns the values of the registry's metrics.
-    pub fn schema_statistics(&self) -> SchemaStatistics {
-        let state = Registry(&self.view()).state().unwrap_or_default();
+    pub fn statistics(self) -> SchemaStatistics {
+        let state = Registry(&self.service.view()).state().unwrap_or_default();
         SchemaStatistics {
             subjects: state.subjects,
             schemas: state.schemas,
             bytes: state.bytes,
-            accepted: self.0.schemas.accepted.load(Ordering::Relaxed),
-            rejected: self.0.schemas.rejected.load(Ordering::Relaxed),
-            cache_misses: self.schemas().misses(),
+            accepted: self.state.accepted.load(Ordering::Relaxed),
+            rejected: self.state.rejected.load(Ordering::Relaxed),
+            cache_misses: self.cache().misses(),
         }
     }
 
     /// Runs `work` on a blocking thread, with the current view.
     pub(super) async fn with_registry<T: Send + 'static>(
-        &self,
+        self,
         lane: Lane,
         work: impl FnOnce(Registry<'_>, &SchemaCache) -> T + Send + 'static,
     ) -> Result<T, ServiceError> {
-        let permit = self.0.schemas.threads[lane as usize].clone().acquire_owned().await;
-        let view = self.view();
-        let cache = self.schemas().clone();
+        let permit = self.state.threads[lane as usize].clone().acquire_owned().await;
+        let view = self.service.view();
+        let cache = self.cache().clone();
         let result = blocking(move || {
             let _permit = permit;
             work(Registry(&view), &cache)
@@ -107,15 +108,15 @@ impl Service {
     }
 
     /// Waits until the view has every change of the registry that any node has confirmed.
-    pub(super) async fn catch_up_registry(&self) -> Result<(), ServiceError> {
+    pub(super) async fn catch_up_registry(self) -> Result<(), ServiceError> {
         if is_planted("schema-absence-unconfirmed") {
             return Ok(());
         }
         // Asking the other nodes writes nothing, but needs all of them.
-        if self.catch_up_view().await {
+        if self.service.catch_up_view().await {
             return Ok(());
         }
-        let synced = timeout(SYNC_WAIT_MAX, self.sync_catalog()).await;
+        let synced = timeout(SYNC_WAIT_MAX, self.service.sync_catalog()).await;
         synced.ok().and_then(Result::ok).ok_or_else(|| {
             let detail = "this node cannot confirm that its copy of the schema registry is current";
             ServiceError::Unavailable(detail.to_owned())
@@ -125,7 +126,7 @@ impl Service {
     /// Answers a query from a current view. A node that cannot catch up answers with what it has,
     /// but does not report anything as missing.
     pub(super) async fn read_registry<T: Send + 'static>(
-        &self,
+        self,
         query: impl FnOnce(Registry<'_>, &SchemaCache) -> Result<T, RegistryError> + Send + 'static,
     ) -> Result<T, RegistryError> {
         let caught_up = self.catch_up_registry().await;
@@ -139,7 +140,7 @@ impl Service {
     /// Commits the change that `plan` makes, and returns its result. The result, also an error,
     /// counts only if the registry has not changed since `plan` read it.
     pub(super) async fn edit_registry<T, F>(
-        &self,
+        self,
         caller: &Caller,
         plan: F,
     ) -> Result<T, RegistryError>
@@ -147,12 +148,12 @@ impl Service {
         T: Send + 'static,
         F: Fn(&mut Edit<'_>, &SchemaCache) -> Result<T, RegistryError> + Send + Sync + 'static,
     {
-        self.await_first_level().await;
+        self.service.await_first_level().await;
         let plan = Arc::new(plan);
-        let _turn = self.0.schemas.turn.lock().await;
+        let _turn = self.state.turn.lock().await;
         for _ in 0..ATTEMPTS_MAX {
             let plan = plan.clone();
-            let granted = self.permissions(caller)?;
+            let granted = self.service.access().permissions(caller)?;
             let planned = self.with_registry(Lane::Requests, move |registry, cache| {
                 let mut edit = Edit::new(registry)?;
                 let result = plan(&mut edit, cache).and_then(|value| {
@@ -171,9 +172,9 @@ impl Service {
                 let updates = if is_current { updates.clone() } else { Vec::new() };
                 Ok::<_, RegistryError>((CatalogChange { updates, topics: Vec::new() }, is_current))
             };
-            if self.edit_catalog(commit).await? {
+            if self.service.edit_catalog(commit).await? {
                 if matches!(result, Err(RegistryError::Full(_))) {
-                    self.count_pool_rejection(Pool::SCHEMAS);
+                    self.service.pools().count_rejection(Pool::SCHEMAS);
                 }
                 return result;
             }

@@ -1,11 +1,12 @@
 //! Finds schemas by their GUID, their subject's prefix, or their properties.
 
+use super::Schemas;
 use super::error::RegistryError;
 use super::guid::Guid;
 use super::operations::{Deleted, SchemaInfo, TextForm, VersionInfo, describe_version};
 use super::store::Registry;
 use super::subject::SubjectName;
-use crate::{Caller, Service};
+use crate::Caller;
 
 /// The maximum size of the schemas in one list, in bytes.
 const LISTED_BYTES_MAX: usize = 16 << 20;
@@ -24,15 +25,15 @@ pub struct VersionFilter {
     pub limit: usize,
 }
 
-impl Service {
+impl Schemas<'_> {
     /// Returns the schema with a GUID.
     pub async fn schema_by_guid(
-        &self,
+        self,
         caller: &Caller,
         guid: Guid,
         form: TextForm,
     ) -> Result<SchemaInfo, RegistryError> {
-        let find = || Registry(&self.view()).id_of(guid.0);
+        let find = || Registry(&self.service.view()).id_of(guid.0);
         if find()?.is_none() {
             self.catch_up_registry().await?;
         }
@@ -42,12 +43,12 @@ impl Service {
 
     /// Returns the versions that the caller may see, ordered by subject and number.
     pub async fn list_versions(
-        &self,
+        self,
         caller: &Caller,
         filter: VersionFilter,
         deleted: Deleted,
     ) -> Result<Vec<VersionInfo>, RegistryError> {
-        let granted = self.permissions(caller)?;
+        let granted = self.service.access().permissions(caller)?;
         self.read_registry(move |registry, cache| {
             let reader = cache.reader(registry.0, granted.as_ref());
             let mut subjects = registry.subjects()?;
@@ -79,7 +80,7 @@ impl Service {
 
     /// Returns the latest version of a subject whose metadata has all of the properties.
     pub async fn version_with_properties(
-        &self,
+        self,
         caller: &Caller,
         (name, wanted): (SubjectName, Vec<(String, String)>),
         with_deleted: bool,

@@ -6,22 +6,22 @@ use sprawl_core::cluster::metadata::{SettingUpdate, View};
 use sprawl_core::cluster::topic::dead_letters;
 use sprawl_core::ids::TopicName;
 
-use super::ConfigureMode;
+use super::{ConfigureMode, Topics};
 use crate::owners::ActorStatus;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
-impl Service {
-    /// Describes all routes, for [`Self::register_actors`].
-    pub fn dead_letter_actors(&self, view: &View) -> Vec<ActorStatus> {
+impl Topics<'_> {
+    /// Describes all routes, for [`Actors::register`].
+    pub fn dead_letter_actors(self, view: &View) -> Vec<ActorStatus> {
         DeadLetterRoute::all(view).map(|route| self.route_status(view, &route)).collect()
     }
 
     /// Returns the reason why dead letters cannot take a route, as far as the caller may see it.
-    pub fn dead_letter_pause(&self, caller: &Caller, route: &DeadLetterRoute) -> Option<String> {
-        let reason = self.route_status(&self.view(), route).suspension?;
-        let granted = self.permissions(caller).ok()?;
+    pub fn dead_letter_pause(self, caller: &Caller, route: &DeadLetterRoute) -> Option<String> {
+        let reason = self.route_status(&self.service.view(), route).suspension?;
+        let granted = self.service.access().permissions(caller).ok()?;
         let is_open = granted.is_none_or(|granted| granted.cluster() >= ClusterAccess::Monitor)
-            || self.is_owner(caller, route.owner.as_ref());
+            || self.service.actors().is_owner(caller, route.owner.as_ref());
         // Both topics are named in the description of the first.
         let shown = if is_open { reason } else { reason.redact(|_| true) };
         Some(shown.to_string())
@@ -30,7 +30,7 @@ impl Service {
     /// Checks that the caller may name a dead-letter target. Returns the write that makes it the
     /// owner, unless the owner stays.
     pub(super) async fn claim_dead_letter_route(
-        &self,
+        self,
         caller: &Caller,
         topic: &TopicName,
         target: &TopicName,
@@ -39,34 +39,34 @@ impl Service {
         if dead_letters(topic).as_ref() == Some(target) {
             return Ok(None);
         }
-        if self.checks_permissions() {
+        if self.service.access().checks_permissions() {
             // A target that only a stale view still has must not pass as unchanged.
-            self.await_first_level().await;
-            self.catch_up_view().await;
+            self.service.await_first_level().await;
+            self.service.catch_up_view().await;
         }
-        let view = self.view();
+        let view = self.service.view();
         let is_unchanged = DeadLetterRoute::of(&view, topic).is_some_and(|it| it.target == *target);
         // A PUT may repeat every setting. It must not lend its grants to a paused route.
         let keeps_owner = mode == ConfigureMode::CreateOrUpdate
-            || !self.may_copy_dead_letters(caller, topic, target);
+            || !self.service.access().may_copy_dead_letters(caller, topic, target);
         if is_unchanged && keeps_owner {
             return Ok(None);
         }
-        self.authorize_dead_letter_target(caller, topic, target)?;
-        let owner = self.owner_for(caller)?;
+        self.service.access().authorize_dead_letter_target(caller, topic, target)?;
+        let owner = self.service.actors().owner_for(caller)?;
         let update = DeadLetterRoute::ownership(topic, target, owner.as_ref());
         Ok(Some(update).filter(|(key, owner)| owner.is_some() || view.settings.contains_key(key)))
     }
 
-    fn route_status(&self, view: &View, route: &DeadLetterRoute) -> ActorStatus {
+    fn route_status(self, view: &View, route: &DeadLetterRoute) -> ActorStatus {
         let actor = route.actor();
-        let denial = route.check(view, self.now()).err();
+        let denial = route.check(view, self.service.now()).err();
         if route.owner.is_none() {
             let rate_quotas = Vec::new();
             return ActorStatus { actor, suspension: denial, rate_quotas, is_paused: false };
         }
-        let no_room = self.topics_over_quota(&actor, actor.writes.iter()).pop();
-        let status = self.actor_status(actor, false);
+        let no_room = self.service.quotas().topics_over_quota(&actor, actor.writes.iter()).pop();
+        let status = self.service.actors().status(actor, false);
         let suspension = denial.or(status.suspension).or(no_room.map(|(_, reason)| reason));
         ActorStatus { suspension, ..status }
     }

@@ -27,6 +27,7 @@ use crate::authorization::{Need, Visibility};
 use crate::cluster::node::StatsByPartition;
 use crate::schemas::missing_subject_warning;
 use crate::topics::reset::Reset;
+use crate::topics::resize::ResizeCounters;
 use crate::topics::topic_change::TopicChange;
 use crate::topics::topic_settings::{PartitioningSettings, TopicSettings, is_dead_letter_topic};
 use crate::{Caller, Protocol, Service, ServiceError, response};
@@ -97,48 +98,60 @@ pub struct PurgedPartition {
     pub start: Offset,
 }
 
-impl Service {
+/// The operations on topics and their partitions.
+#[derive(Clone, Copy, Debug)]
+pub struct Topics<'a> {
+    service: &'a Service,
+    resizes: &'a ResizeCounters,
+}
+
+impl<'a> Topics<'a> {
+    pub(crate) fn new(service: &'a Service, resizes: &'a ResizeCounters) -> Self {
+        Self { service, resizes }
+    }
+
     /// Describes the topics that the caller may see, ordered by name. Internal topics are included
     /// only on request.
-    pub async fn list_topics(
-        &self,
+    pub async fn list(
+        self,
         caller: &Caller,
         with_internal: bool,
     ) -> Result<Vec<TopicInfo>, ServiceError> {
-        let visible = self.visibility(caller)?;
-        let view = self.view();
+        let visible = self.service.access().visibility(caller)?;
+        let view = self.service.view();
         let partitions = view.partitions.values().filter(|one| visible.has_topic(&one.topic));
-        let mut stats = self.partition_stats(partitions.map(|one| one.id).collect()).await?;
+        let mut stats =
+            self.service.partition_stats(partitions.map(|one| one.id).collect()).await?;
         let topics = view.topics.values().filter(|one| with_internal || !one.name.is_internal());
         let topics = topics.filter(|one| visible.has_topic(&one.name));
         Ok(topics.map(|topic| TopicInfo::new(&view, topic, &mut stats, &visible)).collect())
     }
 
     /// Describes one topic.
-    pub async fn describe_topic(
-        &self,
+    pub async fn describe(
+        self,
         caller: &Caller,
         name: &TopicName,
     ) -> Result<TopicInfo, ServiceError> {
-        self.authorize(caller, Need::DescribeTopic(name.as_str()))?;
-        let view = self.view();
+        self.service.access().authorize(caller, Need::DescribeTopic(name.as_str()))?;
+        let view = self.service.view();
         let topic = find_topic(&view, name)?;
         let partitions = partitions_of(&view, topic).map(|partition| partition.id).collect();
-        let mut stats = self.partition_stats(partitions).await?;
-        Ok(TopicInfo::new(&view, topic, &mut stats, &self.visibility(caller)?))
+        let mut stats = self.service.partition_stats(partitions).await?;
+        Ok(TopicInfo::new(&view, topic, &mut stats, &self.service.access().visibility(caller)?))
     }
 
-    /// Checks the topic name for [`configure_topic`](Self::configure_topic). This is a separate
+    /// Checks the topic name for [`configure_topic`](Self::configure). This is a separate
     /// step so that a front end can reject a request before it reads the settings.
     pub fn prepare_configure(
-        &self,
+        self,
         caller: &Caller,
         name: TopicName,
         mode: ConfigureMode,
     ) -> Result<ConfigureTarget, ServiceError> {
-        self.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
+        self.service.access().authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
         check_not_internal(&name)?;
-        let view = self.view();
+        let view = self.service.view();
         if mode == ConfigureMode::Update {
             find_topic(&view, &name)?;
         } else if is_reserved(&view, &name) {
@@ -149,15 +162,17 @@ impl Service {
 
     /// Creates a topic, or changes its settings and grows it. A rejected request changes nothing.
     /// `subject` sets or clears the subject that the topic requires; `None` keeps it.
-    pub async fn configure_topic(
-        &self,
+    pub async fn configure(
+        self,
         caller: &Caller,
         target: ConfigureTarget,
         settings: TopicSettings,
         mut partitioning: PartitioningSettings,
         subject: Option<Option<String>>,
     ) -> Result<ConfigureOutcome, ServiceError> {
-        self.authorize(caller, Need::Topics(Action::Manage, target.name.as_str()))?;
+        self.service
+            .access()
+            .authorize(caller, Need::Topics(Action::Manage, target.name.as_str()))?;
         let ConfigureTarget { name, mode, compression, reset } = target;
         let reset = Reset::new(reset)?;
         let compression = reset.resolve("compression", compression, "producer".to_owned());
@@ -165,7 +180,7 @@ impl Service {
         partitioning.auto_split = reset.resolve("auto_split", partitioning.auto_split, None);
         let patch = settings.validate()?;
         if patch.pinned == Some(Some(Tier::Cloud)) {
-            self.archive()?;
+            self.service.archives().client()?;
         }
         if partitioning.routing.is_some()
             || partitioning.auto_split.is_some()
@@ -173,17 +188,17 @@ impl Service {
             || matches!(subject, Some(Some(_)))
             || patch.compaction == Some(true)
         {
-            self.await_first_level().await;
+            self.service.await_first_level().await;
         }
         if patch.compaction == Some(true) {
-            self.check_compaction()?;
+            self.service.archives().check_compaction()?;
         }
         let mut ownership = None;
         if let Some(Some(target)) = &patch.dead_letter_topic {
             ownership = self.claim_dead_letter_route(caller, &name, target, mode).await?;
-            check_dead_letter_route(&self.view(), &name, target)?;
+            check_dead_letter_route(&self.service.view(), &name, target)?;
         }
-        let view = self.view();
+        let view = self.service.view();
         let complete = reset.complete(&view, &name, patch.clone());
         let mut change = TopicChange::plan(&view, name.clone(), (complete, partitioning))?;
         change.ownership = ownership;
@@ -192,62 +207,63 @@ impl Service {
         self.include_dead_letters(caller, &mut change);
         compression.iter().try_for_each(|name| change.compress(name))?;
         if let Some(subject) = subject {
-            self.authorize_requirement(caller, subject.as_deref())?;
+            self.service.schemas().authorize_requirement(caller, subject.as_deref())?;
             change.require_subject(subject)?;
         }
-        self.within_topic_quota(caller, vec![name.clone()], self.change_topic(change)).await?;
-        let view = self.view();
+        self.service
+            .quotas()
+            .within_topic_quota(caller, vec![name.clone()], self.change(change))
+            .await?;
+        let view = self.service.view();
         let topic = find_topic(&view, &name)?.clone();
-        let mut warnings = warnings(&view, &topic, self.0.limits.body_bytes_max);
+        let mut warnings = warnings(&view, &topic, self.service.limits().body_bytes_max);
         warnings.extend(dead_letter_retention::shorter_retention_warning(&view, &topic));
         Ok(ConfigureOutcome { view, topic, warnings })
     }
 
     /// Pins the messages of a topic to a storage tier. With `None`, they move by age again.
-    pub async fn pin_topic(
-        &self,
+    pub async fn pin(
+        self,
         caller: &Caller,
         name: &TopicName,
         tier: Option<Tier>,
     ) -> Result<(), ServiceError> {
-        self.authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
+        self.service.access().authorize(caller, Need::Topics(Action::Manage, name.as_str()))?;
         check_not_internal(name)?;
-        find_topic(&self.view(), name)?;
+        find_topic(&self.service.view(), name)?;
         if tier == Some(Tier::Cloud) {
-            self.archive()?;
+            self.service.archives().client()?;
         }
         let name = name.clone();
         let patch = ConfigPatch { pinned: Some(tier), ..Default::default() };
-        self.change_metadata(ControlRequest::ConfigureTopic { name, patch, reset: false }).await
+        self.service
+            .change_metadata(ControlRequest::ConfigureTopic { name, patch, reset: false })
+            .await
     }
 
     /// Deletes a topic and its messages.
-    pub async fn delete_topic(
-        &self,
-        caller: &Caller,
-        name: &TopicName,
-    ) -> Result<(), ServiceError> {
-        self.authorize(caller, Need::on_topic(Operation::Delete, name))?;
+    pub async fn delete(self, caller: &Caller, name: &TopicName) -> Result<(), ServiceError> {
+        self.service.access().authorize(caller, Need::on_topic(Operation::Delete, name))?;
         check_not_internal(name)?;
-        self.change_metadata(ControlRequest::DeleteTopic { name: name.clone() }).await
+        self.service.change_metadata(ControlRequest::DeleteTopic { name: name.clone() }).await
     }
 
     /// Removes the messages of a topic or of one partition, optionally only those below the offset
     /// `before`. After an error, some partitions may have been purged.
-    pub async fn purge_topic(
-        &self,
+    pub async fn purge(
+        self,
         caller: &Caller,
         topic: &TopicName,
         partition: Option<u32>,
         before: Option<Offset>,
     ) -> Result<Vec<PurgedPartition>, ServiceError> {
-        self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
+        self.service.access().authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
         check_not_internal(topic)?;
         if before.is_some() && partition.is_none() {
             let reason = "offsets are per partition; specify the partition";
             return Err(ServiceError::invalid("before", reason));
         }
-        let last = self.partition_count(topic).saturating_sub(1);
+        let last = self.service.partition_count(topic).saturating_sub(1);
         let below = before.unwrap_or(Offset(NUMBER_MAX));
         let mut purged = Vec::new();
         for partition in partition.map_or(0..=last, |one| one..=one) {
@@ -259,13 +275,13 @@ impl Service {
 
     /// Removes the messages below an offset, and returns the first retained offset.
     pub async fn trim(
-        &self,
+        self,
         topic: &TopicName,
         partition: u32,
         below: Offset,
     ) -> Result<Offset, ServiceError> {
         let request = Request::Trim { topic: topic.clone(), partition, below };
-        response::trimmed(self.request(request, Duration::ZERO).await)
+        response::trimmed(self.service.request(request, Duration::ZERO).await)
     }
 }
 

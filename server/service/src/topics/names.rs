@@ -6,16 +6,17 @@
 
 use sprawl_core::ids::{BadName, TopicName};
 
+use super::Topics;
+use crate::Caller;
 use crate::authorization::Need;
-use crate::{Caller, Service};
 
-impl Service {
+impl Topics<'_> {
     /// Parses the name of a topic to read or manage. The result does not reveal a hidden topic.
-    pub fn topic_name(&self, caller: &Caller, text: &str) -> Result<TopicName, BadName> {
+    pub fn topic_name(self, caller: &Caller, text: &str) -> Result<TopicName, BadName> {
         let name = TopicName::parse_any(text)?;
         let is_known = || {
-            self.view().topics.contains_key(&name)
-                && self.permits(caller, Need::DescribeTopic(text))
+            self.service.view().topics.contains_key(&name)
+                && self.service.access().permits(caller, Need::DescribeTopic(text))
         };
         if name.has_empty_level() && !is_known() {
             return Err(BadName::EmptyLevel);

@@ -13,8 +13,9 @@ use sprawl_core::tasks::connectors::SourceTable;
 use sprawl_core::tasks::jobs::JobDefinition;
 use tokio::time::{Instant, sleep};
 
+use super::Topics;
 use crate::authorization::Need;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The time for which a request waits for its moves. They continue after it.
 const MOVE_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -42,50 +43,50 @@ pub struct MoveOutcome {
     pub partitions: u32,
 }
 
-impl Service {
+impl<'a> Topics<'a> {
     /// Moves the upper half of a partition's key range to an emptied or new partition.
     pub async fn split_partition(
-        &self,
+        self,
         caller: &Caller,
         topic: &TopicName,
         partition: u32,
     ) -> Result<MoveOutcome, ServiceError> {
-        self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
+        self.service.access().authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
         self.move_range(topic, Resize::Split { partition }).await
     }
 
     /// Moves a partition's whole key range to a neighbour.
     pub async fn merge_partition(
-        &self,
+        self,
         caller: &Caller,
         topic: &TopicName,
         partition: u32,
         into: Option<u32>,
     ) -> Result<MoveOutcome, ServiceError> {
-        self.authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
+        self.service.access().authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
         self.move_range(topic, Resize::Merge { partition, into }).await
     }
 
     /// Returns the counts since the node started.
-    pub fn resize_counters(&self) -> &ResizeCounters {
-        &self.0.resizes
+    pub fn resize_counters(self) -> &'a ResizeCounters {
+        self.resizes
     }
 
     /// Commits a resize to the metadata, and returns the moves that it has started.
     pub async fn start_resize(
-        &self,
+        self,
         topic: &TopicName,
         resize: Resize,
     ) -> Result<Vec<RangeMove>, ServiceError> {
         crate::audit::check_resizable(topic)?;
-        self.await_first_level().await;
-        check_writer_follows_keys(&self.view(), topic)?;
-        match self.control(ControlRequest::Resize { topic: topic.clone(), resize }).await {
+        self.service.await_first_level().await;
+        check_writer_follows_keys(&self.service.view(), topic)?;
+        match self.service.control(ControlRequest::Resize { topic: topic.clone(), resize }).await {
             ControlResponse::Resized(moves) => {
                 let counter = match resize {
-                    Resize::Grow { .. } => &self.0.resizes.growths,
-                    Resize::Split { .. } => &self.0.resizes.splits,
-                    Resize::Merge { .. } => &self.0.resizes.merges,
+                    Resize::Grow { .. } => &self.resizes.growths,
+                    Resize::Split { .. } => &self.resizes.splits,
+                    Resize::Merge { .. } => &self.resizes.merges,
                 };
                 counter.fetch_add(1, Ordering::Relaxed);
                 tracing::info!(%topic, ?resize, moves = moves.len(), "resizing topic");
@@ -103,12 +104,12 @@ impl Service {
     }
 
     /// Waits up to [`MOVE_WAIT_MAX`] for moves to end. Returns whether all of them have.
-    pub async fn await_moves(&self, topic: &TopicName, moves: &[RangeMove]) -> bool {
+    pub async fn await_moves(self, topic: &TopicName, moves: &[RangeMove]) -> bool {
         let deadline = Instant::now() + MOVE_WAIT_MAX;
         while !moves.is_empty()
-            && self.view().range_moves(topic).iter().any(|pending| moves.contains(pending))
+            && self.service.view().range_moves(topic).iter().any(|pending| moves.contains(pending))
         {
-            if Instant::now() >= deadline || self.0.shutdown.is_cancelled() {
+            if Instant::now() >= deadline || self.service.shutdown_token().is_cancelled() {
                 return false;
             }
             sleep(MOVE_POLL_INTERVAL).await;
@@ -117,14 +118,14 @@ impl Service {
     }
 
     async fn move_range(
-        &self,
+        self,
         topic: &TopicName,
         resize: Resize,
     ) -> Result<MoveOutcome, ServiceError> {
         let moves = self.start_resize(topic, resize).await?;
         let range = *moves.first().ok_or_else(|| Refused::Changed(topic.to_string()))?;
         let is_done = self.await_moves(topic, &moves).await;
-        Ok(MoveOutcome { range, is_done, partitions: self.partition_count(topic) })
+        Ok(MoveOutcome { range, is_done, partitions: self.service.partition_count(topic) })
     }
 }
 

@@ -14,11 +14,12 @@ use sprawl_core::ids::TopicName;
 use sprawl_core::insight::partitions::AutoSplit;
 use sprawl_core::records::Compression;
 
+use super::Topics;
 use super::dead_letter_retention::overtaken_targets;
 use super::topic_settings::{PartitioningSettings, parse_routing};
 use crate::authorization::Need;
 use crate::schemas::{check_requirement, requirement_update};
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The validated steps of a configure request, in order.
 pub struct TopicChange {
@@ -151,9 +152,9 @@ impl TopicChange {
     }
 }
 
-impl Service {
+impl Topics<'_> {
     /// Commits the steps of a change, and waits a few seconds for the key ranges that it moves.
-    pub async fn change_topic(&self, change: TopicChange) -> Result<(), ServiceError> {
+    pub async fn change(self, change: TopicChange) -> Result<(), ServiceError> {
         let TopicChange { name, creation, growth, patch, ownership, .. } = change;
         if patch.compaction == Some(true) {
             self.check_compactable(&name).await?;
@@ -162,7 +163,7 @@ impl Service {
         if let Some((mut config, routing)) = creation {
             config.dead_letter_topic.take_if(|_| ownership.is_some());
             let request = ControlRequest::CreateTopic { name: name.clone(), config, routing };
-            self.change_metadata(request).await?;
+            self.service.change_metadata(request).await?;
         }
         let moves = match growth {
             Some(growth) => self.start_resize(&name, growth).await?,
@@ -170,14 +171,14 @@ impl Service {
         };
         // A target never exists without its owner, which is a setting of the topic (rule Z10).
         if let Some(ownership) = ownership {
-            if !self.view().topics.contains_key(&name) {
+            if !self.service.view().topics.contains_key(&name) {
                 let patch = ConfigPatch { dead_letter_topic: None, ..patch.clone() };
                 let request =
                     ControlRequest::ConfigureTopic { name: name.clone(), patch, reset: false };
-                self.change_metadata(request).await?;
+                self.service.change_metadata(request).await?;
                 has_begun = true;
             }
-            let stored = self.change_metadata(ControlRequest::Set(vec![ownership])).await;
+            let stored = self.service.change_metadata(ControlRequest::Set(vec![ownership])).await;
             stored.map_err(|error| if has_begun { incomplete(&error) } else { error })?;
             has_begun = true;
         }
@@ -186,48 +187,49 @@ impl Service {
         for target in change.overtaken.into_iter().rev() {
             let patch = ConfigPatch { retention, ..ConfigPatch::default() };
             let request = ControlRequest::ConfigureTopic { name: target, patch, reset: false };
-            let extended = self.change_metadata(request).await;
+            let extended = self.service.change_metadata(request).await;
             extended.map_err(|error| if has_begun { incomplete(&error) } else { error })?;
             has_begun = true;
         }
         // After a creation, this has an effect only if another request created the topic first.
         let request = ControlRequest::ConfigureTopic { name: name.clone(), patch, reset: false };
-        let configured = self.change_metadata(request).await;
+        let configured = self.service.change_metadata(request).await;
         configured.map_err(|error| if has_begun { incomplete(&error) } else { error })?;
-        let routing = self.view().routing(&name);
+        let routing = self.service.view().routing(&name);
         if change.routing.is_some_and(|named| named != routing) {
             // Another request has created the topic first.
             return Err(Refused::Resize(ResizeError::RoutingFixed(name, routing.name())).into());
         }
         // The view has the change above, and so every earlier change of the subject.
-        let required = change.subject.and_then(|new| requirement_update(&self.view(), &name, new));
+        let required =
+            change.subject.and_then(|new| requirement_update(&self.service.view(), &name, new));
         let mut updates: Vec<_> =
             change.auto_split.into_iter().chain(required).chain(change.compression).collect();
         for setting in change.inherited {
-            updates.extend(self.view().mark_removal(&name, setting));
+            updates.extend(self.service.view().mark_removal(&name, setting));
         }
         updates.extend(change.own_limits);
         if !updates.is_empty() {
-            let stored = self.change_metadata(ControlRequest::Set(updates)).await;
+            let stored = self.service.change_metadata(ControlRequest::Set(updates)).await;
             stored.map_err(|error| incomplete(&error))?;
         }
-        self.follow_newer_defaults(&name, &change.defaults).await?;
+        self.service.cluster().follow_newer_defaults(&name, &change.defaults).await?;
         self.await_moves(&name, &moves).await;
         Ok(())
     }
 
     /// Adds the dead-letter topics that follow a longer retention time to a change.
-    pub fn include_dead_letters(&self, caller: &Caller, change: &mut TopicChange) {
+    pub fn include_dead_letters(self, caller: &Caller, change: &mut TopicChange) {
         let may_manage = |target: &TopicName| {
-            self.permits(caller, Need::Topics(Action::Manage, target.as_str()))
+            self.service.access().permits(caller, Need::Topics(Action::Manage, target.as_str()))
         };
         change.overtaken =
-            overtaken_targets(&self.view(), &change.name, &change.config, may_manage);
+            overtaken_targets(&self.service.view(), &change.name, &change.config, may_manage);
     }
 
     /// Checks that no key can have values in two partitions, which are compacted separately.
-    async fn check_compactable(&self, name: &TopicName) -> Result<(), ServiceError> {
-        let view = self.view();
+    async fn check_compactable(self, name: &TopicName) -> Result<(), ServiceError> {
+        let view = self.service.view();
         let Some(topic) = view.topics.get(name) else { return Ok(()) };
         // With modulo routing, tombstones follow a key into its former partitions (rule V13).
         let has_ranges = view.routing(name) == Routing::Range;
@@ -235,7 +237,7 @@ impl Service {
             return Ok(());
         }
         let ids: Vec<_> = topic.partitions.iter().map(|range| range.partition).collect();
-        let stats = self.partition_stats(ids.clone()).await?;
+        let stats = self.service.partition_stats(ids.clone()).await?;
         let is_empty = |id| stats.get(id).is_some_and(|it| it.serving && it.messages == 0);
         if view.range_moves(name).is_empty() && ids.iter().all(is_empty) {
             return Ok(());

@@ -70,7 +70,7 @@ pub(crate) async fn search_audit(
         outcome: query.take("outcome").as_deref().map(parse_outcome).transpose()?,
     };
     query.finish("limit, before, principal, action, outcome")?;
-    let page = service.search_audit(&caller, &search, |json| decode::parse(json).ok()).await?;
+    let page = service.audit().search(&caller, &search, |json| decode::parse(json).ok()).await?;
     let events =
         page.events.into_iter().map(|(offset, record)| StoredAuditRecord { offset, record });
     Ok(json(StatusCode::OK, &AuditEvents { events: events.collect(), next: page.next }))

@@ -80,7 +80,7 @@ pub(crate) fn begin_action(
     action: &str,
     resource: &str,
 ) -> Option<Box<PendingEvent>> {
-    if !service.is_auditing() {
+    if !service.audit().is_enabled() {
         return None;
     }
     let mut event = AuditEvent::new(action, resource, AuditOutcome::Failure);
@@ -133,7 +133,7 @@ impl PendingEvent {
 impl Drop for PendingEvent {
     fn drop(&mut self) {
         if let Some(event) = self.event.take() {
-            self.service.audit(&self.caller, event);
+            self.service.audit().record(&self.caller, event);
         }
     }
 }

@@ -73,7 +73,7 @@ pub(in crate::api) async fn list_acls(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let sets = service.list_acls(&caller).await?;
+    let sets = service.authentication().list_acls(&caller).await?;
     let acls: Vec<_> = sets.iter().flat_map(|set| &set.acls).map(AclBinding::of).collect();
     Ok(json(StatusCode::OK, &AclList { count: acls.len(), acls }))
 }

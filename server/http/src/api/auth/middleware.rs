@@ -54,7 +54,7 @@ pub(in crate::api) async fn attach_caller(
         (None, Some(certificate)) => Presented::Certificate(certificate),
         (None, None) => Presented::Nothing(MISSING),
     };
-    let caller = service.authenticate(caller, presented).await?;
+    let caller = service.authentication().authenticate(caller, presented).await?;
     request.extensions_mut().insert(caller);
     Ok(())
 }

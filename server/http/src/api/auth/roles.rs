@@ -167,7 +167,7 @@ pub(in crate::api) async fn list_roles(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let all = service.list_roles(&caller).await?;
+    let all = service.authentication().list_roles(&caller).await?;
     let roles = all.iter().map(|role| RoleDefinition::of(role)).collect();
     Ok(json(StatusCode::OK, &RoleList { count: all.len(), roles }))
 }
@@ -192,7 +192,7 @@ pub(in crate::api) async fn create_role(
     let name = definition.name.as_deref().ok_or_else(|| invalid("name", "required"))?;
     let name: AccessName = parse("name", name)?;
     let role = definition.into_patch(&name)?.create(name);
-    service.create_role(&caller, &role).await?;
+    service.authentication().create_role(&caller, &role).await?;
     Ok(json(StatusCode::CREATED, &RoleDefinition::of(&role)))
 }
 
@@ -211,7 +211,7 @@ pub(in crate::api) async fn get_role(
     name: PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let role = service.describe_role(&caller, &name.parse()?).await?;
+    let role = service.authentication().describe_role(&caller, &name.parse()?).await?;
     Ok(json(StatusCode::OK, &RoleDefinition::of(&role)))
 }
 
@@ -240,7 +240,7 @@ pub(in crate::api) async fn put_role(
     let name: AccessName = name.parse()?;
     let definition: RoleDefinition = decode::parse(&body::read(&service, request).await?.bytes)?;
     let patch = definition.into_patch(&name)?;
-    let (role, is_new) = service.put_role(&caller, &name, &patch).await?;
+    let (role, is_new) = service.authentication().put_role(&caller, &name, &patch).await?;
     let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
     Ok(json(status, &RoleDefinition::of(&role)))
 }
@@ -262,6 +262,6 @@ pub(in crate::api) async fn delete_role(
     name: PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    service.delete_role(&caller, &name.parse()?).await?;
+    service.authentication().delete_role(&caller, &name.parse()?).await?;
     Ok(json(StatusCode::OK, &Deleted::named(name.0)))
 }

@@ -82,7 +82,7 @@ pub(in crate::api) async fn whoami(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let identity = match service.permissions(&caller)? {
+    let identity = match service.access().permissions(&caller)? {
         Some(permissions) => CallerIdentity::of(&caller, &permissions),
         None => CallerIdentity::anonymous(),
     };
@@ -131,7 +131,7 @@ pub(in crate::api) async fn login(
 ) -> Result<Response, Problem> {
     let body = read_login(&service, request).await?;
     let LoginRequest { username, password } = decode::parse(&body)?;
-    Ok(session_response(service.login(&caller, &username, &password.0).await?))
+    Ok(session_response(service.authentication().login(&caller, &username, &password.0).await?))
 }
 
 /// Reads the body of a request that has no credential yet.
@@ -165,6 +165,6 @@ pub(in crate::api) async fn logout(
     caller: Caller,
     _: NoQuery,
 ) -> Result<StatusCode, Problem> {
-    service.logout(&caller).await?;
+    service.authentication().logout(&caller).await?;
     Ok(StatusCode::NO_CONTENT)
 }

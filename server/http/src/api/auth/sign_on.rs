@@ -57,7 +57,7 @@ struct SignOnRequest {
     responses((status = 200, description = "The providers, possibly none", body = SignOnOptions))
 )]
 pub(in crate::api) async fn list_sign_on(State(service): State<Service>, _: NoQuery) -> Response {
-    let all = service.sign_on_providers();
+    let all = service.authentication().sign_on_providers();
     let lookups: Vec<_> = all.iter().map(|one| one.authorization_url()).collect();
     let urls = join_all(lookups).await;
     let providers = all.iter().zip(urls).map(|(one, url)| SignOnOption {
@@ -97,5 +97,5 @@ pub(in crate::api) async fn sign_on(
     grant.code_verifier = given.code_verifier;
     grant.redirect_uri = given.redirect_uri;
     grant.nonce = given.nonce;
-    Ok(session_response(service.sign_on(&caller, &given.issuer, &grant).await?))
+    Ok(session_response(service.authentication().sign_on(&caller, &given.issuer, &grant).await?))
 }

@@ -190,7 +190,7 @@ pub(in crate::api) async fn list_tokens(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let all = service.list_tokens(&caller).await?;
+    let all = service.authentication().list_tokens(&caller).await?;
     let tokens = all.iter().map(|token| TokenInfo::of(token, &service)).collect();
     Ok(json(StatusCode::OK, &TokenList { count: all.len(), tokens }))
 }
@@ -220,7 +220,8 @@ pub(in crate::api) async fn create_token(
         description: new.description.unwrap_or_default(),
         expiry: expiry(new.expires_in, new.expires_at)?,
     };
-    let IssuedToken { token, text } = service.create_token(&caller, definition).await?;
+    let IssuedToken { token, text } =
+        service.authentication().create_token(&caller, definition).await?;
     let info = TokenInfo { token: Some(text), ..TokenInfo::of(&token, &service) };
     Ok(secret_json(StatusCode::CREATED, &info))
 }
@@ -240,7 +241,7 @@ pub(in crate::api) async fn get_token(
     id: PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let token = service.describe_token(&caller, &id.parse()?).await?;
+    let token = service.authentication().describe_token(&caller, &id.parse()?).await?;
     Ok(json(StatusCode::OK, &TokenInfo::of(&token, &service)))
 }
 
@@ -267,7 +268,8 @@ pub(in crate::api) async fn update_token(
     let patch: TokenPatch = decode::parse(&body::read(&service, request).await?.bytes)?;
     let roles = patch.roles.map(|roles| parse_all::<AccessName, _>("roles", &roles)).transpose()?;
     let expiry = changed_expiry(patch.expires_in, patch.expires_at)?;
-    let token = service.update_token(&caller, &id, roles, expiry, patch.version).await?;
+    let token =
+        service.authentication().update_token(&caller, &id, roles, expiry, patch.version).await?;
     Ok(json(StatusCode::OK, &TokenInfo::of(&token, &service)))
 }
 
@@ -301,7 +303,7 @@ pub(in crate::api) async fn rotate_token(
     options.overlap = given.overlap.map(|Span(overlap)| overlap);
     options.expiry = changed_expiry(given.expires_in, given.expires_at)?;
     options.if_rotations = given.if_rotations;
-    let (issued, rotations) = service.rotate_token(&caller, &id, options).await?;
+    let (issued, rotations) = service.authentication().rotate_token(&caller, &id, options).await?;
     let info = TokenInfo::new(&issued.token, Some(&rotations), service.now());
     Ok(secret_json(StatusCode::OK, &TokenInfo { token: Some(issued.text), ..info }))
 }
@@ -323,7 +325,7 @@ pub(in crate::api) async fn end_token_overlap(
     id: PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let token = service.end_token_overlap(&caller, &id.parse()?).await?;
+    let token = service.authentication().end_token_overlap(&caller, &id.parse()?).await?;
     Ok(json(StatusCode::OK, &TokenInfo::of(&token, &service)))
 }
 
@@ -343,6 +345,6 @@ pub(in crate::api) async fn revoke_token(
     id: PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let id = service.revoke_token(&caller, &id.parse()?).await?;
+    let id = service.authentication().revoke_token(&caller, &id.parse()?).await?;
     Ok(json(StatusCode::OK, &Deleted::named(id)))
 }

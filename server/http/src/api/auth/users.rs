@@ -93,7 +93,7 @@ pub(in crate::api) async fn list_users(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let all = service.list_users(&caller).await?;
+    let all = service.authentication().list_users(&caller).await?;
     let users = all.iter().map(|user| UserInfo::of(user)).collect();
     Ok(json(StatusCode::OK, &UserList { count: all.len(), users }))
 }
@@ -117,7 +117,7 @@ pub(in crate::api) async fn create_user(
     let new: NewUser = decode::parse(&body::read(&service, request).await?.bytes)?;
     let name = parse("name", &new.name)?;
     let roles = parse_all::<AccessName, _>("roles", &new.roles)?;
-    let user = service.create_user(&caller, name, new.password.0, roles).await?;
+    let user = service.authentication().create_user(&caller, name, new.password.0, roles).await?;
     Ok(json(StatusCode::CREATED, &UserInfo::of(&user)))
 }
 
@@ -136,7 +136,7 @@ pub(in crate::api) async fn get_user(
     name: PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let user = service.describe_user(&caller, &name.parse()?).await?;
+    let user = service.authentication().describe_user(&caller, &name.parse()?).await?;
     Ok(json(StatusCode::OK, &UserInfo::of(&user)))
 }
 
@@ -162,13 +162,13 @@ pub(in crate::api) async fn update_user(
     request: Request,
 ) -> Result<Response, Problem> {
     let name = name.parse()?;
-    service.authorize_admin_or_user(&caller, &name)?;
+    service.authentication().authorize_admin_or_user(&caller, &name)?;
     let patch: UserPatch = decode::parse(&body::read(&service, request).await?.bytes)?;
     let UserPatch { roles, password, current_password, version } = patch;
     let roles = roles.map(|roles| parse_all::<AccessName, _>("roles", &roles)).transpose()?;
     let [password, current_password] = [password, current_password].map(|given| Some(given?.0));
     let change = UserChange { roles, password, current_password, version };
-    let user = service.update_user(&caller, &name, change).await?;
+    let user = service.authentication().update_user(&caller, &name, change).await?;
     Ok(json(StatusCode::OK, &UserInfo::of(&user)))
 }
 
@@ -188,6 +188,6 @@ pub(in crate::api) async fn delete_user(
     name: PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    service.delete_user(&caller, &name.parse()?).await?;
+    service.authentication().delete_user(&caller, &name.parse()?).await?;
     Ok(json(StatusCode::OK, &Deleted::named(name.0)))
 }

@@ -60,7 +60,7 @@ pub(crate) async fn leave(
     caller: Caller,
     query: Query,
 ) -> Result<Response, Problem> {
-    Ok(leaves(service.leave_cluster(&caller, at_once(query)?).await?))
+    Ok(leaves(service.cluster().leave(&caller, at_once(query)?).await?))
 }
 
 /// Decommissions a node.
@@ -90,7 +90,7 @@ pub(crate) async fn decommission(
     node: PathParam,
     query: Query,
 ) -> Result<Response, Problem> {
-    Ok(leaves(service.decommission(&caller, &node.0, at_once(query)?).await?))
+    Ok(leaves(service.cluster().decommission(&caller, &node.0, at_once(query)?).await?))
 }
 
 /// Starts a rebalance now.
@@ -112,7 +112,7 @@ pub(crate) async fn rebalance(
     query: Query,
 ) -> Result<Response, Problem> {
     query.finish("")?;
-    let outcome = service.rebalance(&caller).await?;
+    let outcome = service.cluster().rebalance(&caller).await?;
     let status = if outcome.is_balanced { "balanced" } else { "balancing" };
     Ok(json(StatusCode::OK, &Balance { status, nodes: nodes::describe_all(&outcome.cluster) }))
 }

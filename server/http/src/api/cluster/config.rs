@@ -47,6 +47,6 @@ pub(crate) async fn start_options(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    state.service.authorize(&caller, Need::MONITOR)?;
+    state.service.access().authorize(&caller, Need::MONITOR)?;
     Ok(json(StatusCode::OK, &StartOptions { options: state.options.clone() }))
 }

@@ -85,7 +85,7 @@ pub(crate) async fn get_defaults(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    Ok(respond(&service.cluster_defaults(&caller).await?))
+    Ok(respond(&service.cluster().defaults(&caller).await?))
 }
 
 /// Changes the defaults for topics and consumer groups.
@@ -108,11 +108,11 @@ pub(crate) async fn update_defaults(
     _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    service.authorize(&caller, Need::ADMIN)?;
+    service.access().authorize(&caller, Need::ADMIN)?;
     let buffered = body::read(&service, request).await?;
     let change: DefaultsChange = decode::parse(&buffered.bytes)?;
     let edits = change.into_edits()?;
-    Ok(respond(&service.change_defaults(&caller, &edits).await?))
+    Ok(respond(&service.cluster().change_defaults(&caller, &edits).await?))
 }
 
 fn respond(defaults: &ClusterDefaults) -> Response {

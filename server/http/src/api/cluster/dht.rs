@@ -67,10 +67,10 @@ pub(crate) async fn dht(
     let detailed = query.boolean("detailed")?;
     query.finish("detailed")?;
     let (nodes, view) = if detailed {
-        let cluster = service.cluster_snapshot(&caller).await?;
+        let cluster = service.cluster().snapshot(&caller).await?;
         (Some(nodes::describe_all(&cluster)), cluster.view)
     } else {
-        (None, service.metadata(&caller)?)
+        (None, service.cluster().metadata(&caller)?)
     };
     let public = topic_map(&view).filter(|(_, topic, _)| !topic.name.is_internal());
     let topics = public.map(|(key, topic, routes)| {

@@ -104,7 +104,7 @@ pub(crate) async fn membership(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let known = service.membership(&caller)?;
+    let known = service.cluster().membership(&caller)?;
     let members = &known.members;
     let count =
         |wanted: &str| members.all.iter().filter(|member| state(member.state()) == wanted).count();

@@ -112,7 +112,7 @@ pub(super) async fn status(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let ClusterStatus { cluster, control } = service.cluster_status(&caller).await?;
+    let ClusterStatus { cluster, control } = service.cluster().status(&caller).await?;
     let view = &cluster.view;
     let leader = control.raft.leader.and_then(|id| view.disk_of(id));
     let sessions = control.sessions.iter().map(|session| SessionShown {
@@ -132,7 +132,10 @@ pub(super) async fn status(
         metadata_version: view.version.0,
         nodes: nodes::describe_all(&cluster),
         sessions: sessions.collect(),
-        partitions: PartitionsShown::of(&service.observed_view(&control.raft), &control.raft),
+        partitions: PartitionsShown::of(
+            &service.cluster().observed_view(&control.raft),
+            &control.raft,
+        ),
     };
     Ok(json(StatusCode::OK, &shown))
 }

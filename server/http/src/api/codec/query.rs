@@ -51,7 +51,7 @@ impl PathParam {
 
     /// Parses the parameter as the name of a topic to read or manage.
     pub(crate) fn topic(&self, service: &Service, caller: &Caller) -> Result<TopicName, Problem> {
-        service.topic_name(caller, &self.0).or_else(|_| self.parse())
+        service.topics().topic_name(caller, &self.0).or_else(|_| self.parse())
     }
 
     /// Parses the parameter as the name of a topic in an archive or a backup.

@@ -194,7 +194,8 @@ pub(super) async fn list_groups(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let groups: Vec<_> = service.list_groups(&caller).await?.into_iter().map(Into::into).collect();
+    let groups: Vec<_> =
+        service.groups().list(&caller).await?.into_iter().map(Into::into).collect();
     Ok(json(StatusCode::OK, &ConsumerGroups { count: groups.len(), groups }))
 }
 
@@ -220,7 +221,7 @@ pub(super) async fn create_group(
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;
     let mut settings: ConsumerGroupSettings = decode::parse(&buffered.bytes)?;
-    let info = service.create_group(&caller, settings.id.take(), settings.try_into()?).await?;
+    let info = service.groups().create(&caller, settings.id.take(), settings.try_into()?).await?;
     Ok(json(StatusCode::CREATED, &ConsumerGroup::from(info)))
 }
 
@@ -240,7 +241,7 @@ pub(super) async fn get_group(
     id: PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let info = service.describe_group(&caller, &id.parse()?).await?;
+    let info = service.groups().describe(&caller, &id.parse()?).await?;
     let mut hosts = service.member_hosts(&info).await;
     let mut group = ConsumerGroup::from(info);
     for member in &mut group.assignments {
@@ -269,14 +270,14 @@ pub(super) async fn put_group(
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let id: SubscriptionId = id.parse()?;
-    service.prepare_group_update(&caller, &id).await?;
+    service.groups().prepare_group_update(&caller, &id).await?;
     let buffered = body::read(&service, request).await?;
     let settings: ConsumerGroupSettings = decode::parse(&buffered.bytes)?;
     if let Some(other) = settings.id.as_ref().filter(|given| *given != id.as_str()) {
         let detail = format!("id: '{other}' differs from '{id}' in the path; a group keeps its id");
         return Err(Problem::new(Kind::Impossible, detail));
     }
-    let info = service.configure_group(&caller, &id, settings.try_into()?).await?;
+    let info = service.groups().configure(&caller, &id, settings.try_into()?).await?;
     Ok(json(StatusCode::OK, &ConsumerGroup::from(info)))
 }
 
@@ -299,6 +300,6 @@ pub(super) async fn delete_group(
     _: NoQuery,
 ) -> Result<Response, Problem> {
     let id: SubscriptionId = id.parse()?;
-    service.delete_group(&caller, &id).await?;
+    service.groups().delete(&caller, &id).await?;
     Ok(json(StatusCode::OK, &Deleted::named(id)))
 }

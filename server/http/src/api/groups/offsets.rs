@@ -183,12 +183,13 @@ pub(crate) async fn list_offsets(
 ) -> Result<Response, Problem> {
     let topic = query
         .take("topic")
-        .map(|name| field("topic", service.topic_name(&caller, &name)))
+        .map(|name| field("topic", service.topics().topic_name(&caller, &name)))
         .transpose()?;
     let group = query.take("group_id").map(|name| field("group_id", name.parse())).transpose()?;
     let filter = CursorFilter { group, topic, partition: query.optional("partition")? };
     query.finish("topic, group_id, partition")?;
-    let OffsetListing { cursors, is_truncated } = service.read_offsets(&caller, &filter).await?;
+    let OffsetListing { cursors, is_truncated } =
+        service.groups().read_offsets(&caller, &filter).await?;
     let mut list = Offsets { truncated: is_truncated.then_some(true), ..Offsets::of(&cursors) };
     if let CursorFilter { group: Some(group), topic: Some(topic), partition: Some(number) } = filter
         && let Some(only) = cursors.into_iter().next()
@@ -228,7 +229,7 @@ pub(crate) async fn commit_offset(
     let member = member_id.as_deref().map(SubscriptionId::parse_consumer).transpose();
     let commit = OffsetCommit {
         group: field("group_id", group_id.parse())?,
-        topic: field("topic", service.topic_name(&caller, &topic))?,
+        topic: field("topic", service.topics().topic_name(&caller, &topic))?,
         partition: field("partition", u32::try_from(partition.0))?,
         offset: field("offset", Offset::try_from(offset.0))?,
         generation: field("generation", generation.map(Generation::try_from).transpose())?,
@@ -236,7 +237,7 @@ pub(crate) async fn commit_offset(
     };
     let committed =
         CommittedOffset { topic, group_id, partition: commit.partition, offset: offset.0 };
-    service.commit_offset(&caller, commit).await?;
+    service.groups().commit_offset(&caller, commit).await?;
     Ok(json(StatusCode::OK, &committed))
 }
 
@@ -259,7 +260,7 @@ pub(crate) async fn get_offsets(
     _: NoQuery,
     path: TopicAndGroup,
 ) -> Result<Response, Problem> {
-    let listing = service.read_offsets(&caller, &path.filter()).await?;
+    let listing = service.groups().read_offsets(&caller, &path.filter()).await?;
     Ok(json(StatusCode::OK, &TopicOffsets::of(path, &listing.cursors)))
 }
 
@@ -289,9 +290,9 @@ pub(crate) async fn reset_offsets(
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let (to, filter) = read_reset(&service, &caller, path.filter(), request).await?;
-    let mut cursors = service.reset_offsets(&caller, &filter, to).await?;
+    let mut cursors = service.groups().reset_offsets(&caller, &filter, to).await?;
     if filter.partition.is_some() {
-        let all = service.read_offsets(&caller, &path.filter()).await?.cursors;
+        let all = service.groups().read_offsets(&caller, &path.filter()).await?.cursors;
         cursors.extend(all.into_iter().filter(|one| Some(one.key.partition) != filter.partition));
         cursors.sort_by_key(|one| one.key.partition);
     }
@@ -319,7 +320,7 @@ pub(crate) async fn seek(
 ) -> Result<Response, Problem> {
     let filter = CursorFilter { group: Some(id.parse()?), topic: None, partition: None };
     let (to, filter) = read_reset(&service, &caller, filter, request).await?;
-    let cursors = service.reset_offsets(&caller, &filter, to).await?;
+    let cursors = service.groups().reset_offsets(&caller, &filter, to).await?;
     Ok(json(StatusCode::OK, &Offsets::of(&cursors)))
 }
 
@@ -330,7 +331,7 @@ async fn read_reset(
     filter: CursorFilter,
     request: HttpRequest,
 ) -> Result<(ResetPosition, CursorFilter), Problem> {
-    service.prepare_reset(caller, &filter).await?;
+    service.groups().prepare_reset(caller, &filter).await?;
     let buffered = body::read(service, request).await?;
     let ResetOffsets { to, offset, time, topic, partition } = decode::parse(&buffered.bytes)?;
     let (name, to) = match (to, offset, time) {
@@ -344,7 +345,7 @@ async fn read_reset(
         _ => return field("to", Err("give exactly one of to, offset and time")),
     };
     let topic: Option<TopicName> =
-        topic.map(|name| field("topic", service.topic_name(caller, &name))).transpose()?;
+        topic.map(|name| field("topic", service.topics().topic_name(caller, &name))).transpose()?;
     if topic.is_some() && filter.topic.is_some() && topic != filter.topic {
         return field("topic", Err("differs from the topic in the path"));
     }

@@ -90,7 +90,7 @@ pub(crate) async fn insight_status(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    Ok(json(StatusCode::OK, &service.insight_status(&caller).await?))
+    Ok(json(StatusCode::OK, &service.insights().status(&caller).await?))
 }
 
 /// Forecasts a resource of the cluster, of a node or of a topic.
@@ -118,7 +118,7 @@ pub(crate) async fn predictions(
     let query = parse_query(query)?;
     let resource = query.resource;
     let horizon = query.horizon;
-    let prediction = service.predict(&caller, query).await?;
+    let prediction = service.insights().predict(&caller, query).await?;
     let estimate = prediction.estimate.as_ref();
     let body = LoadPrediction {
         status: ModelState::of(estimate.is_some()),
@@ -151,7 +151,7 @@ pub(crate) async fn anomalies(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    Ok(json(StatusCode::OK, &service.anomalies(&caller).await?))
+    Ok(json(StatusCode::OK, &service.insights().anomalies(&caller).await?))
 }
 
 /// Returns the active advice, and the advised number of nodes.
@@ -167,7 +167,7 @@ pub(crate) async fn recommendations(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    Ok(json(StatusCode::OK, &service.recommendations(&caller).await?))
+    Ok(json(StatusCode::OK, &service.insights().recommendations(&caller).await?))
 }
 
 /// Refits the forecasting models from the stored history.
@@ -183,7 +183,7 @@ pub(crate) async fn train(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    Ok(json(StatusCode::OK, &service.train(&caller).await?))
+    Ok(json(StatusCode::OK, &service.insights().train(&caller).await?))
 }
 
 fn parse_query(mut query: Query) -> Result<PredictionQuery, Problem> {

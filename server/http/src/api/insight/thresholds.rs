@@ -118,7 +118,7 @@ pub(crate) async fn get_thresholds(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    Ok(respond(service.thresholds(&caller).await?))
+    Ok(respond(service.insights().thresholds(&caller).await?))
 }
 
 /// Changes thresholds of advice for the whole cluster.
@@ -140,7 +140,7 @@ pub(crate) async fn put_thresholds(
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;
     let values: ThresholdValues = decode::parse(&buffered.bytes)?;
-    Ok(respond(service.update_thresholds(&caller, &values.updates()).await?))
+    Ok(respond(service.insights().update_thresholds(&caller, &values.updates()).await?))
 }
 
 /// Makes every node read the thresholds in its configuration file again.
@@ -156,7 +156,7 @@ pub(crate) async fn reload_thresholds(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    Ok(respond(service.reload_thresholds(&caller).await?))
+    Ok(respond(service.insights().reload_thresholds(&caller).await?))
 }
 
 fn respond(report: ThresholdReport) -> Response {

@@ -163,11 +163,11 @@ pub(crate) async fn append(
     let PartitionPath { topic, partition } = path.map_err(not_stored)?;
     query.map_err(not_stored)?;
     let buffered = body::read(&service, request).await.map_err(not_stored)?;
-    let permit = service.admit(&caller, buffered.bytes.len()).await;
+    let permit = service.messages().admit(&caller, buffered.bytes.len()).await;
     let permit = permit.map_err(Problem::from).map_err(not_stored)?;
     let batch = parse_batch(topic.clone(), partition, &buffered.bytes).map_err(not_stored)?;
     let count = batch.messages.len();
-    let appended = service.append(&caller, &permit, batch).await.map_err(|error| {
+    let appended = service.messages().append(&caller, &permit, batch).await.map_err(|error| {
         let stored = if error.may_be_stored() { Stored::Unknown } else { Stored::No };
         Problem::from(error).of_publish(None, stored)
     })?;

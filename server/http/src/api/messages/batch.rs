@@ -55,7 +55,7 @@ pub(crate) async fn publish_batch(
     let is_binary = has_binary_body(request.headers());
     let wants_lines = prefers_lines(request.headers());
     let buffered = body::read(&service, request).await.map_err(reject_batch)?;
-    let permit = service.admit(&caller, buffered.bytes.len()).await;
+    let permit = service.messages().admit(&caller, buffered.bytes.len()).await;
     let permit = permit.map_err(Problem::from).map_err(reject_batch)?;
     let outcomes = if is_binary {
         binary_publish::publish_all(&service, &caller, &permit, &buffered.bytes).await
@@ -114,7 +114,7 @@ async fn publish_all(
             }
         }
     }
-    let responses = service.publish_batch(caller, permit, items).await?;
+    let responses = service.messages().publish_batch(caller, permit, items).await?;
     for (at, response) in submitted.into_iter().zip(responses) {
         outcomes[at] = Some(outcome(response));
     }

@@ -54,7 +54,8 @@ pub(super) async fn publish_all(
             }
         }
     }
-    let mut responses = service.publish_batch(caller, permit, messages).await?.into_iter();
+    let mut responses =
+        service.messages().publish_batch(caller, permit, messages).await?.into_iter();
     let outcomes = rejections.into_iter().map(|rejection| match rejection {
         Some(problem) => Err(problem),
         None => outcome(responses.next().expect("every submitted message has a response")),
@@ -114,7 +115,7 @@ fn prepare(
         sequence: item.sequence.map(|(_, number)| number),
         expected_offset: item.expected_offset,
     };
-    Ok(service.prepare(caller, message)?)
+    Ok(service.messages().prepare(caller, message)?)
 }
 
 /// Applies the limit that the JSON parser puts on durations.

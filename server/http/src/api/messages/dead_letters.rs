@@ -96,10 +96,15 @@ pub(crate) async fn redrive(
         Some(_) => return Err(ServiceError::invalid("to", "must be all or failed").into()),
     };
     let outcome = match (params.max, params.offsets, params.partition) {
-        (max, None, None) => service.redrive(&caller, &topic, max.unwrap_or(100), to).await,
+        (max, None, None) => {
+            service.redrives().redrive(&caller, &topic, max.unwrap_or(100), to).await
+        }
         (None, Some(offsets), partition) => {
             let offsets = offsets.0.into_iter().map(|offset| Offset(offset.0)).collect();
-            service.redrive_chosen(&caller, &topic, partition.unwrap_or(0), offsets, to).await
+            service
+                .redrives()
+                .redrive_chosen(&caller, &topic, partition.unwrap_or(0), offsets, to)
+                .await
         }
         (Some(_), Some(_), _) => Err(ServiceError::invalid("max", "cannot be used with offsets")),
         (_, None, Some(_)) => Err(ServiceError::invalid("partition", "needs offsets")),

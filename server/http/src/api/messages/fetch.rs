@@ -101,7 +101,7 @@ pub(crate) async fn fetch(
         query.finish_exclusive("id", "id, partition, decode")?;
         let id: MessageId =
             id.parse().map_err(|error| Problem::new(Kind::Impossible, format!("id: {error}")))?;
-        let page = service.find_message(&caller, &topic, &id, partition).await?;
+        let page = service.messages().find_message(&caller, &topic, &id, partition).await?;
         return page_response(&service, &caller, format, decode, &topic, &page).await;
     }
     let partition = query.number("partition", 0)?;
@@ -134,8 +134,11 @@ pub(crate) async fn fetch(
     let request =
         FetchRequest { topic: topic.clone(), partition, from, partition_id, count_max, wait };
     let mut share = budget.share(client);
-    let page = service.fetch_in_zone(&caller, request, zone.as_deref(), Some(&mut share)).await?;
-    service.count_fetched(page.partition_id, &page.records);
+    let page = service
+        .messages()
+        .fetch_in_zone(&caller, request, zone.as_deref(), Some(&mut share))
+        .await?;
+    service.monitoring().count_fetched(page.partition_id, &page.records);
     drop(expected);
     let response = page_response(&service, &caller, format, decode, &topic, &page).await?;
     #[cfg(not(madsim))]
@@ -178,7 +181,7 @@ async fn page_response(
     if decode {
         add_decoded(
             &mut messages,
-            service.decode_payloads(caller, encoded_payloads(&page.records)).await,
+            service.schemas().decode_payloads(caller, encoded_payloads(&page.records)).await,
         );
     }
     let next_offset = page.next.0;

@@ -119,7 +119,7 @@ pub(crate) async fn publish_json_after(
     let body = &buffered.bytes;
 
     // Admission comes first, because parsing is part of the work that it limits.
-    let mut prepared = match service.admit(caller, body.len()).await {
+    let mut prepared = match service.messages().admit(caller, body.len()).await {
         Ok(permit) => {
             submission::parse(service, caller, body, body).map(|message| (permit, message))
         }
@@ -128,7 +128,7 @@ pub(crate) async fn publish_json_after(
 
     // A schema check may wait. Left to `publish`, it would let a later message overtake this one.
     if let Ok((_, message)) = &mut prepared {
-        service.check_schemas(std::slice::from_mut(message)).await;
+        service.messages().check_schemas(std::slice::from_mut(message)).await;
     }
 
     // A rejected message also waits, so that it does not finish before its turn.
@@ -136,7 +136,7 @@ pub(crate) async fn publish_json_after(
     let reject =
         |problem: Problem| problem.of_publish(submission::rejected_id(body, service), Stored::No);
     let (permit, message) = prepared.map_err(reject)?;
-    outcome(service.publish(caller, &permit, message).await)
+    outcome(service.messages().publish(caller, &permit, message).await)
 }
 
 /// Converts the core's response to a publish into its API result.
@@ -209,7 +209,7 @@ pub(crate) async fn publish_raw(
 
     // The body is read before admission, so that a slow sender holds no part of the window.
     let buffered = body::read(&service, request).await.map_err(reject)?;
-    let permit = service.admit(&caller, buffered.bytes.len()).await;
+    let permit = service.messages().admit(&caller, buffered.bytes.len()).await;
     let permit = permit.map_err(Problem::from).map_err(reject)?;
 
     let message = parse_headers(&headers).map_err(reject)?;
@@ -219,10 +219,10 @@ pub(crate) async fn publish_raw(
     let topic = topic.0;
     let id = client_id.clone();
     let payload = buffered.bytes.clone();
-    let message = service.prepare(&caller, NewMessage { topic, id, payload, ..message });
+    let message = service.messages().prepare(&caller, NewMessage { topic, id, payload, ..message });
     let message = message.map_err(Problem::from).map_err(reject)?;
 
-    let published = outcome(service.publish(&caller, &permit, message).await)?;
+    let published = outcome(service.messages().publish(&caller, &permit, message).await)?;
     Ok(json(StatusCode::OK, &published))
 }
 

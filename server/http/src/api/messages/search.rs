@@ -141,8 +141,9 @@ impl Search {
             count_max: MESSAGES_MAX,
             wait: Duration::ZERO,
         };
-        let page = service.fetch(caller, request).await?;
-        let decoded = service.decode_payloads(caller, encoded_payloads(&page.records)).await;
+        let page = service.messages().fetch(caller, request).await?;
+        let decoded =
+            service.schemas().decode_payloads(caller, encoded_payloads(&page.records)).await;
         let search = self.clone();
         let result = blocking(move || search.scan(&page, decoded)).await;
         let interrupted = || Problem::new(Kind::NotReady, "the search was interrupted");

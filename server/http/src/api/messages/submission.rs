@@ -142,7 +142,7 @@ pub(super) fn prepare(
         expected_offset: publish.expected_offset,
     };
     let message = message.scheduled(publish.deliver_at.as_deref(), service)?;
-    Ok(service.prepare(caller, message)?)
+    Ok(service.messages().prepare(caller, message)?)
 }
 
 /// Returns the bytes of a JSON payload: the content of a string, or the JSON text of any other

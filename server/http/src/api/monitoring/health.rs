@@ -104,7 +104,7 @@ pub(crate) async fn health(
     _: NoQuery,
 ) -> Result<Response, Problem> {
     let service = &state.service;
-    let mut report = service.health(&caller).await?;
+    let mut report = service.health().report(&caller).await?;
     report.findings.extend(super::worker_health::findings(&state, &caller).await);
     report.findings.extend(state.warnings.findings(&caller));
     let findings: Vec<Finding> = report.findings.iter().map(Finding::from).collect();
@@ -158,7 +158,7 @@ pub(crate) async fn load_balancer_check(
     State(service): State<Service>,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    service.check_accepting()?;
+    service.probes().check_accepting()?;
     Ok(json(StatusCode::OK, &Probe { status: "ok" }))
 }
 
@@ -171,7 +171,7 @@ pub(crate) async fn load_balancer_check(
     )
 )]
 pub(crate) async fn live(State(service): State<Service>, _: NoQuery) -> Result<Response, Problem> {
-    service.check_live()?;
+    service.probes().check_live()?;
     Ok(json(StatusCode::OK, &Probe { status: "live" }))
 }
 
@@ -188,7 +188,7 @@ pub(crate) async fn live(State(service): State<Service>, _: NoQuery) -> Result<R
     )
 )]
 pub(crate) async fn ready(State(service): State<Service>, _: NoQuery) -> Result<Response, Problem> {
-    service.check_ready().await?;
+    service.probes().check_ready().await?;
     Ok(json(StatusCode::OK, &Probe { status: "ready" }))
 }
 

@@ -239,7 +239,7 @@ pub(crate) async fn cluster_metrics(
     let query = decode(&service, &caller, query)?;
     let step_seconds = query.resolution.step().as_secs();
     let MetricsReport { view, sample, usage, missing, topics, subscriptions, start, series } =
-        service.metrics_report(&caller, query).await?;
+        service.monitoring().metrics_report(&caller, query).await?;
     let name = |disk: DiskId| match view.nodes.get(&disk) {
         Some(node) => node.name.clone(),
         None if disk == service.identity().disk => service.node_id().to_owned(),
@@ -282,7 +282,8 @@ pub(super) fn decode(
     };
     let since = duration::parse(query.take("since").as_deref().unwrap_or(since))
         .map_err(|error| Problem::new(Kind::Malformed, format!("since: {error}")))?;
-    let topic = query.take("topic").map(|name| service.topic_name(caller, &name)).transpose();
+    let topic =
+        query.take("topic").map(|name| service.topics().topic_name(caller, &name)).transpose();
     let decoded = MetricsQuery {
         resolution,
         since,

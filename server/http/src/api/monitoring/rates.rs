@@ -57,7 +57,7 @@ pub(crate) async fn visible_rates(
     let query = history::decode(&service, &caller, query.only(&known)?)?;
     let step_seconds = query.resolution.step().as_secs();
     let MetricsReport { view, missing, topics, subscriptions, start, series, .. } =
-        service.traffic_report(&caller, query).await?;
+        service.monitoring().traffic_report(&caller, query).await?;
     let name = |disk: DiskId| node_name(&view, disk);
     let rates = VisibleRates {
         partial: !missing.is_empty(),

@@ -71,7 +71,7 @@ async fn check(
 ) -> Reply {
     let verbose = query.boolean("verbose")?;
     let schema = read_schema(service, request).await?;
-    let reasons = service.check_compatibility(caller, (subject, schema), version).await?;
+    let reasons = service.schemas().check_compatibility(caller, (subject, schema), version).await?;
     let is_compatible = reasons.is_empty();
     reply(&RegistryCompatibility { is_compatible, messages: verbose.then_some(reasons) })
 }

@@ -44,7 +44,9 @@ pub(in crate::api) async fn get_schema(
     IdPath(id): IdPath,
     mut query: Query,
 ) -> Reply {
-    reply(&RegistrySchema::from(service.schema(&caller, id, text_form(&mut query)).await?))
+    reply(&RegistrySchema::from(
+        service.schemas().schema(&caller, id, text_form(&mut query)).await?,
+    ))
 }
 
 /// Returns only the text of a schema.
@@ -63,7 +65,7 @@ pub(in crate::api) async fn get_schema_text(
     IdPath(id): IdPath,
     mut query: Query,
 ) -> Reply {
-    text_reply(service.schema(&caller, id, text_form(&mut query)).await?)
+    text_reply(service.schemas().schema(&caller, id, text_form(&mut query)).await?)
 }
 
 /// Lists the subjects that have a schema.
@@ -84,7 +86,7 @@ pub(in crate::api) async fn list_schema_subjects(
     mut query: Query,
 ) -> Reply {
     let listing = Listing::parse(&mut query)?;
-    let mut versions = service.schema_versions(&caller, id, listing.deleted).await?;
+    let mut versions = service.schemas().schema_versions(&caller, id, listing.deleted).await?;
     versions.dedup_by(|(a, _), (b, _)| a == b);
     reply(&listing.page(versions.iter().map(|(subject, _)| subject.as_str())))
 }
@@ -107,7 +109,8 @@ pub(in crate::api) async fn list_schema_versions(
     mut query: Query,
 ) -> Reply {
     let listing = Listing::parse(&mut query)?;
-    let versions = service.schema_versions(&caller, id, listing.deleted).await?.into_iter();
+    let versions =
+        service.schemas().schema_versions(&caller, id, listing.deleted).await?.into_iter();
     let shown = versions
         .map(|(subject, version)| RegistrySchemaUse { subject: subject.to_string(), version });
     reply(&listing.page(shown))

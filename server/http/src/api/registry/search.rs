@@ -44,7 +44,7 @@ pub(in crate::api) async fn list_schemas(
     filter.limit = listing.limit;
     filter.prefix = subject_prefix(&mut query);
     filter.latest_only = query.boolean("latestOnly")?;
-    let versions = service.list_versions(&caller, filter, listing.deleted).await?;
+    let versions = service.schemas().list_versions(&caller, filter, listing.deleted).await?;
     reply(&versions.into_iter().map(RegistryVersion::from).collect::<Vec<_>>())
 }
 
@@ -66,7 +66,7 @@ pub(in crate::api) async fn get_schema_by_guid(
 ) -> Reply {
     let guid = guid.parse()?;
     let form = text_form(&mut query);
-    reply(&RegistrySchema::from(service.schema_by_guid(&caller, guid, form).await?))
+    reply(&RegistrySchema::from(service.schemas().schema_by_guid(&caller, guid, form).await?))
 }
 
 /// Returns the latest version of a subject whose metadata has the given properties.
@@ -107,6 +107,6 @@ pub(in crate::api) async fn get_version_by_metadata(
     let form =
         if all("format") == ["serialized"] { TextForm::Serialized } else { TextForm::Source };
     let wanted = (subject, keys.into_iter().zip(values).collect());
-    let found = service.version_with_properties(&caller, wanted, deleted, form).await?;
+    let found = service.schemas().version_with_properties(&caller, wanted, deleted, form).await?;
     reply(&RegistryVersion::from(found))
 }

@@ -44,7 +44,7 @@ pub(in crate::api) async fn get_registry_config(
     State(service): State<Service>,
     caller: Caller,
 ) -> Reply {
-    config_reply(service.compatibility(&caller, None, true).await?)
+    config_reply(service.schemas().compatibility(&caller, None, true).await?)
 }
 
 /// Sets the compatibility level of the subjects that have none of their own.
@@ -70,7 +70,9 @@ pub(in crate::api) async fn delete_registry_config(
     State(service): State<Service>,
     caller: Caller,
 ) -> Reply {
-    config_reply(service.set_compatibility(&caller, None, None).await?.unwrap_or_default())
+    config_reply(
+        service.schemas().set_compatibility(&caller, None, None).await?.unwrap_or_default(),
+    )
 }
 
 /// Returns the compatibility level of a subject.
@@ -90,7 +92,7 @@ pub(in crate::api) async fn get_subject_config(
     mut query: Query,
 ) -> Reply {
     let inherit = query.boolean("defaultToGlobal")?;
-    config_reply(service.compatibility(&caller, Some(subject), inherit).await?)
+    config_reply(service.schemas().compatibility(&caller, Some(subject), inherit).await?)
 }
 
 /// Sets the compatibility level of a subject.
@@ -121,7 +123,9 @@ pub(in crate::api) async fn delete_subject_config(
     SubjectPath(subject): SubjectPath,
 ) -> Reply {
     let missing = RegistryError::NoCompatibility(subject.to_string());
-    config_reply(service.set_compatibility(&caller, Some(subject), None).await?.ok_or(missing)?)
+    config_reply(
+        service.schemas().set_compatibility(&caller, Some(subject), None).await?.ok_or(missing)?,
+    )
 }
 
 /// Returns the mode of the subjects that have none of their own.
@@ -133,7 +137,7 @@ pub(in crate::api) async fn get_registry_mode(
     State(service): State<Service>,
     caller: Caller,
 ) -> Reply {
-    mode_reply(service.registry_mode(&caller, None, true).await?)
+    mode_reply(service.schemas().registry_mode(&caller, None, true).await?)
 }
 
 /// Sets the mode of the subjects that have none of their own.
@@ -171,7 +175,7 @@ pub(in crate::api) async fn get_subject_mode(
     mut query: Query,
 ) -> Reply {
     let inherit = query.boolean("defaultToGlobal")?;
-    mode_reply(service.registry_mode(&caller, Some(subject), inherit).await?)
+    mode_reply(service.schemas().registry_mode(&caller, Some(subject), inherit).await?)
 }
 
 /// Sets the mode of a subject.
@@ -207,7 +211,11 @@ pub(in crate::api) async fn delete_subject_mode(
 ) -> Reply {
     let missing = RegistryError::NoMode(subject.to_string());
     mode_reply(
-        service.set_registry_mode(&caller, Some(subject), None, false).await?.ok_or(missing)?,
+        service
+            .schemas()
+            .set_registry_mode(&caller, Some(subject), None, false)
+            .await?
+            .ok_or(missing)?,
     )
 }
 
@@ -219,7 +227,7 @@ async fn put_config(
 ) -> Reply {
     let change: RegistryConfigChange = decode::parse(&body::read(service, request).await?.bytes)?;
     let level: Compatibility = change.compatibility.parse()?;
-    service.set_compatibility(caller, subject, Some(level)).await?;
+    service.schemas().set_compatibility(caller, subject, Some(level)).await?;
     reply(&RegistryConfigChange { compatibility: level.name().to_owned() })
 }
 
@@ -232,7 +240,7 @@ async fn put_mode(
 ) -> Reply {
     let change: RegistryMode = decode::parse(&body::read(service, request).await?.bytes)?;
     let mode: Mode = change.mode.parse()?;
-    service.set_registry_mode(caller, subject, Some(mode), force).await?;
+    service.schemas().set_registry_mode(caller, subject, Some(mode), force).await?;
     mode_reply(mode)
 }
 

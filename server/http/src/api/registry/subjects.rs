@@ -29,7 +29,7 @@ pub(in crate::api) async fn list_subjects(
 ) -> Reply {
     let listing = Listing::parse(&mut query)?;
     let prefix = subject_prefix(&mut query);
-    let subjects = service.subjects(&caller, listing.deleted).await?;
+    let subjects = service.schemas().subjects(&caller, listing.deleted).await?;
     let names = subjects.iter().map(SubjectName::as_str);
     reply(&listing.page(names.filter(|name| name.starts_with(&prefix))))
 }
@@ -59,7 +59,7 @@ pub(in crate::api) async fn look_up_schema(
     let form = text_form(&mut query);
     let mut schema = read_schema(&service, request).await?;
     schema.normalize = query.boolean("normalize")?;
-    let found = service.look_up_schema(&caller, (subject, schema), deleted, form).await?;
+    let found = service.schemas().look_up_schema(&caller, (subject, schema), deleted, form).await?;
     reply(&RegistryVersion::from(found))
 }
 
@@ -81,5 +81,5 @@ pub(in crate::api) async fn delete_subject(
     SubjectPath(subject): SubjectPath,
     mut query: Query,
 ) -> Reply {
-    reply(&service.delete_subject(&caller, subject, query.boolean("permanent")?).await?)
+    reply(&service.schemas().delete_subject(&caller, subject, query.boolean("permanent")?).await?)
 }

@@ -40,7 +40,9 @@ pub(in crate::api) async fn list_subject_versions(
     mut query: Query,
 ) -> Reply {
     let listing = Listing::parse(&mut query)?;
-    reply(&listing.page(service.subject_versions(&caller, subject, listing.deleted).await?))
+    reply(
+        &listing.page(service.schemas().subject_versions(&caller, subject, listing.deleted).await?),
+    )
 }
 
 /// Registers a schema as the next version of a subject.
@@ -66,8 +68,8 @@ pub(in crate::api) async fn register_schema(
 ) -> Reply {
     let mut schema = read_schema(&service, request).await?;
     schema.normalize = query.boolean("normalize")?;
-    let id = service.register_schema(&caller, (subject, schema)).await?;
-    let guid = service.schema(&caller, id, TextForm::Source).await?.guid.to_string();
+    let id = service.schemas().register_schema(&caller, (subject, schema)).await?;
+    let guid = service.schemas().schema(&caller, id, TextForm::Source).await?.guid.to_string();
     reply(&RegistrySchemaId { id, guid })
 }
 
@@ -91,7 +93,9 @@ pub(in crate::api) async fn get_subject_version(
 ) -> Reply {
     let deleted = query.boolean("deleted")?;
     let form = text_form(&mut query);
-    reply(&RegistryVersion::from(service.subject_version(&caller, version, deleted, form).await?))
+    reply(&RegistryVersion::from(
+        service.schemas().subject_version(&caller, version, deleted, form).await?,
+    ))
 }
 
 /// Returns only the text of a version's schema.
@@ -114,7 +118,7 @@ pub(in crate::api) async fn get_subject_version_text(
 ) -> Reply {
     let deleted = query.boolean("deleted")?;
     let form = text_form(&mut query);
-    text_reply(service.subject_version(&caller, version, deleted, form).await?.schema)
+    text_reply(service.schemas().subject_version(&caller, version, deleted, form).await?.schema)
 }
 
 /// Lists the schemas that refer to a version.
@@ -135,7 +139,7 @@ pub(in crate::api) async fn list_referring_schemas(
     mut query: Query,
 ) -> Reply {
     let listing = Listing::parse(&mut query)?;
-    reply(&listing.page(service.referring_schemas(&caller, version).await?))
+    reply(&listing.page(service.schemas().referring_schemas(&caller, version).await?))
 }
 
 /// Deletes a version of a subject.
@@ -157,5 +161,10 @@ pub(in crate::api) async fn delete_subject_version(
     VersionPath(version): VersionPath,
     mut query: Query,
 ) -> Reply {
-    reply(&service.delete_subject_version(&caller, version, query.boolean("permanent")?).await?)
+    reply(
+        &service
+            .schemas()
+            .delete_subject_version(&caller, version, query.boolean("permanent")?)
+            .await?,
+    )
 }

@@ -76,7 +76,7 @@ impl Modify for DeclaredPermissions {
 
 /// Enforces the declared permissions on all routes of `router`, if authentication is on.
 pub(in crate::api) fn enforce(router: Router<ApiState>, state: &ApiState) -> Router<ApiState> {
-    if !state.service.checks_permissions() {
+    if !state.service.access().checks_permissions() {
         return router;
     }
     router.route_layer(middleware::from_fn_with_state(state.clone(), check_route))
@@ -142,7 +142,8 @@ impl Permission {
             params?.iter().find(|(name, _)| names.contains(name)).map(|(_, value)| value)
         };
         // An invalid name counts as absent. The handler rejects it.
-        let topic = param(&["topic"]).filter(|name| service.topic_name(caller, name).is_ok());
+        let topic =
+            param(&["topic"]).filter(|name| service.topics().topic_name(caller, name).is_ok());
         let group = param(&["id", "group"]).and_then(|id| SubscriptionId::parse_consumer(id).ok());
         let id = group.as_ref().map(SubscriptionId::as_str);
         let need = match self {
@@ -165,7 +166,7 @@ impl Permission {
             Self::DescribeGroup => id.map_or(CREDENTIAL, Need::DescribeGroup),
             Self::Unsubscribe => group.as_ref().map_or(CREDENTIAL, Need::Unsubscribe),
         };
-        Ok(service.authorize(caller, need)?)
+        Ok(service.access().authorize(caller, need)?)
     }
 }
 

@@ -90,7 +90,7 @@ pub(super) async fn stream(
     let decode = query.boolean("decode")?;
     let prefetch = query.boolean("prefetch")?;
     query.finish("lastEventId, decode, prefetch")?;
-    let source = state.service.consumer_source(&caller, &subscription).await?;
+    let source = state.service.messages().consumer_source(&caller, &subscription).await?;
     super::connection(request.extensions()).connection.set_protocol(ClientProtocol::Sse);
     let unacked_age_max = source.subscription.delivery.ack_wait / ACK_WAIT_DIVISOR;
     let last = request.headers().get("last-event-id").and_then(|last| last.to_str().ok());
@@ -98,16 +98,17 @@ pub(super) async fn stream(
     let last = last.filter(|last| !last.is_empty()).or(last_in_query.as_deref());
     let last = last.and_then(|last| last.rsplit_once('-'));
     let last = last.and_then(|(session, number)| Some((session, number.parse().ok()?)));
-    let last = last.filter(|(session, _)| state.service.starts_with_id_of(&caller, session));
+    let last =
+        last.filter(|(session, _)| state.service.access().starts_with_id_of(&caller, session));
     resume(&state, &caller, &subscription, last).await;
     let session = SessionGuard::open(&state, &caller, &subscription)?;
-    let mut consumer = state.service.consume(&caller, source).with_prefetch(prefetch);
+    let mut consumer = state.service.messages().consume(&caller, source).with_prefetch(prefetch);
     if let Some((previous, last_event)) = last
         && consumer.is_member()
     {
         let lost = state.sessions.replace(previous, last_event, &subscription, &session.id);
         if !lost.is_empty() {
-            state.service.release(&subscription, lost).await;
+            state.service.messages().release(&subscription, lost).await;
         }
     }
     consumer.add_credit(EVENTS_MAX);
@@ -174,10 +175,13 @@ impl SessionGuard {
         caller: &Caller,
         subscription: &SubscriptionId,
     ) -> Result<Self, Problem> {
-        let scope = state.service.token_scope(subscription);
-        let id = format!("{}{scope}", state.service.generate_id_for(caller));
-        let place =
-            state.service.claim_place(caller, Pool::EVENT_STREAMS, session::SESSIONS_MAX)?;
+        let scope = state.service.messages().token_scope(subscription);
+        let id = format!("{}{scope}", state.service.access().generate_id_for(caller));
+        let place = state.service.pools().claim_place(
+            caller,
+            Pool::EVENT_STREAMS,
+            session::SESSIONS_MAX,
+        )?;
         if state.sessions.open(&id, subscription, Instant::now()) {
             return Ok(Self { id, state: state.clone(), _place: place });
         }
@@ -188,7 +192,7 @@ impl SessionGuard {
     /// Returns whether a session belongs to the current subscription, and not to a deleted one with
     /// the same id.
     fn is_current(id: &str, state: &ApiState, subscription: &SubscriptionId) -> bool {
-        id.ends_with(&state.service.token_scope(subscription).to_string())
+        id.ends_with(&state.service.messages().token_scope(subscription).to_string())
     }
 }
 
@@ -258,8 +262,13 @@ impl EventStream {
                     self.scope = scope;
                     if let Some(decoded) = &mut self.decoded {
                         let payloads = encoded_payloads(self.batch.iter().map(|one| &one.record));
-                        *decoded =
-                            self.state.service.decode_payloads(&self.caller, payloads).await.into();
+                        *decoded = self
+                            .state
+                            .service
+                            .schemas()
+                            .decode_payloads(&self.caller, payloads)
+                            .await
+                            .into();
                     }
                 }
                 Err(error) if error.kind() == ErrorKind::NotFound => return None,

@@ -63,7 +63,8 @@ pub(crate) async fn restore_access(
     let buffered = body::read(&service, request).await?;
     let RestoreAccess { cluster_id } = decode::parse(&buffered.bytes)?;
     let mut restored = RestoredAccess::default();
-    for record in service.restore_access(&caller, PathParam(cluster_id).parse()?).await? {
+    for record in service.archives().restore_access(&caller, PathParam(cluster_id).parse()?).await?
+    {
         match record {
             AccessRecord::Role(_) => restored.roles += 1,
             AccessRecord::User(_) => restored.users += 1,

@@ -209,7 +209,7 @@ pub(crate) async fn archives(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let archives = service.list_archives(&caller).await?.into_iter().map(Into::into).collect();
+    let archives = service.archives().list(&caller).await?.into_iter().map(Into::into).collect();
     Ok(json(StatusCode::OK, &Archives { archives }))
 }
 
@@ -239,7 +239,7 @@ pub(crate) async fn adopt(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let cluster = service.adopt_object_store(&caller).await?;
+    let cluster = service.archives().adopt_object_store(&caller).await?;
     Ok(json(StatusCode::OK, &Adopted { cluster_id: cluster.to_string() }))
 }
 
@@ -279,7 +279,7 @@ pub(crate) async fn restore(
     let cluster: ClusterId = parse_name(cluster_id)?;
     let name: TopicName = PathParam(topic).stored_topic()?;
     let options = RestoreOptions { retention, until: parse_until(until.as_deref())? };
-    let outcome = service.restore_topic(&caller, cluster, &name, options).await?;
+    let outcome = service.archives().restore_topic(&caller, cluster, &name, options).await?;
     let restored = Restored {
         status: "restored",
         topic: name.to_string(),
@@ -317,7 +317,7 @@ pub(crate) async fn copy_status(
     let CopyQuestion { topic } = decode::parse(&buffered.bytes)?;
     let name: TopicName = PathParam(topic).stored_topic()?;
     let CopyStatus { partitions_left, bytes_left, problem } =
-        service.copy_status(&caller, &name).await?;
+        service.archives().copy_status(&caller, &name).await?;
     Ok(json(StatusCode::OK, &CopyProgress { partitions_left, bytes_left, problem }))
 }
 
@@ -348,7 +348,7 @@ pub(crate) async fn check(
     let name: TopicName = PathParam(topic).stored_topic()?;
     let start = ArchivePosition { partition: partition.unwrap_or(0), offset: from.unwrap_or(0) };
     let VerifyOutcome { objects, messages, bytes, problems, next } =
-        service.verify_archive(&caller, cluster, &name, start).await?;
+        service.archives().verify(&caller, cluster, &name, start).await?;
     let next = next.map(|next| Next { partition: next.partition, from: next.offset });
     Ok(json(StatusCode::OK, &Checked { objects, messages, bytes, problems, next }))
 }

@@ -97,13 +97,13 @@ pub(crate) async fn rotate_encryption_keys(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    service.rotate_encryption_keys(&caller).await?;
+    service.archives().rotate_encryption_keys(&caller).await?;
     describe(&service, &caller)
 }
 
 fn describe(service: &Service, caller: &Caller) -> Result<Response, Problem> {
     let node_id = service.node_id().to_owned();
-    let shown = match service.encryption_status(caller)? {
+    let shown = match service.archives().encryption_status(caller)? {
         None => Encryption { node_id, ..Encryption::default() },
         Some(EncryptionStatus { local, archive }) => Encryption {
             node_id,

@@ -143,7 +143,8 @@ pub(crate) async fn list_damage(
     caller: Caller,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let DamageReport { replicas, repairs, scrubber, .. } = service.damage_report(&caller).await?;
+    let DamageReport { replicas, repairs, scrubber, .. } =
+        service.cluster().damage_report(&caller).await?;
     let damage = Damage {
         node_id: service.node_id().to_owned(),
         replicas: replicas.into_iter().map(Into::into).collect(),
@@ -170,7 +171,7 @@ pub(crate) async fn scrub(
     _: NoQuery,
 ) -> Result<Response, Problem> {
     let node_id = service.node_id().to_owned();
-    let request = service.scrub(&caller)?;
+    let request = service.cluster().scrub(&caller)?;
     Ok(json(StatusCode::ACCEPTED, &Scrubbing { node_id, request }))
 }
 
@@ -198,6 +199,7 @@ pub(crate) async fn salvage(
     let buffered = body::read(&service, request).await?;
     let NamedLoss { topic, partition, entries, dry_run } = decode::parse(&buffered.bytes)?;
     let partition = (&PathParam(topic).topic(&service, &caller)?, partition.unwrap_or(0));
-    let lost = service.salvage(&caller, partition, &entries, dry_run == Some(true)).await?;
+    let lost =
+        service.cluster().salvage(&caller, partition, &entries, dry_run == Some(true)).await?;
     Ok(json(StatusCode::OK, &Loss::from(&lost)))
 }

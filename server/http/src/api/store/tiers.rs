@@ -73,7 +73,7 @@ pub(crate) async fn tiers(
         segment_age: options.segment_age.as_secs_f64(),
         disk_to_cloud_age: options.keep.as_secs_f64(),
     });
-    let view = service.metadata(&caller)?;
+    let view = service.cluster().metadata(&caller)?;
     let pinned = view.topics.values().filter_map(|topic| {
         let tier = Some(topic.config.pinned?.name());
         Some(Pinned { topic: topic.name.to_string(), tier })
@@ -105,7 +105,7 @@ pub(crate) async fn pin(
     let Pin { topic, tier: wanted } = decode::parse(&buffered.bytes)?;
     let name: TopicName = PathParam(topic).topic(&service, &caller)?;
     let pinned = wanted.as_deref().map(parse_tier).transpose()?;
-    service.pin_topic(&caller, &name, pinned).await?;
+    service.topics().pin(&caller, &name, pinned).await?;
     let shown = Pinned { topic: name.to_string(), tier: pinned.map(Tier::name) };
     Ok(json(StatusCode::OK, &shown))
 }

@@ -226,7 +226,7 @@ pub(crate) async fn settle_request(
     subscription: &SubscriptionId,
     request: SettleRequest,
 ) -> Result<Settled, Problem> {
-    let outcome = state.service.settle(caller, subscription, request).await?;
+    let outcome = state.service.messages().settle(caller, subscription, request).await?;
     if !outcome.finished.is_empty() {
         state.sessions.on_settled(subscription, &outcome.finished);
     }

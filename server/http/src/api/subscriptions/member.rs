@@ -73,7 +73,7 @@ pub(crate) async fn heartbeat(
     id: PathParam,
     _: NoQuery,
 ) -> Result<Response, Problem> {
-    let info = service.heartbeat(&caller, &id.consumer()?).await?;
+    let info = service.groups().heartbeat(&caller, &id.consumer()?).await?;
     let assignment = MemberAssignment {
         id: info.id().into(),
         group: info.group.id.to_string(),

@@ -122,7 +122,7 @@ pub(super) async fn list(
     query: Query,
 ) -> Result<Response, Problem> {
     query.finish("")?;
-    let all = service.list_subscriptions(&caller).await?;
+    let all = service.subscriptions().list(&caller).await?;
     let subscriptions: Vec<_> = all.iter().map(Subscription::of).collect();
     let count = subscriptions.len();
     Ok(json(StatusCode::OK, &Subscriptions { count, subscriptions }))
@@ -148,11 +148,11 @@ pub(super) async fn one(
 ) -> Result<Response, Problem> {
     let id = id.consumer()?;
     if id.split_member().is_none() {
-        let info = service.describe_subscription(&caller, &id).await?;
+        let info = service.subscriptions().describe(&caller, &id).await?;
         return Ok(json(StatusCode::OK, &Subscription::of(&info)));
     }
-    let info = service.describe_member(&caller, &id).await?;
-    let group = service.describe_subscription(&caller, &info.group.id).await?;
+    let info = service.groups().describe_member(&caller, &id).await?;
+    let group = service.subscriptions().describe(&caller, &info.group.id).await?;
     let member = Subscription {
         id: id.into(),
         group: Some(GroupLink::MemberOf(info.group.id.to_string())),
@@ -189,10 +189,10 @@ pub(super) async fn update(
 ) -> Result<Response, Problem> {
     let id: SubscriptionId = id.parse()?;
     // An unknown id is reported before an error in the body.
-    service.subscription(&caller, &id)?;
+    service.subscriptions().subscription(&caller, &id)?;
     let buffered = body::read(&service, request).await?;
     let patch: SubscriptionPatch = decode::parse(&buffered.bytes)?;
-    let info = service.update_subscription(&caller, &id, patch.try_into()?).await?;
+    let info = service.subscriptions().update(&caller, &id, patch.try_into()?).await?;
     Ok(json(StatusCode::OK, &Subscription::of(&info)))
 }
 
@@ -218,7 +218,7 @@ pub(super) async fn delete(
     _: NoQuery,
 ) -> Result<Response, Problem> {
     let id = id.consumer()?;
-    service.delete_subscription(&caller, &id).await?;
+    service.subscriptions().delete(&caller, &id).await?;
     Ok(json(StatusCode::OK, &Deleted::named(id)))
 }
 
@@ -276,7 +276,8 @@ pub(super) async fn pull(
         .map_or(Some(false), |value| value.to_str().ok()?.to_ascii_lowercase().parse().ok());
     let prefetch = prefetch
         .ok_or_else(|| Problem::new(Kind::Malformed, "Sprawl-Prefetch: must be true or false"))?;
-    let deliveries = service.pull_or_prefetch(&caller, &id, count_max, wait, prefetch).await?;
+    let deliveries =
+        service.messages().pull_or_prefetch(&caller, &id, count_max, wait, prefetch).await?;
     if format == ResponseFormat::Binary {
         return binary_read::pull_response(&deliveries);
     }
@@ -287,7 +288,10 @@ pub(super) async fn pull(
     }
     if decode {
         let payloads = encoded_payloads(delivered.iter().map(|one| &one.record));
-        fetch::add_decoded(&mut messages, service.decode_payloads(&caller, payloads).await);
+        fetch::add_decoded(
+            &mut messages,
+            service.schemas().decode_payloads(&caller, payloads).await,
+        );
     }
     let generation = generation.map(|known| known.0);
     Ok(json(StatusCode::OK, &Pulled { messages, generation }))

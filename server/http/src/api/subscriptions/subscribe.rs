@@ -178,9 +178,10 @@ async fn create(
         let detail = "group: required with instance_id or session_timeout";
         return Err(Problem::new(Kind::Impossible, detail));
     }
-    let subscription = service.prepare_subscription(caller, params.id.take(), &topics)?;
+    let subscription = service.subscriptions().prepare(caller, params.id.take(), &topics)?;
     let (from, settings) = params.into_settings()?;
-    let outcome = service.subscribe(caller, subscription, from, settings.try_into()?).await?;
+    let outcome =
+        service.subscriptions().subscribe(caller, subscription, from, settings.try_into()?).await?;
     Ok(Subscribed::new(service, outcome.id, &outcome.topics))
 }
 
@@ -203,7 +204,7 @@ async fn join(
     let delivery = delivery.try_into()?;
     let settings = GroupSettings { topics, from, delivery, session_timeout: None, metadata: None };
     let request = JoinRequest { group, instance, session_timeout, settings };
-    let (info, ignored) = service.join_group(caller, request).await?;
+    let (info, ignored) = service.groups().join(caller, request).await?;
     Ok(Subscribed {
         group: Some(info.group.id.to_string()),
         generation: Some(info.generation.0),

@@ -259,7 +259,7 @@ async fn configure(
     request: HttpRequest,
     mode: ConfigureMode,
 ) -> Result<Response, Problem> {
-    let mut target = service.prepare_configure(caller, topic.clone(), mode)?;
+    let mut target = service.topics().prepare_configure(caller, topic.clone(), mode)?;
     let buffered = body::read(service, request).await?;
     if mode == ConfigureMode::Create {
         service.catch_up_view().await;
@@ -276,7 +276,7 @@ async fn configure(
     };
     let subject = body.schema.take().map(|schema| Some(schema?.subject));
     let ConfigureOutcome { view, topic, warnings } =
-        service.configure_topic(caller, target, body.into(), partitioning, subject).await?;
+        service.topics().configure(caller, target, body.into(), partitioning, subject).await?;
     Ok(json(StatusCode::OK, &Config { warnings, ..Config::of(&view, &topic) }))
 }
 
@@ -300,7 +300,7 @@ pub(crate) async fn delete(
     _: NoQuery,
 ) -> Result<Response, Problem> {
     let name: TopicName = topic.topic(&service, &caller)?;
-    service.delete_topic(&caller, &name).await?;
+    service.topics().delete(&caller, &name).await?;
     Ok(json(StatusCode::OK, &Deleted::named(name)))
 }
 
@@ -358,7 +358,7 @@ pub(crate) async fn purge(
              partition and before";
         return Err(Problem::new(Kind::Malformed, detail));
     }
-    let purged = service.purge_topic(&caller, &topic, partition, before).await?;
+    let purged = service.topics().purge(&caller, &topic, partition, before).await?;
     let partitions = purged
         .iter()
         .map(|one| Left { partition: one.partition, start_offset: one.start.0 })

@@ -161,7 +161,7 @@ pub(super) async fn list(
     let with_internal = query.boolean("internal")?;
     query.finish("internal")?;
     let topics: Vec<Summary> =
-        service.list_topics(&caller, with_internal).await?.iter().map(summary).collect();
+        service.topics().list(&caller, with_internal).await?.iter().map(summary).collect();
     Ok(json(StatusCode::OK, &Topics { count: topics.len(), topics }))
 }
 
@@ -182,16 +182,16 @@ pub(super) async fn one(
     _: NoQuery,
 ) -> Result<Response, Problem> {
     let name: TopicName = topic.topic(&service, &caller)?;
-    let info = service.describe_topic(&caller, &name).await?;
+    let info = service.topics().describe(&caller, &name).await?;
     let view = &info.view;
-    let hot = service.hot_partitions();
+    let hot = service.insights().hot_partitions();
     let describe =
         |one: &PartitionInfo| describe_partition(view, one, hot.contains(&one.metadata.id));
     let route = DeadLetterRoute::of(view, &name);
     let shown = Topic {
         dead_letter_paused: route
             .as_ref()
-            .and_then(|route| service.dead_letter_pause(&caller, route)),
+            .and_then(|route| service.topics().dead_letter_pause(&caller, route)),
         dead_letter_owner: route.and_then(|route| Some(route.owner?.principal().to_string())),
         name: name.to_string(),
         config: Config::of(view, &info.topic),

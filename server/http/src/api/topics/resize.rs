@@ -109,7 +109,7 @@ pub(crate) async fn split_partition(
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let SplitOptions {} = read_options(&service, request).await?;
-    Ok(respond(&topic, service.split_partition(&caller, &topic, partition).await?))
+    Ok(respond(&topic, service.topics().split_partition(&caller, &topic, partition).await?))
 }
 
 /// Merges a partition into a neighbour.
@@ -139,7 +139,7 @@ pub(crate) async fn merge_partition(
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let MergeOptions { into } = read_options(&service, request).await?;
-    Ok(respond(&topic, service.merge_partition(&caller, &topic, partition, into).await?))
+    Ok(respond(&topic, service.topics().merge_partition(&caller, &topic, partition, into).await?))
 }
 
 /// Decodes a body that may be empty.

@@ -84,7 +84,7 @@ pub(super) async fn socket(
     let prefetch = query.boolean("prefetch")?;
     query.finish("prefetch")?;
     let accept = handshake(request.version(), request.headers())?;
-    let source = state.service.consumer_source(&caller, &subscription).await?;
+    let source = state.service.messages().consumer_source(&caller, &subscription).await?;
     // The WebSocket keeps the slot of the HTTP connection that it replaces.
     let permit = connection(request.extensions()).clone();
     let reservation = permit.quota.reserve(0)?;
@@ -94,7 +94,8 @@ pub(super) async fn socket(
         match upgraded.await {
             Ok(stream) => {
                 let caller = Caller { protocol: Protocol::WebSocket, ..caller };
-                let consumer = state.service.consume(&caller, source).with_prefetch(prefetch);
+                let consumer =
+                    state.service.messages().consume(&caller, source).with_prefetch(prefetch);
                 let transport =
                     WsTransport::new(stream, reservation, state.service.limits().body_bytes_max)
                         .await;

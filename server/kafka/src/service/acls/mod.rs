@@ -22,7 +22,7 @@ impl Kafka {
         caller: &Caller,
         operation: Operation,
     ) -> Result<Vec<Acl>, ServiceError> {
-        self.service.authorize(caller, Need::Policy(operation))?;
+        self.service.access().authorize(caller, Need::Policy(operation))?;
         self.service.catch_up_view().await;
         let view = self.service.view();
         let in_roles = view.access().roles.values().flat_map(|role| roles::acls_in(role));
@@ -33,7 +33,7 @@ impl Kafka {
 
     /// Adds an ACL, unless it exists.
     pub(crate) async fn create_acl(&self, caller: &Caller, acl: &Acl) -> Result<(), ServiceError> {
-        self.service.authorize(caller, ALTER)?;
+        self.service.access().authorize(caller, ALTER)?;
         validate(acl).map_err(invalid)?;
         let add = |policy: &AccessPolicy| edit(policy, acl, roles::remove(policy, acl).is_none());
         self.change_acl(caller, "CreateAcls", acl, add).await
@@ -54,8 +54,11 @@ impl Kafka {
         acl: &Acl,
         decide: impl Fn(&AccessPolicy) -> Result<AccessEdit, ServiceError> + Sync,
     ) -> Result<(), ServiceError> {
-        let result =
-            self.service.edit_if_allowed(caller, ALTER, |policy| Ok((decide(policy)?, ()))).await;
+        let result = self
+            .service
+            .authentication()
+            .edit_if_allowed(caller, ALTER, |policy| Ok((decide(policy)?, ())))
+            .await;
         let Acl { principal, operation, resource, pattern, name, host, .. } = acl;
         let effect = if acl.is_denial { "Deny " } else { "" };
         let from = if host == Acl::WILDCARD { String::new() } else { format!(" from {host}") };

@@ -74,7 +74,7 @@ impl Kafka {
         changes: Vec<ConfigChange>,
         validate_only: bool,
     ) -> Result<(), AdminError> {
-        self.service.authorize(caller, Need::on_cluster(Operation::AlterConfigs))?;
+        self.service.access().authorize(caller, Need::on_cluster(Operation::AlterConfigs))?;
         if !id.is_empty() {
             // A single broker has nothing to delete. The reassignment tool ends by removing its
             // throttles.
@@ -96,7 +96,7 @@ impl Kafka {
         if validate_only {
             return Ok(());
         }
-        let result = self.service.change_defaults(caller, &edits).await;
+        let result = self.service.cluster().change_defaults(caller, &edits).await;
         let names: Vec<&str> = changes.iter().map(|change| change.name.as_str()).collect();
         let detail = Some(names.join(", "));
         self.audit_change(caller, "AlterConfigs", "defaults".to_owned(), detail, &result);

@@ -20,7 +20,7 @@ impl Kafka {
         &self,
         caller: &Caller,
     ) -> Result<ReplicaSizes, ServiceError> {
-        self.service.authorize(caller, Need::on_cluster(Operation::Describe))?;
+        self.service.access().authorize(caller, Need::on_cluster(Operation::Describe))?;
         let shards = self.service.shard_statuses().await?;
         let mut sizes = ReplicaSizes::new();
         for replica in shards.iter().flat_map(|shard| &shard.partitions) {
@@ -34,13 +34,13 @@ impl Kafka {
 
     /// Checks that the caller may see the placement of replicas.
     pub(crate) fn authorize_placement_read(&self, caller: &Caller) -> Result<(), ServiceError> {
-        self.service.authorize(caller, Need::on_cluster(Operation::Describe))
+        self.service.access().authorize(caller, Need::on_cluster(Operation::Describe))
     }
 
     /// Returns the metadata against which to answer a request to move replicas or leaders. Only
     /// the controller moves them.
     pub(crate) async fn placement_view(&self, caller: &Caller) -> Result<Arc<View>, ServiceError> {
-        self.service.authorize(caller, Need::on_cluster(Operation::Alter))?;
+        self.service.access().authorize(caller, Need::on_cluster(Operation::Alter))?;
         self.service.catch_up_view().await;
         Ok(self.service.view())
     }

@@ -49,7 +49,9 @@ impl Kafka {
         caller: &Caller,
         name: &TopicName,
     ) -> Result<Vec<ConfigEntry>, ServiceError> {
-        self.service.authorize(caller, Need::on_topic(Operation::DescribeConfigs, name))?;
+        self.service
+            .access()
+            .authorize(caller, Need::on_topic(Operation::DescribeConfigs, name))?;
         let view = self.service.view();
         let topic = if name.is_internal() { None } else { view.topics.get(name) };
         let config = &topic.ok_or_else(|| Refused::NoTopic(name.clone()))?.config;
@@ -107,7 +109,7 @@ impl Kafka {
     ) -> Result<Vec<ConfigEntry>, ServiceError> {
         use ConfigSource::{Default, Node};
 
-        self.service.authorize(caller, Need::on_cluster(Operation::DescribeConfigs))?;
+        self.service.access().authorize(caller, Need::on_cluster(Operation::DescribeConfigs))?;
         let mut entries = self.default_entries();
         if id.is_empty() {
             entries.retain(|entry| entry.source == ConfigSource::Cluster);
@@ -158,7 +160,7 @@ impl Kafka {
         changes: Vec<ConfigChange>,
         validate_only: bool,
     ) -> Result<(), AdminError> {
-        self.service.authorize(caller, Need::on_topic(Operation::AlterConfigs, name))?;
+        self.service.access().authorize(caller, Need::on_topic(Operation::AlterConfigs, name))?;
         check_not_internal(name)?;
         let view = self.service.view();
         let config = &find_topic(&view, name)?.config;
@@ -184,7 +186,7 @@ impl Kafka {
             }
         }
         if patch.compaction == Some(true) {
-            self.service.check_compaction()?;
+            self.service.archives().check_compaction()?;
         }
         view.validate_settings(&updates).map_err(Refused::Settings)?;
         let is_changed = patch != ConfigPatch::default();
@@ -194,7 +196,7 @@ impl Kafka {
         change.inherit(
             ClusterDefault::ALL.into_iter().filter(|it| it.topic_config().is_some_and(is_unset)),
         );
-        self.service.include_dead_letters(caller, &mut change);
+        self.service.topics().include_dead_letters(caller, &mut change);
         if validate_only {
             return Ok(());
         }
@@ -215,7 +217,7 @@ impl Kafka {
             self.service.change_metadata(ControlRequest::Set(updates)).await?;
         }
         let Some(change) = change else { return Ok(()) };
-        let changed = self.service.change_topic(change).await;
+        let changed = self.service.topics().change(change).await;
         changed.map_err(|error| if has_begun { incomplete(&error) } else { error })
     }
 }

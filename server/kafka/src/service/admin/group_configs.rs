@@ -53,7 +53,7 @@ impl Kafka {
         group: &str,
     ) -> Result<Vec<ConfigEntry>, ServiceError> {
         let id = parse_group(group)?;
-        self.service.authorize(caller, Need::on_group(Operation::DescribeConfigs, &id))?;
+        self.service.access().authorize(caller, Need::on_group(Operation::DescribeConfigs, &id))?;
         let values = DEFINITIONS.iter().zip(stored(&self.service.view(), &id));
         let entries = values.map(|(definition, value)| ConfigEntry {
             name: definition.name,
@@ -75,7 +75,7 @@ impl Kafka {
         validate_only: bool,
     ) -> Result<(), AdminError> {
         let id = parse_group(group)?;
-        self.service.authorize(caller, Need::on_group(Operation::AlterConfigs, &id))?;
+        self.service.access().authorize(caller, Need::on_group(Operation::AlterConfigs, &id))?;
         let mut values = match mode {
             AlterMode::Replace => Values::default(),
             AlterMode::Incremental => stored(&self.service.view(), &id),

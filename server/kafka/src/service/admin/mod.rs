@@ -62,6 +62,6 @@ impl Kafka {
             event.detail =
                 Some(event.detail.map_or_else(|| error.to_string(), |it| format!("{it}: {error}")));
         }
-        self.service.audit(caller, event);
+        self.service.audit().record(caller, event);
     }
 }

@@ -29,7 +29,7 @@ impl Kafka {
         &self,
         caller: &Caller,
     ) -> Result<RatesByEntity, ServiceError> {
-        self.service.authorize(caller, Need::on_cluster(Operation::DescribeConfigs))?;
+        self.service.access().authorize(caller, Need::on_cluster(Operation::DescribeConfigs))?;
         self.service.catch_up_view().await;
         let mut all = RatesByEntity::new();
         for quota in self.service.view().access().quotas.values() {
@@ -54,7 +54,7 @@ impl Kafka {
         validate_only: bool,
     ) -> Result<(), ServiceError> {
         let need = Need::on_cluster(Operation::AlterConfigs);
-        self.service.authorize(caller, need)?;
+        self.service.access().authorize(caller, need)?;
         let mut edits = BTreeMap::new();
         for (key, rate) in changes {
             let (name, edit) = plan(entity, key, rate)?;
@@ -66,8 +66,11 @@ impl Kafka {
             return Ok(());
         }
         for (name, edit) in edits {
-            let result =
-                self.service.edit_if_allowed(caller, need, |_| Ok((edit.clone(), ()))).await;
+            let result = self
+                .service
+                .authentication()
+                .edit_if_allowed(caller, need, |_| Ok((edit.clone(), ())))
+                .await;
             self.audit_change(caller, "AlterClientQuotas", format!("quota {name}"), None, &result);
             result?;
         }

@@ -23,7 +23,7 @@ impl Kafka {
         name: &TopicName,
         factor: usize,
     ) -> Result<(), AdminError> {
-        self.service.authorize(caller, Need::on_cluster(Operation::Alter))?;
+        self.service.access().authorize(caller, Need::on_cluster(Operation::Alter))?;
         check_not_internal(name)?;
         let factor = check_replication(i32::try_from(factor).unwrap_or(i32::MAX))?;
         let view = self.service.view();
@@ -39,7 +39,7 @@ impl Kafka {
         }
         let partitioning = PartitioningSettings { routing: None, auto_split: None };
         let change = TopicChange::plan(&view, name.clone(), (patch, partitioning))?;
-        let result = self.service.change_topic(change).await;
+        let result = self.service.topics().change(change).await;
         let detail = Some(format!("{factor} replicas"));
         self.audit_topic_change(caller, "AlterPartitionReassignments", name, detail, &result);
         Ok(result?)

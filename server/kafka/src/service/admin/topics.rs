@@ -64,7 +64,7 @@ impl Kafka {
         let overrides = Overrides::default().edit(&topic.configs)?;
         let config = overrides.patch(&config, &defaults)?.apply(&config);
         if config.compaction {
-            self.service.check_compaction()?;
+            self.service.archives().check_compaction()?;
         }
         let nodes = self.service.view().nodes.len();
         if let Some(count) = config.min_in_sync.filter(|count| *count as usize > nodes)
@@ -75,7 +75,7 @@ impl Kafka {
             )));
         }
         let may_describe =
-            self.service.permits(caller, Need::on_topic(Operation::DescribeConfigs, name));
+            self.service.access().permits(caller, Need::on_topic(Operation::DescribeConfigs, name));
         let configs = may_describe.then(|| self.config_entries(overrides.clone(), &config));
         let created = CreatedTopic { config: config.clone(), configs };
         if validate_only {
@@ -84,10 +84,11 @@ impl Kafka {
         let mut updates = overrides.updates(&Overrides::default(), name);
         updates.extend(overrides.get(RETENTION_MS).map(|_| DeletionRule::CreateTime.turn_on(name)));
         let creation = self.commit_creation(name, config, updates);
-        let result = self.service.within_topic_quota(caller, vec![name.clone()], creation).await;
+        let result =
+            self.service.quotas().within_topic_quota(caller, vec![name.clone()], creation).await;
         self.audit_topic_change(caller, "CreateTopics", name, None, &result);
         result?;
-        self.service.follow_newer_defaults(name, &defaults).await?;
+        self.service.cluster().follow_newer_defaults(name, &defaults).await?;
         Ok(created)
     }
 
@@ -99,14 +100,14 @@ impl Kafka {
     ) -> Result<(), ServiceError> {
         // As in Kafka, the permission on the cluster covers every topic.
         if is_reserved_for_kafka(name)
-            || !self.service.permits(caller, Need::on_cluster(Operation::Delete))
+            || !self.service.access().permits(caller, Need::on_cluster(Operation::Delete))
         {
-            self.service.authorize(caller, Need::DescribeTopic(name.as_str()))?;
+            self.service.access().authorize(caller, Need::DescribeTopic(name.as_str()))?;
             let need = Need::on_topic(Operation::Delete, name);
-            if !self.service.permits(caller, need) {
+            if !self.service.access().permits(caller, need) {
                 find_topic(&self.service.view(), name)?;
             }
-            self.service.authorize(caller, need)?;
+            self.service.access().authorize(caller, need)?;
         }
         check_not_internal(name)?;
         let result =
@@ -125,7 +126,7 @@ impl Kafka {
         assigned: Option<usize>,
         validate_only: bool,
     ) -> Result<(), AdminError> {
-        self.service.authorize(caller, Need::on_topic(Operation::Alter, name))?;
+        self.service.access().authorize(caller, Need::on_topic(Operation::Alter, name))?;
         let is_reached = |view: &View| {
             view.topics.get(name).is_some_and(|topic| topic.partitions.len() as i64 >= count.into())
         };
@@ -149,11 +150,11 @@ impl Kafka {
         if validate_only {
             return Ok(());
         }
-        let result = self.service.start_resize(name, growth).await;
+        let result = self.service.topics().start_resize(name, growth).await;
         let detail = Some(format!("{partitions} partitions"));
         self.audit_topic_change(caller, "CreatePartitions", name, detail, &result);
         let moves = result?;
-        self.service.await_moves(name, &moves).await;
+        self.service.topics().await_moves(name, &moves).await;
         Ok(())
     }
 
@@ -166,7 +167,7 @@ impl Kafka {
         number: u32,
         offset: i64,
     ) -> Result<Offset, AdminError> {
-        self.service.authorize(caller, Need::on_topic(Operation::Delete, topic))?;
+        self.service.access().authorize(caller, Need::on_topic(Operation::Delete, topic))?;
         let bounds = self.bounds_of(topic, number).await?;
         let below = match u64::try_from(offset) {
             Ok(offset) if offset <= bounds.end.0 => Offset(offset),
@@ -176,7 +177,7 @@ impl Kafka {
         if below <= bounds.start {
             return Ok(bounds.start);
         }
-        let result = self.service.trim(topic, number, below).await;
+        let result = self.service.topics().trim(topic, number, below).await;
         let detail = Some(format!("partition {number}, before offset {}", below.0));
         self.audit_topic_change(caller, "DeleteRecords", topic, detail, &result);
         Ok(result?)

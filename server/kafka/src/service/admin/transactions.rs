@@ -51,7 +51,7 @@ impl Kafka {
                 ResourceType::TransactionalId,
                 one.id.as_str(),
             );
-            self.service.permits(caller, need)
+            self.service.access().permits(caller, need)
         });
         Ok(listed)
     }
@@ -63,7 +63,7 @@ impl Kafka {
         topic: &TopicName,
         number: u32,
     ) -> Result<Vec<ActiveProducer>, ServiceError> {
-        self.service.authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
+        self.service.access().authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
         self.producers_of(topic, number).await
     }
 
@@ -76,7 +76,7 @@ impl Kafka {
         number: u32,
         producer: KafkaProducer,
     ) -> Result<(), ServiceError> {
-        self.service.authorize(caller, Need::on_cluster(Operation::Alter))?;
+        self.service.access().authorize(caller, Need::on_cluster(Operation::Alter))?;
         let mut all = self.producers_of(topic, number).await?.into_iter();
         let found = all.find(|one| one.producer.id == producer.id && one.transaction.is_open);
         let Some(found) = found else { return Ok(()) };
@@ -103,8 +103,11 @@ impl Kafka {
                 command: Command::Marker { marker, peer: None },
             })))
         };
-        let result =
-            self.service.run_command(Instant::now() + CHANGE_WAIT, &build, |_| Ok(())).await;
+        let result = self
+            .service
+            .groups()
+            .run_command(Instant::now() + CHANGE_WAIT, &build, |_| Ok(()))
+            .await;
         let detail = Some(format!("partition {number}, producer {}", producer.id));
         self.audit_topic_change(caller, "WriteTxnMarkers", topic, detail, &result);
         result
@@ -153,6 +156,7 @@ impl Kafka {
             wire::decode(&reply.0).map_err(|_| bad_reply())
         };
         self.service
+            .groups()
             .run_command(Instant::now() + CHANGE_WAIT, &|_: &View| Ok(request()), decode)
             .await
     }

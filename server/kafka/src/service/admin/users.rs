@@ -25,7 +25,7 @@ impl Kafka {
         &self,
         caller: &Caller,
     ) -> Result<Vec<Arc<User>>, ServiceError> {
-        self.service.authorize(caller, Need::Policy(Operation::Describe))?;
+        self.service.access().authorize(caller, Need::Policy(Operation::Describe))?;
         self.service.catch_up_view().await;
         let view = self.service.view();
         Ok(view
@@ -53,7 +53,7 @@ impl Kafka {
             let mut user = policy.users.get(name).map_or(new, |old| User::clone(old));
             // Otherwise an ACL would be enough to become a cluster admin.
             if has_cluster_access(policy, &user) {
-                self.service.authorize(caller, Need::ADMIN)?;
+                self.service.access().authorize(caller, Need::ADMIN)?;
             }
             for (mechanism, verifier) in changes {
                 let own = match mechanism {
@@ -72,7 +72,8 @@ impl Kafka {
                 false => (AccessRecord::User(user).into(), ()),
             })
         };
-        let result = self.service.edit_if_allowed(caller, ALTER_USERS, decide).await;
+        let result =
+            self.service.authentication().edit_if_allowed(caller, ALTER_USERS, decide).await;
         self.audit_change(
             caller,
             "AlterUserScramCredentials",

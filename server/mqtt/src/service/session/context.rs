@@ -143,7 +143,7 @@ impl SessionContext {
         let Some(name) = &self.will_topic else { return Ok(()) };
         let topic = self.mqtt.settings().topic_of(name);
         let caller = self.acting(Action::Publish, name.as_str())?;
-        self.mqtt.service.authorize(&caller, Need::Publish(topic))
+        self.mqtt.service.access().authorize(&caller, Need::Publish(topic))
     }
 
     /// Tells the session task that the connection has ended. Returns whether it has answered.
@@ -162,7 +162,7 @@ impl SessionContext {
         &self,
         request: SessionRequest,
     ) -> Result<SessionReply, SessionFailure> {
-        Ok(retry(|| self.mqtt.service.call_session_task(&request)).await?)
+        Ok(retry(|| self.mqtt.service.mqtt().call_session_task(&request)).await?)
     }
 
     /// Sends one update, which keeps its number when it is repeated (rule H2).

@@ -126,14 +126,18 @@ impl Mqtt {
         connect: Connect,
         registration: &mut Registration,
     ) -> Result<ResumedSession, SessionFailure> {
-        let owner =
-            self.service.owner_for(caller)?.filter(|_| connect.will.is_some()).map(Box::new);
+        let owner = self
+            .service
+            .actors()
+            .owner_for(caller)?
+            .filter(|_| connect.will.is_some())
+            .map(Box::new);
         let sessions_max = self.state.limits.sessions_max.div_ceil(RETAINED_PARTITION);
         let mut retries = Retries::new();
         let reply = loop {
             let connect = Box::new(connect.clone());
             let request = SessionRequest::Open { connect, owner: owner.clone(), sessions_max };
-            match self.service.call_session_task(&request).await {
+            match self.service.mqtt().call_session_task(&request).await {
                 Ok(SessionReply::Refused(error @ SessionError::Lagging)) => {
                     retries.wait(ServiceError::Unavailable(error.to_string())).await?;
                 }

@@ -132,6 +132,7 @@ impl MqttSession {
             recheck: context
                 .mqtt
                 .service
+                .access()
                 .checks_permissions()
                 .then(|| Box::pin(sleep(RECHECK_INTERVAL))),
             registration,
@@ -207,7 +208,7 @@ impl MqttSession {
     fn poll_recheck(&mut self, task: &mut Context<'_>) -> Result<(), ServiceError> {
         while self.recheck.as_mut().is_some_and(|timer| timer.poll_unpin(task).is_ready()) {
             self.recheck = Some(Box::pin(sleep(RECHECK_INTERVAL)));
-            self.context.mqtt.service.permissions(&self.context.caller)?;
+            self.context.mqtt.service.access().permissions(&self.context.caller)?;
             self.context.authorize_will()?;
             let policy = self.context.mqtt.service.view().access().revision;
             if self.checked_policy.replace(policy) != Some(policy) {

@@ -145,7 +145,7 @@ impl Outbound {
                 | (Receipt::Received, AwaitedPacket::Pubrec)
         );
         if is_accepted && let Some(topic) = counted_in.take() {
-            self.context.mqtt.service.count_receipt(topic);
+            self.context.mqtt.service.monitoring().count_receipt(topic);
         }
         let reason = match (receipt, *awaited) {
             (Receipt::Received, AwaitedPacket::Pubrec) => {
@@ -356,7 +356,9 @@ impl Outbound {
         }
         let SessionContext { mqtt, caller, .. } = &*self.context;
         let acting = self.context.acting(Action::Consume, stored.message.topic.as_str())?;
-        mqtt.service.authorize(&acting, Need::Topics(Action::Consume, stored.topic.as_str()))?;
+        mqtt.service
+            .access()
+            .authorize(&acting, Need::Topics(Action::Consume, stored.topic.as_str()))?;
         // A pull has charged its own messages.
         if matches!(origin, Origin::Share(..)) {
             return Ok(true);
@@ -366,12 +368,14 @@ impl Outbound {
                 return Ok(false);
             }
             self.pause = None;
-            let Err(error) = mqtt.service.fetch_allowance(caller, &stored.topic, 1) else { break };
+            let Err(error) = mqtt.service.quotas().fetch_allowance(caller, &stored.topic, 1) else {
+                break;
+            };
             let pause = error.retry_after().unwrap_or(QUOTA_PAUSE_MAX);
             let pause = pause.clamp(Duration::from_millis(1), QUOTA_PAUSE_MAX);
             self.pause = Some(Box::pin(tokio::time::sleep(pause)));
         }
-        mqtt.service.charge_rows(caller, &stored.topic, 1, stored.bytes() as u64);
+        mqtt.service.quotas().charge_rows(caller, &stored.topic, 1, stored.bytes() as u64);
         Ok(true)
     }
 
@@ -412,7 +416,7 @@ impl Outbound {
         let is_counted =
             !matches!(origin, Origin::Share(..)) && !stored.message.topic.as_str().starts_with('$');
         if is_counted {
-            self.context.mqtt.service.count_pushed(&stored.topic);
+            self.context.mqtt.service.monitoring().count_pushed(&stored.topic);
         }
         let counted_in = || is_counted.then(|| stored.topic.clone());
         let packet_id = match options.qos {

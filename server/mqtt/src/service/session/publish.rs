@@ -47,7 +47,7 @@ impl Mqtt {
         let admit = || async {
             let topic = self.check_mqtt_message(caller, client, message).await?;
             let write = Write::atomic(&topic, &stored);
-            self.service.charge_writes(caller, std::iter::once(write)).map(|_| topic)
+            self.service.quotas().charge_writes(caller, std::iter::once(write)).map(|_| topic)
         };
         Ok(retry(admit).await?)
     }
@@ -60,7 +60,7 @@ impl Mqtt {
     ) -> Result<TopicName, ServiceError> {
         let mut prepared =
             self.prepare_mqtt_message(caller, client, message, self.new_message_id())?;
-        self.service.check_schemas(std::slice::from_mut(&mut prepared)).await;
+        self.service.messages().check_schemas(std::slice::from_mut(&mut prepared)).await;
         prepared.into_verdict()?;
         Ok(self.settings().topic_of(&message.topic).clone())
     }
@@ -86,7 +86,7 @@ impl Mqtt {
             headers: envelope.headers,
             ..NewMessage::default()
         };
-        let prepared = self.service.prepare(&caller, message)?;
+        let prepared = self.service.messages().prepare(&caller, message)?;
         Ok(if deletes_retained { prepared.into_tombstone() } else { prepared })
     }
 }
@@ -180,8 +180,10 @@ impl SessionContext {
         if count == 0 {
             return Vec::new();
         }
-        let published = match self.mqtt.service.admit(&self.caller, bytes).await {
-            Ok(permit) => self.mqtt.service.publish_batch(&self.caller, &permit, batch).await,
+        let published = match self.mqtt.service.messages().admit(&self.caller, bytes).await {
+            Ok(permit) => {
+                self.mqtt.service.messages().publish_batch(&self.caller, &permit, batch).await
+            }
             Err(error) => Err(error),
         };
         match published {

@@ -43,7 +43,8 @@ impl SessionContext {
             settings.topics_of(filter).iter().map(ToString::to_string).collect();
         let subscribe = || async {
             let caller = self.acting(Action::Consume, filter.pattern())?;
-            let new = mqtt.service.prepare_subscription(&caller, Some(id.to_string()), &topics)?;
+            let new =
+                mqtt.service.subscriptions().prepare(&caller, Some(id.to_string()), &topics)?;
             if mqtt.service.view().subscriptions.contains_key(id) {
                 return Ok(());
             }
@@ -55,7 +56,11 @@ impl SessionContext {
                 max_deliver: None,
                 backoff: None,
             };
-            mqtt.service.subscribe(&caller, new, StartFrom::Latest, delivery).await.map(drop)
+            mqtt.service
+                .subscriptions()
+                .subscribe(&caller, new, StartFrom::Latest, delivery)
+                .await
+                .map(drop)
         };
         retry(subscribe).await
     }
@@ -71,7 +76,7 @@ impl SessionContext {
         let ends = self.mqtt.log_ends(topics).await?;
         let find = async |partition| {
             let request = SessionRequest::FindShare(partition, filter.clone());
-            match retry(|| self.mqtt.service.call_session_task(&request)).await? {
+            match retry(|| self.mqtt.service.mqtt().call_session_task(&request)).await? {
                 SessionReply::Share(start) => Ok(start),
                 _ => Err(unexpected_reply()),
             }
@@ -101,7 +106,7 @@ impl SessionContext {
             // Batches are for a backlog. A member waits for one message, and leaves the rest of a
             // burst to the other members.
             let wait = if count_max > 1 { Duration::ZERO } else { PULL_WAIT_MAX };
-            let pull = service.pull_or_prefetch(&caller, id, count_max, wait, true);
+            let pull = service.messages().pull_or_prefetch(&caller, id, count_max, wait, true);
             let failure = match pull.await {
                 Ok(pulled) if pulled.messages.is_empty() && count_max > 1 => {
                     count_max = 1;
@@ -138,7 +143,7 @@ impl SessionContext {
         let caller = caller.into_owned();
         tokio::spawn(async move {
             if let Err(error) =
-                retry(|| service.settle(&caller, &id, request(tokens.clone()))).await
+                retry(|| service.messages().settle(&caller, &id, request(tokens.clone()))).await
             {
                 tracing::debug!(subscription = %id, %error, "MQTT acknowledgements failed");
             }

@@ -160,7 +160,7 @@ impl Shares {
         self.send_acknowledgements();
         let all = std::mem::take(&mut self.members).into_iter().map(|(id, one)| (id, one.leased));
         for (id, leased) in all.filter(|(_, leased)| !leased.is_empty()).collect::<Vec<_>>() {
-            self.context.mqtt.service.release(&id, leased.into_iter().collect()).await;
+            self.context.mqtt.service.messages().release(&id, leased.into_iter().collect()).await;
         }
     }
 }

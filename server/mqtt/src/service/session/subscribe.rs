@@ -143,7 +143,10 @@ impl SessionContext {
         let topics = self.mqtt.settings().topics_of(filter);
         let caller = self.acting(Action::Consume, filter.pattern())?;
         for topic in &topics {
-            self.mqtt.service.authorize(&caller, Need::Topics(Action::Consume, topic.as_str()))?;
+            self.mqtt
+                .service
+                .access()
+                .authorize(&caller, Need::Topics(Action::Consume, topic.as_str()))?;
         }
         Ok(topics)
     }
@@ -152,7 +155,10 @@ impl SessionContext {
     pub(super) fn may_subscribe(&self, filter: &TopicFilter) -> bool {
         let Ok(caller) = self.acting(Action::Consume, filter.pattern()) else { return false };
         let may_read = |topic: &TopicName| {
-            self.mqtt.service.permits(&caller, Need::Topics(Action::Consume, topic.as_str()))
+            self.mqtt
+                .service
+                .access()
+                .permits(&caller, Need::Topics(Action::Consume, topic.as_str()))
         };
         self.mqtt.settings().topics_of(filter).iter().all(may_read)
     }

@@ -8,7 +8,7 @@ use super::writer::MetricWriter;
 
 impl MetricWriter {
     pub(super) fn audit(&mut self, service: &Service) {
-        let Some(counters) = service.audit_counters() else { return };
+        let Some(counters) = service.audit().counters() else { return };
         let help = "Audit events that wait for the topic or the file";
         self.gauge("sprawl_audit_pending_events", help, counters.pending.load(Relaxed));
         self.counter("sprawl_audit_events", "Audit events", counters.recorded.load(Relaxed));

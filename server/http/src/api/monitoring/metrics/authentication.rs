@@ -9,13 +9,13 @@ use super::writer::{Counter, Gauge, MetricWriter};
 
 impl MetricWriter {
     pub(super) fn authentication(&mut self, service: &Service) {
-        let Some(credentials) = service.credential_counts() else { return };
+        let Some(credentials) = service.authentication().credential_counts() else { return };
         let help = "Users, and unexpired API tokens and sessions, in the cluster";
         let credentials = credentials.map(|(kind, count)| (kind, Gauge(count)));
         self.family(("sprawl_credentials", help), "kind", credentials.into_iter());
-        let counters = service.authentication_counters();
+        let counters = service.authentication().counters();
         let help = "API tokens in the cluster that have a valid previous secret";
-        self.gauge("sprawl_tokens_in_overlap", help, service.tokens_in_overlap());
+        self.gauge("sprawl_tokens_in_overlap", help, service.authentication().tokens_in_overlap());
         let uses = counters.previous_secrets.load(Ordering::Relaxed);
         self.counter("sprawl_previous_secret_uses", "Previous secrets of tokens accepted", uses);
         for (name, help, counts) in [

@@ -8,10 +8,10 @@ use super::writer::MetricWriter;
 
 impl MetricWriter {
     pub(super) fn authorization(&mut self, service: &Service) {
-        if !service.checks_permissions() {
+        if !service.access().checks_permissions() {
             return;
         }
-        let counters = service.authorization_counters();
+        let counters = service.access().counters();
         let help = "Operations that were denied for lack of a permission";
         self.counter("sprawl_permission_denials", help, counters.denials.load(Ordering::Relaxed));
         let help = "Streams that were ended because their client lost access";

@@ -58,12 +58,12 @@ impl MetricWriter {
             "Subscriptions in the cluster",
             cluster.subscriptions as u64,
         );
-        self.raft(&service.observed_view(raft), raft);
+        self.raft(&service.cluster().observed_view(raft), raft);
         let policy = service.creation_policy();
         self.gauge("sprawl_topics_limit", "The value of --max-topics", policy.topics_max as u64);
         let help = "The value of --max-subscriptions";
         self.gauge("sprawl_subscriptions_limit", help, policy.subscriptions_max as u64);
-        let membership = service.membership(caller)?;
+        let membership = service.cluster().membership(caller)?;
         self.membership(&membership);
         self.peer_traffic(&service.peer_counters(caller)?);
         let help = "Peers that this node reaches only through a third node";

@@ -7,7 +7,8 @@ use super::writer::MetricWriter;
 
 impl MetricWriter {
     pub(super) fn encryption(&mut self, service: &Service, caller: &Caller) {
-        let Ok(Some(EncryptionStatus { local, archive })) = service.encryption_status(caller)
+        let Ok(Some(EncryptionStatus { local, archive })) =
+            service.archives().encryption_status(caller)
         else {
             return;
         };

@@ -8,7 +8,7 @@ use super::writer::MetricWriter;
 
 impl MetricWriter {
     pub(super) fn insight(&mut self, service: &Service) {
-        let Some((nodes, counters)) = service.insight_metrics() else { return };
+        let Some((nodes, counters)) = service.insights().metrics() else { return };
         self.gauge("sprawl_recommended_nodes", "The advised number of nodes", nodes.into());
         for (name, help, counter) in [
             ("sprawl_anomalies", "Anomalies detected", &counters.anomalies),

@@ -8,7 +8,7 @@ use super::writer::{Counter, MetricWriter};
 
 impl MetricWriter {
     pub(super) fn kafka(&mut self, service: &Service) {
-        if service.kafka_address().is_none() {
+        if service.cluster().kafka_address().is_none() {
             return;
         }
         let counters = service.kafka_statistics();

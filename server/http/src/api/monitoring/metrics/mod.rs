@@ -135,7 +135,7 @@ pub(crate) async fn metrics(
 }
 
 async fn gather(state: &ApiState, stats: NodeStats) -> Metrics {
-    let memory = state.service.memory_report(&stats.shards).await.map(NodeMemory::from);
+    let memory = state.service.memory().report(&stats.shards).await.map(NodeMemory::from);
     let mut pending = BTreeMap::new();
     let partitions = stats.shards.iter().flat_map(|shard| &shard.partitions);
     for backlog in partitions.flat_map(|one| &one.backlogs) {
@@ -146,7 +146,7 @@ async fn gather(state: &ApiState, stats: NodeStats) -> Metrics {
         cluster: Cluster::of(&stats.view),
         router: Router::of(
             &stats,
-            state.service.direct_traffic(),
+            state.service.monitoring().direct_traffic(),
             state.http_metrics.counts_by_class(),
         ),
         storage: Storage::of(&stats),
@@ -165,14 +165,14 @@ pub(super) async fn snapshot(
     let service = &state.service;
     // The sources are asked together, so that their waits for one busy shard do not add up.
     let stats = service.node_stats(caller);
-    let groups = service.group_metrics(caller);
-    let damage = service.damage_report(caller);
+    let groups = service.groups().metrics(caller);
+    let damage = service.cluster().damage_report(caller);
     let dedup = timeout(SHARDS_WAIT_MAX, service.node().dedup_usage());
     let queues = timeout(SHARDS_WAIT_MAX, service.node().queue_counters());
     let shards = future::join5(stats, groups, damage, dedup, queues);
     let sessions = mqtt::session_totals(state, caller);
     let jobs = state.jobs.led_jobs(caller);
-    let control = service.raft_status_and_moves();
+    let control = service.cluster().raft_status_and_moves();
     let mirrors = state.mirrors.mirror_metrics();
     let all = Box::pin(future::join5(shards, sessions, jobs, control, mirrors));
     let (shards, sessions, jobs, (raft, moves), mut mirrors) = all.await;
@@ -240,16 +240,16 @@ pub(super) async fn snapshot(
         out.router(router);
         out.shard_storage(storage);
     }
-    out.topics(&service.topic_totals());
-    out.usage(&service.own_usage());
+    out.topics(&service.monitoring().topic_totals());
+    out.usage(&service.monitoring().own_usage());
     out.audit(service);
-    out.backups(service.last_backup(), state.backups.failing_schedules().len());
+    out.backups(service.archives().last_backup(), state.backups.failing_schedules().len());
     if let Some(groups) = if_available(groups)? {
         out.groups(&groups);
     }
     out.owners(service);
-    out.quotas(&service.quota_metrics());
-    out.pools(&service.pool_rejections());
+    out.quotas(&service.quotas().metrics());
+    out.pools(&service.pools().rejections());
     out.storage(storage);
     let help = "Time for which the oldest unfinished write or sync has waited for the disk";
     out.float_gauge("sprawl_disk_wait_seconds", help, service.node().disk_wait().as_secs_f64());

@@ -65,7 +65,7 @@ pub(super) async fn session_totals(
     if state.port(ListenerProtocol::Mqtt).is_none() {
         return Ok(Vec::new());
     }
-    state.service.mqtt_totals(caller).await
+    state.service.mqtt().totals(caller).await
 }
 
 impl MetricWriter {

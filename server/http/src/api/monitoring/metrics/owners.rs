@@ -18,12 +18,12 @@ impl MetricWriter {
                     .map(|cause| ([("kind", kind), ("cause", cause)], 0)),
             );
         }
-        for status in service.actors() {
+        for status in service.actors().all() {
             let kind = status.actor.kind;
             if let Some(cause) = status.obstacle() {
                 *suspended.entry([("kind", kind), ("cause", cause.code())]).or_insert(0_u64) += 1;
             }
-            if service.checks_permissions() {
+            if service.access().checks_permissions() {
                 *ownerless.entry(kind).or_insert(0_u64) += u64::from(status.actor.owner.is_none());
             }
         }

@@ -8,9 +8,9 @@ use super::writer::MetricWriter;
 
 impl MetricWriter {
     pub(super) fn resizes(&mut self, service: &Service) {
-        let hot = service.hot_partitions().len() as u64;
+        let hot = service.insights().hot_partitions().len() as u64;
         self.gauge("sprawl_hot_partitions", "Hot partitions in the cluster", hot);
-        let counters = service.resize_counters();
+        let counters = service.topics().resize_counters();
         [
             ("sprawl_topic_growths", "Partition counts that this node raised", &counters.growths),
             ("sprawl_partition_splits", "Splits that this node started", &counters.splits),

@@ -6,7 +6,7 @@ use super::writer::MetricWriter;
 
 impl MetricWriter {
     pub(super) fn schemas(&mut self, service: &Service) {
-        let stats = service.schema_statistics();
+        let stats = service.schemas().statistics();
         self.gauge("sprawl_schema_subjects", "Subjects in the schema registry", stats.subjects);
         self.gauge("sprawl_schemas", "Schemas in the schema registry", stats.schemas);
         self.gauge("sprawl_schema_stored_bytes", "Size of the registered schemas", stats.bytes);
