@@ -164,7 +164,7 @@ impl<S: Storage> Task<S> {
         let (is_intact, bytes) = match self.storage.checkpoint(partition).await {
             Ok(Some(bytes)) => (is_intact_checkpoint(partition, &bytes), bytes.len()),
             Ok(None) | Err(ReadError::Failed(_)) => (true, 0),
-            Err(ReadError::Unreadable(_)) => (false, 0),
+            Err(ReadError::Unreadable(..)) => (false, 0),
         };
         if !is_intact {
             tracing::warn!(%partition, "the checkpoint is corrupt; writing it again");
@@ -202,7 +202,9 @@ impl<S: Storage> Task<S> {
         let bytes_max = Limit::ScrubBytes.get(READ_BYTES);
         let records = match scan::read(&self.storage, partition, from, bytes_max).await {
             Ok(records) => records,
-            Err(ReadError::Unreadable(ReadFailure { reason, .. }) | ReadError::Failed(reason)) => {
+            Err(
+                ReadError::Unreadable(ReadFailure { reason, .. }, _) | ReadError::Failed(reason),
+            ) => {
                 return Err(failure(reason));
             }
         };

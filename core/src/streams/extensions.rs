@@ -8,6 +8,7 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::expression::RegexCache;
+use super::limit_error::LIMIT_NOTE;
 use super::value::Value;
 use crate::cluster::access::{Action, Actor, Allowance, Traffic};
 use crate::cluster::metadata::View;
@@ -74,7 +75,12 @@ pub trait Extensions: fmt::Debug + Send + Sync {
     }
 
     /// Calls a custom function. Also returns the fuel that the call used.
-    fn call(&self, view: &View, name: &str, arguments: &[Value]) -> (Result<Value, String>, u64);
+    fn call(
+        &self,
+        view: &View,
+        name: &str,
+        arguments: &[Value],
+    ) -> (Result<Value, FunctionError>, u64);
 
     /// Returns the traffic that a job's next step may have, or `None` if its owner's grants or
     /// quotas make it wait.
@@ -97,6 +103,17 @@ pub enum FormatError {
     Invalid(String),
 }
 
+/// The reason why a call of a custom function has no result.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FunctionError {
+    /// The call needs more fuel or memory than a function may use.
+    #[error("{0}{LIMIT_NOTE}")]
+    Limit(String),
+    /// The function is missing, or has failed for another reason.
+    #[error("{0}")]
+    Failed(String),
+}
+
 /// The extensions of a node that reads only JSON, and has no custom functions.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoExtensions;
@@ -106,8 +123,8 @@ impl Extensions for NoExtensions {
         Err(no_registry())
     }
 
-    fn call(&self, _: &View, name: &str, _: &[Value]) -> (Result<Value, String>, u64) {
-        (Err(format!("function {name} does not exist")), 0)
+    fn call(&self, _: &View, name: &str, _: &[Value]) -> (Result<Value, FunctionError>, u64) {
+        (Err(FunctionError::Failed(format!("function {name} does not exist"))), 0)
     }
 }
 
@@ -165,7 +182,7 @@ impl<'a> Environment<'a> {
     /// # Errors
     ///
     /// The function is missing, trapped or ran out of fuel.
-    pub fn call(&self, name: &str, arguments: &[Value]) -> Result<Value, String> {
+    pub fn call(&self, name: &str, arguments: &[Value]) -> Result<Value, FunctionError> {
         let (result, fuel) = self.extensions.call(self.view, name, arguments);
         self.spend(fuel);
         result

@@ -32,8 +32,7 @@ mod watermark;
 
 pub use decode::{InputMessage, member_text};
 pub use expression::Expr;
-pub use extensions::{Environment, Extensions, FormatError, NoExtensions};
-pub use limit_error::limit_error;
+pub use extensions::{Environment, Extensions, FormatError, FunctionError, NoExtensions};
 pub(crate) use pipeline::{Floors, Mode, Pipeline, SessionScan, Share};
 pub use plan::{
     Aggregate, AggregateFunction, Aggregation, Column, Distinct, Join, JoinKind, Plan, Selected,

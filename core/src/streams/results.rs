@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 use super::decode::InputMessage;
 use super::encode::message_key;
-use super::limit_error::LIMIT_NOTE;
 use super::state::{Section, State, time_key};
 use super::value::{Value, sort_key};
 use crate::wire;
@@ -58,6 +57,8 @@ pub(crate) enum Reason {
 pub(crate) struct Rejected {
     pub(crate) reason: Reason,
     pub(crate) error: String,
+    /// Whether the row exceeds one of Sprawl's limits, instead of being wrong itself.
+    pub(crate) exceeds_limit: bool,
     /// The message, unless the error arose later, as when a window closed.
     pub(crate) input: Option<InputMessage>,
     /// Otherwise the values of the row, as a JSON array.
@@ -161,7 +162,7 @@ pub(super) fn expire_table_row(time: i64, state: &mut State<'_>) -> bool {
 impl Output {
     /// Whether a row was rejected because it exceeds a limit.
     pub(crate) fn exceeds_limit(&self) -> bool {
-        self.rejected.iter().any(|row| row.error.ends_with(LIMIT_NOTE))
+        self.rejected.iter().any(|row| row.exceeds_limit)
     }
 
     pub(super) fn push(&mut self, row: ResultRow, counters: &mut Counters) {

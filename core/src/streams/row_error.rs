@@ -1,6 +1,7 @@
 //! The reasons why a row has no result. They become text when the pipeline rejects the row.
 
 use super::expression::PatternError;
+use super::extensions::FunctionError;
 use super::limit_error::{LIMIT_NOTE, LimitError};
 use super::value::ValueError;
 use crate::wire::BadFrame;
@@ -84,10 +85,22 @@ pub(crate) enum RowError {
     #[error(transparent)]
     Pattern(#[from] PatternError),
     #[error("{0}")]
-    CustomFunction(String),
+    CustomFunction(FunctionError),
 }
 
 impl RowError {
+    /// Whether the row exceeds one of Sprawl's limits, instead of being wrong itself.
+    pub(super) fn exceeds_limit(&self) -> bool {
+        match self {
+            Self::Limit(_) | Self::CustomFunction(FunctionError::Limit(_)) => true,
+            Self::Value(reason) | Self::InColumn { reason, .. } => {
+                matches!(**reason, ValueError::IncomparableJson(_))
+            }
+            Self::InOperation { reason, .. } => reason.exceeds_limit(),
+            _ => false,
+        }
+    }
+
     /// Adds the name of the operator or function that failed.
     pub(super) fn in_operation(self, name: &'static str) -> Self {
         Self::InOperation { name, reason: Box::new(self) }

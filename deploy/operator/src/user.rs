@@ -161,18 +161,11 @@ impl Account<'_> {
                 }
                 return self.apply_roles(&token).await;
             }
-            // A rotation keeps what the token owns. Sprawl rejects it below feature level 7.
+            // A rotation keeps what the token owns.
             let options = json!({"overlap": 0, "expires_in": null});
-            match self.node.send(Method::POST, &rotate, Some(&options)).await {
-                Ok(rotated) => {
-                    self.write_rotated(&rotated).await?;
-                    return self.apply_roles(&token).await;
-                }
-                Err(Error::Rejected(_)) => {}
-                Err(error) => return Err(error),
-            }
-            // By id, so that a stale response cannot revoke a newer token.
-            self.node.delete(&format!("/auth/tokens/{}", token.id)).await?;
+            let rotated = self.node.send(Method::POST, &rotate, Some(&options)).await?;
+            self.write_rotated(&rotated).await?;
+            return self.apply_roles(&token).await;
         }
         let name = self.user.user_name();
         let description = description(self.user);

@@ -54,3 +54,19 @@ pub(crate) enum ArchiveError {
     #[error("failed to delete the object {name}: {error}")]
     Delete { name: String, error: ObjectError },
 }
+
+impl From<ArchiveError> for ObjectError {
+    /// Reports the error of a layer above the store as a failed request.
+    fn from(error: ArchiveError) -> Self {
+        let is_missing_key = match &error {
+            ArchiveError::NoRootKey => true,
+            ArchiveError::Key(error) => error.is_missing_key(),
+            ArchiveError::Upload { error, .. } => matches!(error, Self::MissingKey(_)),
+            _ => false,
+        };
+        match is_missing_key {
+            true => Self::MissingKey(error.to_string()),
+            false => Self::Failed(error.to_string()),
+        }
+    }
+}

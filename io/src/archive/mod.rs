@@ -117,9 +117,23 @@ pub enum ArchiveReadError {
     /// The object store is unavailable. The object may be intact.
     #[error("{0}")]
     Away(String),
+    /// The object store works, but this node lacks the key of the object, which may be intact.
+    #[error("{0}")]
+    MissingKey(String),
     /// The object is missing or corrupt.
     #[error("{0}")]
     Damaged(String),
+}
+
+impl ArchiveReadError {
+    /// Reports a failed request for an object as one that may succeed later.
+    fn of_request(verb: &str, name: &str, error: &ObjectError) -> Self {
+        let reason = format!("failed to {verb} {name}: {error}");
+        match error {
+            ObjectError::MissingKey(_) => Self::MissingKey(reason),
+            ObjectError::Absent | ObjectError::Failed(_) => Self::Away(reason),
+        }
+    }
 }
 
 impl From<ArchiveReadError> for String {
@@ -458,7 +472,7 @@ impl ArchiveClient {
     async fn download(&self, name: &str, bytes_max: u64) -> Result<Bytes, ObjectError> {
         let (content, end) = self.timed(self.objects.get(name, 0..bytes_max)).await?;
         if is_encrypted_object(&content) {
-            Err(ObjectError::Failed(NO_ROOT_KEY.to_owned()))
+            Err(ObjectError::MissingKey(NO_ROOT_KEY.to_owned()))
         } else if content.len() as u64 == end {
             Ok(content)
         } else {
@@ -548,7 +562,7 @@ async fn try_pack<S: Storage>(
 ) -> Result<Result<SegmentBuilder, ReadFailure>, ArchiveError> {
     match pack(storage, partition, range, bytes_max).await {
         Ok(packer) => Ok(Ok(packer)),
-        Err(ReadError::Unreadable(failure)) => Ok(Err(failure)),
+        Err(ReadError::Unreadable(failure, _)) => Ok(Err(failure)),
         Err(ReadError::Failed(reason)) => Err(ArchiveError::Disk(reason)),
     }
 }

@@ -58,7 +58,7 @@ impl ArchiveClient {
 }
 
 fn unreadable(name: &str, error: &ObjectError) -> ArchiveReadError {
-    ArchiveReadError::Away(format!("failed to read the object {name}: {error}"))
+    ArchiveReadError::of_request("read the object", name, error)
 }
 
 #[cfg(all(test, not(madsim)))]

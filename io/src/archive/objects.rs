@@ -1,6 +1,6 @@
 //! The object store interface, and the options for S3.
 
-use std::fmt::{self, Debug};
+use std::fmt::Debug;
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,13 +28,9 @@ pub enum ObjectError {
     /// may still do so.
     #[error("{0}")]
     Failed(String),
-}
-
-impl ObjectError {
-    /// Reports the error of a layer above the store as a failed request.
-    pub(super) fn failed(error: impl fmt::Display) -> Self {
-        Self::Failed(error.to_string())
-    }
+    /// The store works, but this node lacks the key of the object.
+    #[error("{0}")]
+    MissingKey(String),
 }
 
 /// The future of an object store request.

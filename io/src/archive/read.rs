@@ -133,14 +133,14 @@ impl ArchiveClient {
             Err(error @ ObjectError::Absent) => {
                 return Err(ArchiveReadError::Damaged(describe(error)));
             }
-            Err(error @ ObjectError::Failed(_)) => {
-                return Err(ArchiveReadError::Away(describe(error)));
+            Err(error) => {
+                return Err(ArchiveReadError::of_request("read the object", name, &error));
             }
         };
         // A node with the key sees this size only if the object's header is corrupt.
         if self.encrypted.is_none() && end == encrypted_size(location.segment.object_bytes) {
             let reason = format!("failed to read the object {name}: {NO_ROOT_KEY}");
-            return Err(ArchiveReadError::Away(reason));
+            return Err(ArchiveReadError::MissingKey(reason));
         }
         // A short read proves damage only if the object itself ends before the range does.
         // Otherwise the response was cut off, and another attempt may succeed.

@@ -29,7 +29,7 @@ impl ReadFailures {
         let mut failures = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match read {
             Ok(_) => drop(failures.remove(name)),
-            Err(ArchiveReadError::Away(_)) => {}
+            Err(ArchiveReadError::Away(_) | ArchiveReadError::MissingKey(_)) => {}
             Err(ArchiveReadError::Damaged(reason)) => {
                 failures.retain(|_, (_, expires_at)| *expires_at > now);
                 if failures.len() < OBJECTS_MAX || failures.contains_key(name) {

@@ -39,7 +39,7 @@ impl ArchiveClient {
         for &index in blocks {
             let messages = match read_block(storage, home.partition, index, from).await {
                 Ok(messages) => messages,
-                Err(ReadError::Unreadable(failure)) => return Ok(ArchiveDone::Unread(failure)),
+                Err(ReadError::Unreadable(failure, _)) => return Ok(ArchiveDone::Unread(failure)),
                 Err(ReadError::Failed(reason)) => return Err(ArchiveError::Disk(reason)),
             };
             for message in &messages {

@@ -120,7 +120,9 @@ impl ArchiveClient {
         let (origin, mut scan) = match self.newest_state(home, start).await {
             Ok(Some(started)) => started,
             Ok(None) | Err(ArchiveReadError::Damaged(_)) => return Ok(None),
-            Err(error @ ArchiveReadError::Away(_)) => return Err(error),
+            Err(error @ (ArchiveReadError::Away(_) | ArchiveReadError::MissingKey(_))) => {
+                return Err(error);
+            }
         };
         self.run_scan(&mut scan).await?;
         Ok(Some((origin, scan.into_transactions())))
@@ -134,9 +136,10 @@ impl ArchiveClient {
     ) -> Result<Vec<(Offset, Offset)>, ArchiveReadError> {
         let name = origin.name();
         // If a running source has replaced the checkpoint, the next attempt finds the new one.
-        let checkpoint = self.download(&name, STATE_BYTES_MAX).await.map_err(|error| {
-            ArchiveReadError::Away(format!("failed to read the object {name}: {error}"))
-        })?;
+        let checkpoint = self
+            .download(&name, STATE_BYTES_MAX)
+            .await
+            .map_err(|error| ArchiveReadError::of_request("read the object", &name, &error))?;
         let scan = AbortScan::start(origin.home, &checkpoint, until, partial);
         let mut scan = scan.map_err(ArchiveReadError::Damaged)?;
         self.run_scan(&mut scan).await?;
@@ -171,7 +174,9 @@ impl ArchiveClient {
         while let Some((home, segment)) = scan.next_segment() {
             match self.scan_segment(&SegmentLocation { home, segment }, scan).await {
                 Ok(()) => {}
-                Err(error @ ArchiveReadError::Away(_)) => return Err(error),
+                Err(error @ (ArchiveReadError::Away(_) | ArchiveReadError::MissingKey(_))) => {
+                    return Err(error);
+                }
                 // One corrupt block must not keep the whole partition unavailable.
                 Err(ArchiveReadError::Damaged(error)) => {
                     tracing::warn!(%error, "a restored transaction may be partial");

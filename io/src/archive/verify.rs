@@ -118,7 +118,9 @@ impl ArchiveClient {
                 Err(ArchiveReadError::Damaged(_)) if segment.last < begins => {}
                 // The next call starts with this segment and handles the error.
                 Err(_) if verified.is_some() => break,
-                Err(error @ ArchiveReadError::Away(_)) => return Err(error.into()),
+                Err(error @ (ArchiveReadError::Away(_) | ArchiveReadError::MissingKey(_))) => {
+                    return Err(error.into());
+                }
                 Err(ArchiveReadError::Damaged(why)) => {
                     self.check_store(home.cluster).await?;
                     tracing::warn!(%why, "segment is missing or corrupt; uploading it again");

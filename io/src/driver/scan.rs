@@ -115,7 +115,7 @@ mod tests {
             assert_eq!(read.expect("a read").len(), count, "{bytes_max} bytes from {from}");
         }
         let broken = whole_batches(&storage, sample::PARTITION, EntryIndex(11), 1).await;
-        assert!(matches!(broken, Err(ReadError::Unreadable(at)) if at.index == EntryIndex(13)));
+        assert!(matches!(broken, Err(ReadError::Unreadable(at, _)) if at.index == EntryIndex(13)));
     }
 
     #[test]

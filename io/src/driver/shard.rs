@@ -649,7 +649,7 @@ where
 /// Converts a read error for the core, which treats an I/O failure like corruption.
 fn read_failure(partition: PartitionId, error: ReadError) -> ReadFailure {
     match error {
-        ReadError::Unreadable(unreadable) => unreadable,
+        ReadError::Unreadable(unreadable, _) => unreadable,
         ReadError::Failed(reason) => ReadFailure { partition, index: EntryIndex(0), reason },
     }
 }

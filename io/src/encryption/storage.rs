@@ -109,7 +109,7 @@ impl<S: Storage> Storage for EncryptedStorage<S> {
                     }
                     records.push(record);
                 }
-                Err(ReadError::Unreadable(_)) if !records.is_empty() => break,
+                Err(ReadError::Unreadable(..)) if !records.is_empty() => break,
                 Err(error) => return Err(error),
             }
         }
@@ -156,7 +156,7 @@ impl<S: Storage> Storage for EncryptedStorage<S> {
             *bytes = match decrypt_entry(&keys, partition, &record) {
                 Ok(plain) => plain.bytes().clone(),
                 // The ciphertext has a valid checksum, and must not pass for an entry.
-                Err(ReadError::Unreadable(_)) => Bytes::new(),
+                Err(ReadError::Unreadable(..)) => Bytes::new(),
                 Err(error) => return Err(error),
             };
         }

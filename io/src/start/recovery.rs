@@ -14,8 +14,7 @@ use sprawl_core::broker::log::{Recovery, Replica};
 use sprawl_core::ids::{Epoch, PartitionId, ShardId, shard_of};
 use sprawl_core::small_limits::Limit;
 
-use crate::storage::segments::INDEX_UNREADABLE;
-use crate::storage::{ReadError, Storage};
+use crate::storage::{DamagedPart, ReadError, Storage};
 
 /// Approximate number of log bytes that recovery reads at a time. They stay in the processor's
 /// cache until they are verified.
@@ -64,7 +63,7 @@ pub async fn recover_replica<S: Storage>(
     let (checkpoint, unreadable) = match storage.checkpoint(partition).await {
         Ok(checkpoint) => (checkpoint, None),
         // A corrupt checkpoint disables only this partition, not the node.
-        Err(ReadError::Unreadable(unreadable)) => (None, Some(unreadable)),
+        Err(ReadError::Unreadable(unreadable, _)) => (None, Some(unreadable)),
         Err(error) => return Err(error),
     };
     let mut recovery = Recovery::begin(partition, checkpoint.as_deref());
@@ -89,10 +88,8 @@ pub async fn recover_replica<S: Storage>(
                 }
             }
             // Without the index, the end of the log is unknown.
-            Err(ReadError::Unreadable(at)) if at.reason.starts_with(INDEX_UNREADABLE) => {
-                recovery.damage(at)
-            }
-            Err(ReadError::Unreadable(at)) => recovery.skip(at),
+            Err(ReadError::Unreadable(at, DamagedPart::Index)) => recovery.damage(at),
+            Err(ReadError::Unreadable(at, DamagedPart::Entry)) => recovery.skip(at),
             Err(error) => return Err(error),
         }
     }

@@ -115,11 +115,26 @@ pub enum CommitError {
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// An entry in the range is corrupt or missing.
-    #[error(transparent)]
-    Unreadable(#[from] ReadFailure),
+    #[error("{0}")]
+    Unreadable(ReadFailure, DamagedPart),
     /// The disk could not be read at all.
     #[error("the disk failed: {0}")]
     Failed(String),
+}
+
+/// The part of a stored log that cannot be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DamagedPart {
+    /// The entry that the failure names.
+    Entry,
+    /// The index, so that an unknown number of entries is affected.
+    Index,
+}
+
+impl From<ReadFailure> for ReadError {
+    fn from(failure: ReadFailure) -> Self {
+        Self::Unreadable(failure, DamagedPart::Entry)
+    }
 }
 
 /// The bounds of a read.

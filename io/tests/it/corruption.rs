@@ -232,9 +232,9 @@ async fn lost_part_of_a_complete_file_never_shortens_a_log() {
         folder::truncate(&file, 100);
         if let Ok(storage) = open_dir(copy.path()).open().await {
             let read = storage.read(log.range(1, 40)).await.map(|found| found.len());
-            assert!(matches!(read, Err(ReadError::Unreadable(_))), "{file:?}: {read:?}");
+            assert!(matches!(read, Err(ReadError::Unreadable(..))), "{file:?}: {read:?}");
             let scanned = storage.scan(log.partition, EntryIndex(1), usize::MAX).await;
-            assert!(matches!(scanned, Err(ReadError::Unreadable(_))), "a scan of {file:?}");
+            assert!(matches!(scanned, Err(ReadError::Unreadable(..))), "a scan of {file:?}");
         }
         fs::remove_file(&file).expect("delete");
         let error = assert_rejected(copy.path(), &format!("without {file:?}")).await;
@@ -372,7 +372,7 @@ async fn read_each_message(
                 assert_eq!(found, [expected], "partition {partition}, message {number}");
                 served += 1;
             }
-            Err(ReadError::Unreadable(unreadable)) => {
+            Err(ReadError::Unreadable(unreadable, _)) => {
                 // For a corrupt block, the error names the first entry that may be in it.
                 assert_eq!(unreadable.partition, PartitionId(partition));
                 let index = unreadable.index;

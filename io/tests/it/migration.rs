@@ -113,7 +113,7 @@ async fn unreadable(storage: &RocksStorage, log: TestLog, last: u64) -> Vec<u64>
         let range = ReadRange { first: EntryIndex(1), count_max: 1, ..log.range(index, last) };
         match storage.read(range).await {
             Ok(found) => assert!(found == [log.entry(index)], "entry {index} differs"),
-            Err(ReadError::Unreadable(failure)) => {
+            Err(ReadError::Unreadable(failure, _)) => {
                 assert_eq!((failure.partition, failure.index), (log.partition, EntryIndex(index)));
                 indexes.push(index);
             }
@@ -196,7 +196,7 @@ async fn corrupt_entries_stay_corrupt_until_they_are_replaced() {
         assert_eq!(unreadable(&storage, SHORT, 40).await, [1, 20, 30, 40]);
         // Recovery must not take the log for a complete one that ends before its last entry.
         let end = storage.scan(SHORT.partition, EntryIndex(40), usize::MAX).await;
-        assert!(matches!(end, Err(ReadError::Unreadable(_))), "{end:?}");
+        assert!(matches!(end, Err(ReadError::Unreadable(..))), "{end:?}");
         drop(storage);
         assert_migrated(data.path());
     }

@@ -241,7 +241,7 @@ impl Workload {
         match fast {
             Ok(found) if found.is_empty() => assert!(may_be_trimmed, "entry {last} is missing"),
             Ok(found) => assert!(found == [FAST.entry(last)], "entry {last} differs"),
-            Err(ReadError::Unreadable(failure)) => assert!(may_be_trimmed, "{failure}"),
+            Err(ReadError::Unreadable(failure, _)) => assert!(may_be_trimmed, "{failure}"),
             Err(ReadError::Failed(reason)) => panic!("{reason}"),
         }
     }

@@ -174,7 +174,7 @@ impl Repository {
 
 /// Whether a read would fail again.
 pub(crate) fn is_permanent(error: &ArchiveReadError) -> bool {
-    matches!(error, ArchiveReadError::Damaged(_)) || error.is_missing_key()
+    matches!(error, ArchiveReadError::Damaged(_) | ArchiveReadError::MissingKey(_))
 }
 
 fn summary_name(cluster: ClusterId, name: &BackupName) -> String {

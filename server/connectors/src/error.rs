@@ -22,7 +22,18 @@ pub enum ConnectorError {
     Fatal {
         /// The cause and its remedy, in one line.
         reason: String,
+        /// The changes that a source lacks, if that is the cause.
+        gap: Option<Gap>,
     },
+}
+
+/// The extent of the changes that a source lacks (rule F6h).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Gap {
+    /// The slot or the publication is of no more use.
+    AllTables,
+    /// Tables were outside the publication for some time.
+    SomeTables,
 }
 
 impl ConnectorError {
@@ -33,7 +44,7 @@ impl ConnectorError {
 
     /// Creates a [`ConnectorError::Fatal`].
     pub fn fatal(reason: impl AsRef<str>) -> Self {
-        Self::Fatal { reason: one_line(reason.as_ref()) }
+        Self::Fatal { reason: one_line(reason.as_ref()), gap: None }
     }
 }
 

@@ -311,19 +311,14 @@ async fn restore_access(
     let body = json!({"cluster_id": archive.cluster_id});
     let response = client.request(Method::POST, path, Some(&body), SCAN_TIMEOUT).await?;
     let restored = models::RestoredAccess::read(&response);
-    let mut counts = Vec::new();
-    for (kind, count) in [
+    let counts = [
         ("roles", restored.roles),
         ("users", restored.users),
         ("tokens", restored.tokens),
         ("quotas", restored.quotas),
         ("acls", restored.acls),
-    ] {
-        // An older node reports no ACLs.
-        if let Some(count) = count {
-            counts.push(format!("{kind}: {count}"));
-        }
-    }
+    ];
+    let counts = counts.map(|(kind, count)| format!("{kind}: {}", json!(count)));
     output::result(&response, &format!("restored {}", counts.join(", ")), format)?;
     Ok(true)
 }

@@ -76,6 +76,9 @@ pub(crate) enum RequestError {
     /// The node responded that the resource does not exist.
     #[error("{0}")]
     NotFound(String),
+    /// The node responded that the request conflicts with the state of the cluster.
+    #[error("{0}")]
+    Conflict(String),
     /// The node responded with another error status, or the TLS handshake failed.
     #[error("{0}")]
     Rejected(String),
@@ -118,6 +121,8 @@ impl NodeResponse {
             Ok(self.body)
         } else if self.status == StatusCode::NOT_FOUND {
             Err(RequestError::NotFound(self.detail()))
+        } else if self.status == StatusCode::CONFLICT {
+            Err(RequestError::Conflict(self.detail()))
         } else {
             Err(RequestError::Rejected(self.detail()))
         }
@@ -375,8 +380,6 @@ impl Client {
             let why = match result {
                 Ok(response) if response.status.is_success() => continue,
                 Ok(response) if response.status == StatusCode::NOT_FOUND => continue,
-                // The node does not support deletion, so the resources stay.
-                Ok(response) if response.status == StatusCode::METHOD_NOT_ALLOWED => return,
                 Ok(response) => response.detail(),
                 Err(failure) => failure.to_string(),
             };

@@ -10,7 +10,7 @@ use sprawl_core::cluster::topic;
 use sprawl_core::cluster::topic::DEAD_LETTERS;
 use sprawl_core::ids::TopicName;
 
-use crate::client::{Client, RequestError, RetryingClient};
+use crate::client::{Client, RetryingClient};
 use crate::decode::DecodeOption;
 use crate::deletion::Consent;
 use crate::envelope::{self, DecryptionOptions, Decryptor};
@@ -247,25 +247,13 @@ impl DeadLetterQueue {
         let mut outdated = 0;
         let mut has_unverified = false;
         let mut not_found = None;
-        let mut to = Some(if to_all { "all" } else { "failed" });
+        let to = if to_all { "all" } else { "failed" };
         while chosen.is_some() || (redriven < wanted && left > 0) {
             let oldest = || json!({ "max": (wanted - redriven).min(REDRIVE_MAX) });
             let mut body = chosen.clone().unwrap_or_else(oldest);
-            if let Some(to) = to {
-                body["to"] = json!(to);
-            }
+            body["to"] = json!(to);
             let wait = if chosen.is_some() { MOVE_WAIT } else { Duration::ZERO };
             let response = node.request(Method::POST, &path, Some(&body), wait).await;
-            if to.is_some() && response.as_ref().is_err_and(lacks_recipients) {
-                if to == Some("failed") {
-                    output::warn(
-                        "the cluster is below feature level 10, so all subscriptions get these",
-                    );
-                }
-                // A node that does not know the field refuses "all" too.
-                to = (to == Some("failed")).then_some("all");
-                continue;
-            }
             let response = response.map_err(|why| {
                 anyhow::anyhow!("redrive failed after {redriven} messages: {why}")
             })?;
@@ -330,12 +318,6 @@ impl DeadLetterQueue {
         let text = format!("purged {count} from {topic}");
         output::result(&json!({"topic": topic, "purged": count}), &text, format)
     }
-}
-
-/// Whether a redrive was refused because the cluster is too old for its field `to`.
-fn lacks_recipients(error: &RequestError) -> bool {
-    let text = error.to_string();
-    text.contains("unknown field 'to'") || text.contains("needs feature level 10")
 }
 
 fn table_row(json: &Value, partition: u32) -> Vec<String> {

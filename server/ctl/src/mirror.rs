@@ -211,13 +211,12 @@ impl LinkOptions {
 /// Promotes a mirror, without retries: each attempt makes the source read-only for a while.
 async fn promote(client: &Client, promotion: Promotion, format: Format) -> anyhow::Result<bool> {
     let Promotion { name, force, timeout, dry_run, allow_differences } = promotion;
-    let mut body = json!({ "force": force, "timeout": timeout.as_secs_f64() });
-    // Earlier releases reject these fields.
-    for (field, is_set) in [("dry_run", dry_run), ("allow_differences", allow_differences)] {
-        if is_set {
-            body[field] = true.into();
-        }
-    }
+    let body = json!({
+        "force": force,
+        "timeout": timeout.as_secs_f64(),
+        "dry_run": dry_run,
+        "allow_differences": allow_differences,
+    });
     let node = client.with_retries(Duration::ZERO);
     let path = format!("/mirrors/{name}/promote");
     let result = node.request(Method::POST, &path, Some(&body), timeout + PROMOTION_WAIT).await;

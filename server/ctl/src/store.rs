@@ -48,10 +48,7 @@ pub(crate) async fn store(
         Format::Text => {
             let store = models::Store::read(&response);
             print_tiers(&store)?;
-            // An older node does not report its segment files.
-            if let Some(files) = &store.segment_files {
-                print_segment_files(files)?;
-            }
+            print_segment_files(&store.segment_files)?;
         }
     }
     Ok(true)

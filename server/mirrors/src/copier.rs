@@ -28,10 +28,11 @@ use sprawl_server_service::{ServiceError, response};
 use tokio::time::sleep;
 
 use crate::Mirrors;
+use crate::definition::TopicFailure;
 use crate::link::LinkError;
 use crate::protocol::{FETCH_BYTES_MAX, Position, ReplyBody, SourcePage, SourceRequest};
 use crate::supervisor::Worker;
-use crate::topics::{LOST, RECREATED};
+use crate::topics::RECREATED;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// The longest run of removed offsets that is filled, so that the older messages stay.
@@ -236,28 +237,29 @@ fn plan(
     from: Offset,
     page: &SourcePage,
     records: &[Record],
-) -> Result<Vec<MirrorCommand>, Option<String>> {
+) -> Result<Vec<MirrorCommand>, Option<TopicFailure>> {
     let number = partition.number;
     if page.partition != partition.source {
         // Partition ids rise, so a lower one comes from a node whose metadata is behind.
-        return Err((page.partition > partition.source).then(|| RECREATED.to_owned()));
+        let is_recreated = page.partition > partition.source;
+        return Err(is_recreated.then(|| TopicFailure::Resumable(RECREATED.to_owned())));
     }
     if page.next < from {
-        return Err(Some(format!(
-            "{LOST}: partition {number} ends at offset {}, but its copy at {from}",
+        return Err(Some(TopicFailure::LostMessages(format!(
+            "partition {number} ends at offset {}, but its copy at {from}",
             page.next
-        )));
+        ))));
     }
     let gap = page.start.0.saturating_sub(from.0);
     if gap > 0 && from > Offset(0) {
         let link = worker.mirror.link(&worker.mirrors.service.view(), &partition.topic);
         if link.is_none_or(|link| link.skips_until < worker.mirrors.service.now()) {
-            return Err(Some(format!(
+            return Err(Some(TopicFailure::Resumable(format!(
                 "the source removed offsets {from} to {} of partition {number} before they were \
                  copied; resume the mirror to continue without them. If they are more than \
                  {FILLED_GAP_MAX}, that also removes the copy's older messages",
                 page.start.0 - 1
-            )));
+            ))));
         }
     }
     // The log has no gaps (rule F13). Removed offsets are filled with expired messages, unless the

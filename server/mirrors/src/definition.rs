@@ -149,13 +149,25 @@ pub(crate) struct TopicLink {
     pub(crate) source_partitions: Vec<PartitionId>,
     /// A version of the source's metadata that has them. An older one proves no deletion.
     pub(crate) seen: ChangeIndex,
-    pub(crate) failure: Option<String>,
+    pub(crate) failure: Option<TopicFailure>,
     /// The time until which offsets that the source has removed are passed over, after a resume.
     pub(crate) skips_until: WallTime,
     /// The ends at the promotion; empty before it.
     pub(crate) promoted: Vec<PartitionReport>,
     /// The local partitions at the promotion.
     pub(crate) promoted_partitions: Vec<PartitionId>,
+}
+
+/// The reason why a topic is no longer copied.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(into = "String", from = "String")]
+pub(crate) enum TopicFailure {
+    /// The source ends before the copy. It may reuse those offsets, so this is never cleared.
+    #[error("the source has lost messages: {0}")]
+    LostMessages(String),
+    /// A failure that a resume clears.
+    #[error("{0}")]
+    Resumable(String),
 }
 
 /// One partition at its promotion.

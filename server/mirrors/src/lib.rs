@@ -14,6 +14,7 @@ mod differences;
 mod diverged;
 mod failback;
 mod kafka_groups;
+mod legacy;
 mod link;
 mod monitor;
 mod promotion;

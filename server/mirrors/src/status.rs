@@ -238,7 +238,7 @@ impl Mirrors {
             lag = lag.max(if silence > REPORT_AGE_MAX { age + silence } else { age });
             ends.push((own, report.map(|(source, _)| source.end.max(own.unwrap_or_default()))));
         }
-        TopicInfo { topic, failure, ends, lag }
+        TopicInfo { topic, failure: failure.map(|failure| failure.to_string()), ends, lag }
     }
 }
 

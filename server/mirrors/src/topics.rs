@@ -11,7 +11,7 @@ use sprawl_core::small_limits::Limit;
 use sprawl_server_service::ServiceError;
 
 use crate::Mirrors;
-use crate::definition::{Mirror, TopicLink};
+use crate::definition::{Mirror, TopicFailure, TopicLink};
 use crate::protocol::{Listing, SourceTopic};
 use crate::source::SEALED_BY;
 
@@ -58,7 +58,8 @@ impl Mirrors {
             if !is_listed && link.seen <= listing.version && link.failure.is_none() {
                 let reason = "the source no longer offers the topic: it was deleted, has become a \
                               mirror, or matches no pattern";
-                self.fail_topic(mirror, &link.topic, reason.to_owned()).await?;
+                let failure = TopicFailure::Resumable(reason.to_owned());
+                self.fail_topic(mirror, &link.topic, failure).await?;
             }
         }
         Ok(conflicts(&self.service.view(), listing))
@@ -69,9 +70,9 @@ impl Mirrors {
         &self,
         mirror: &Mirror,
         topic: &TopicName,
-        reason: String,
+        reason: TopicFailure,
     ) -> Result<(), ServiceError> {
-        tracing::error!(mirror = mirror.name, %topic, reason, "stopped mirroring a topic");
+        tracing::error!(mirror = mirror.name, %topic, %reason, "stopped mirroring a topic");
         self.edit_following(mirror, |view, change| {
             let link = mirror.link(view, topic).filter(|link| link.failure.is_none());
             let failed = link.map(|link| TopicLink { failure: Some(reason.clone()), ..link });
@@ -158,7 +159,7 @@ pub(crate) fn plan_topic(
         return change;
     }
     if !source.partitions.starts_with(&link.source_partitions) {
-        link.failure = Some(RECREATED.to_owned());
+        link.failure = Some(TopicFailure::Resumable(RECREATED.to_owned()));
         change.updates.push(mirror.store_link(&link));
         return change;
     }
@@ -188,12 +189,7 @@ pub(crate) fn plan_topic(
 /// The failure of a topic whose source has other partitions than before.
 pub(crate) const RECREATED: &str = "the source topic was re-created, so its offsets no longer \
     match; promote the mirror to keep the copy, or delete the copy to start again";
-/// The start of the failure of a topic whose source ends before the copy. The source may reuse
-/// those offsets, so this failure is never cleared.
-///
-/// This is a stored form: it tags such a failure in the metadata, so it must never be reworded.
-pub(crate) const LOST: &str = "the source has lost messages";
 
 pub(crate) fn has_lost_messages(link: &TopicLink) -> bool {
-    link.failure.as_ref().is_some_and(|failure| failure.starts_with(LOST))
+    matches!(link.failure, Some(TopicFailure::LostMessages(_)))
 }

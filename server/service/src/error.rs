@@ -240,7 +240,9 @@ fn classify_append(error: &AppendError) -> ErrorKind {
 impl From<ArchiveReadError> for ServiceError {
     fn from(error: ArchiveReadError) -> Self {
         match error {
-            ArchiveReadError::Away(reason) => Self::Unavailable(reason),
+            ArchiveReadError::Away(reason) | ArchiveReadError::MissingKey(reason) => {
+                Self::Unavailable(reason)
+            }
             ArchiveReadError::Damaged(reason) => Self::Corrupt(reason),
         }
     }

@@ -115,8 +115,6 @@ pub(super) struct State {
     pub(super) is_urgent: bool,
     /// The end of the pause of the handlers after repeated failures.
     pub(super) paused_until: Option<Instant>,
-    /// Whether a node lacks the route for releases, so that each would cost an attempt.
-    pub(super) is_release_missing: bool,
     /// The time of the last prefetch of a subscription's messages.
     prefetched_at: Option<Instant>,
     failures: u32,
@@ -153,7 +151,6 @@ impl State {
             is_pulling: false,
             is_urgent: false,
             paused_until: None,
-            is_release_missing: false,
             prefetched_at: None,
             failures: 0,
             window: Window::new(settings.pull_messages),
@@ -252,7 +249,7 @@ impl State {
         let is_handler_free = self.dispatchers > 0 && self.paused_until.is_none();
         // The messages of an open pull would overtake those that are given back.
         let is_busy = self.receivers == 0 && !is_handler_free && !self.is_pulling;
-        if !is_busy || self.buffer.is_empty() || self.is_release_missing {
+        if !is_busy || self.buffer.is_empty() {
             return None;
         }
         Some(self.prefetched_at? + BUFFER_WAIT_MAX)

@@ -265,34 +265,20 @@ impl Worker {
     }
 
     async fn settle(&self, action: Action, tickets: &[Arc<Ticket>]) -> Result<(), Error> {
-        let (verb, options) = match action {
+        let (verb, mut options) = match action {
             Action::Ack => ("ack", json!({})),
             Action::Nack(None) => ("nack", json!({})),
             Action::Nack(Some(delay)) => ("nack", json!({"delay": duration_text(delay)})),
             Action::DeadLetter => ("nack", json!({"dead_letter": true})),
             Action::Release => ("release", json!({})),
         };
+        if verb == "nack"
+            && let Some(reason) = tickets[0].error.get()
+        {
+            options["error"] = json!(reason);
+        }
         let transport = &self.subscription.transport;
-        let mut explained = options.clone();
-        let reason = if verb == "nack" { tickets[0].error.get() } else { None };
-        if let Some(reason) = reason {
-            explained["error"] = json!(reason);
-        }
-        let mut response = transport.call(&token_request(verb, tickets, explained)).await;
-        // Older nodes refuse the field.
-        if reason.is_some()
-            && response.as_ref().is_err_and(|error| matches!(error.status(), Some(400 | 422)))
-        {
-            response = transport.call(&token_request(verb, tickets, options)).await;
-        }
-        // Older nodes lack the route. A nack costs an attempt, but so would their lease expiry.
-        if action == Action::Release
-            && response.as_ref().is_err_and(|error| matches!(error.status(), Some(403..=405)))
-        {
-            self.state().is_release_missing = true;
-            let nack = token_request("nack", tickets, json!({"delay": "0ms"}));
-            response = transport.call(&nack).await;
-        }
+        let response = transport.call(&token_request(verb, tickets, options)).await;
         let expired = match response.and_then(|body| decode::<TokenResponse>(&body)) {
             Ok(response) => response.expired.len(),
             Err(error) if self.check_membership(&tickets[0].session, &error) => tickets.len(),

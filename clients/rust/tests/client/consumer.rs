@@ -338,16 +338,6 @@ async fn decryption_error_affects_one_message() {
 }
 
 #[tokio::test]
-async fn release_falls_back_to_a_nack_on_an_older_node() {
-    let older = |it: &Request| it.line.ends_with("/release").then(|| Reply::problem(404, "no"));
-    let node = node_with((LONG, LONG), vec![keyed(&["a", "b"])], older).await;
-    let consumer = start(node.client().subscription("s")).await;
-    next(&consumer, 0).await.ack().expect("queued");
-    soon(consumer.close()).await.expect("closed");
-    assert_eq!(settlements(&node), ["ack t0", "release t1", r#"nack t1 delay="0ms""#]);
-}
-
-#[tokio::test]
 async fn pull_is_a_prefetch_while_another_message_is_held() {
     let node = node(vec![keyed(&["a"]); 3]).await;
     let consumer = start(node.client().subscription("s").pull_messages(1)).await;

@@ -51,7 +51,9 @@ impl Step<'_> {
         let latest = self.state.take(&key).and_then(|row| wire::decode::<LatestVersion>(&row).ok());
         let outcome = match latest {
             Some(Ok(row)) => self.append(Side::Left, row, None),
-            Some(Err(error)) => Err(Rejection { reason: Reason::Failed, error }),
+            Some(Err(error)) => {
+                Err(Rejection { reason: Reason::Failed, error, exceeds_limit: false })
+            }
             None => Ok(()),
         };
         if let Err(rejection) = outcome {

@@ -17,7 +17,9 @@ impl Pipeline {
         let counters = &mut self.progress.counters;
         let limit = self.result_bytes_max;
         for row in std::mem::take(&mut self.output.results) {
-            let error = match row.json.as_ref().map(|json| env.encode(schema, json)).transpose() {
+            let encoded = row.json.as_ref().map(|json| env.encode(schema, json)).transpose();
+            let exceeds_limit = encoded.is_ok();
+            let error = match encoded {
                 Ok(json) if json.as_ref().is_none_or(|encoded| encoded.len() <= limit) => {
                     self.output.results.push(ResultRow { json, ..row });
                     continue;
@@ -26,8 +28,13 @@ impl Pipeline {
                 Err(error) => error.to_string(),
             };
             counters.rows_out -= 1;
-            let rejected =
-                Rejected { reason: Reason::Failed, error, input: None, values: row.json };
+            let rejected = Rejected {
+                reason: Reason::Failed,
+                error,
+                exceeds_limit,
+                input: None,
+                values: row.json,
+            };
             self.output.reject(rejected, counters);
         }
     }

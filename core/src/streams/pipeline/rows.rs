@@ -17,17 +17,26 @@ use crate::streams::value::Value;
 pub(super) struct Rejection {
     pub(super) reason: Reason,
     pub(super) error: String,
+    pub(super) exceeds_limit: bool,
 }
 
 /// A message as a row of a source; `None` for a tombstone.
 pub(super) type Decoded = Result<Option<SourceRow>, Rejection>;
 
 pub(super) fn failed(error: RowError) -> Rejection {
-    Rejection { reason: Reason::Failed, error: error.to_string() }
+    Rejection {
+        reason: Reason::Failed,
+        error: error.to_string(),
+        exceeds_limit: error.exceeds_limit(),
+    }
 }
 
-fn undecodable(error: impl ToString) -> Rejection {
-    Rejection { reason: Reason::Undecodable, error: error.to_string() }
+fn undecodable(error: RowError) -> Rejection {
+    Rejection { reason: Reason::Undecodable, ..failed(error) }
+}
+
+fn unreadable_format(error: &FormatError) -> Rejection {
+    Rejection { reason: Reason::Undecodable, error: error.to_string(), exceeds_limit: false }
 }
 
 impl Step<'_> {
@@ -61,13 +70,15 @@ impl Step<'_> {
                 let row = match &text {
                     Ok(Some(json)) => self.decode(source, input, json),
                     Ok(None) => Ok(None),
-                    Err(error) => Err(undecodable(error)),
+                    Err(error) => Err(unreadable_format(error)),
                 };
-                if let Err(Rejection { reason, error }) = self.route(side, input, row)
+                if let Err(Rejection { reason, error, exceeds_limit }) =
+                    self.route(side, input, row)
                     && self.is_own
                     && !std::mem::replace(&mut is_rejected, true)
                 {
-                    let row = Rejected { reason, error, input: Some(input.clone()), values: None };
+                    let input = Some(input.clone());
+                    let row = Rejected { reason, error, exceeds_limit, input, values: None };
                     self.output.reject(row, &mut self.progress.counters);
                 }
             }
@@ -137,7 +148,7 @@ impl Step<'_> {
     pub(super) fn late(&self, time: i64) -> Rejection {
         let watermark = self.watermark;
         let error = format!("the event time {time} is too far behind the watermark {watermark}");
-        Rejection { reason: Reason::Late, error }
+        Rejection { reason: Reason::Late, error, exceeds_limit: false }
     }
 
     /// Sets the event time of a row, and tells the watermark.
@@ -168,8 +179,9 @@ impl Step<'_> {
 
     /// Reports a row that has no message.
     pub(super) fn reject_values(&mut self, rejection: Rejection, values: &[Value]) {
-        let Rejection { reason, error } = rejection;
-        let row = Rejected { reason, error, input: None, values: Some(json_array(values)) };
+        let Rejection { reason, error, exceeds_limit } = rejection;
+        let values = Some(json_array(values));
+        let row = Rejected { reason, error, exceeds_limit, input: None, values };
         self.output.reject(row, &mut self.progress.counters);
     }
 

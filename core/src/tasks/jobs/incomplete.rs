@@ -14,9 +14,6 @@ use crate::level::CHANGE_DATA_LEVEL;
 use crate::streams::Output;
 use crate::tasks::runtime::TaskContext;
 
-/// The cause of staleness that such a task gives. It follows the words "its job".
-pub const INCOMPLETE_CAUSE: &str = "has left out rows that exceed a limit";
-
 impl Job {
     /// Whether the task lacks rows, and no user has accepted that by resuming the job.
     pub(super) fn is_incomplete(&self, ctx: &TaskContext<'_>) -> bool {

@@ -25,8 +25,7 @@ pub use definition::{
     JOB_PREFIX, JobControl, JobDefinition, JobRevision, LARGE_STATE_BYTES_MAX, PARALLELISM_MAX,
     STATE_BYTES_MAX, UNLIMITED_RETENTION, job_topic, job_topic_config,
 };
-pub use incomplete::INCOMPLETE_CAUSE;
-pub use protocol::{InputProgress, JobProgress, JobReply, JobReport, JobRequest};
+pub use protocol::{InputProgress, JobProgress, JobReply, JobReport, JobRequest, Staleness};
 pub use query_ceilings::QueryCeilings;
 pub(super) use routes::Routes;
 pub use succession::{Rebuild, RetainedInput, Succession};

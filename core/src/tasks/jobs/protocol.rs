@@ -60,9 +60,33 @@ pub enum JobReply {
         next: Option<Vec<u8>>,
         /// The inputs that the rows reflect.
         inputs: Vec<InputProgress>,
-        /// The end of a sentence about the job that says why the table is stale.
-        stale: Option<String>,
+        /// The reason why the table is stale.
+        stale: Option<Staleness>,
     },
+}
+
+/// The reason why a job's table does not follow its input.
+///
+/// It is displayed as the end of a sentence about the job. It names no topic, because a reader of
+/// the table may not be allowed to see it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(into = "String", try_from = "String")]
+pub enum Staleness {
+    /// A task has stopped until the job is resumed.
+    #[error("has failed")]
+    Failed,
+    /// A task rebuilds its state for a new statement.
+    #[error("was replaced, and is rebuilding its state")]
+    Rebuilding,
+    /// A task has no room on the disk for its state.
+    #[error("waits for disk space")]
+    DiskFull,
+    /// The job that writes the joined table makes no progress.
+    #[error("waits for the table that it joins")]
+    AwaitsTable,
+    /// A task has left out a row because of a limit (rule F2d).
+    #[error("has left out rows that exceed a limit")]
+    Incomplete,
 }
 
 /// The bounds on the results that a task has yet to write (rule F4a).

@@ -1,8 +1,7 @@
 //! The answers of a job's task about its progress and the rows of its table.
 
-use super::incomplete::INCOMPLETE_CAUSE;
 use super::job::Job;
-use super::protocol::{JobProgress, JobReply};
+use super::protocol::{JobProgress, JobReply, Staleness};
 use super::rows;
 use super::upstream::Upstream;
 use crate::level::CHAINS_LEVEL;
@@ -74,20 +73,19 @@ impl Job {
         own.or_else(|| self.upstreams.iter().find_map(|one| one.stall(ctx.now.since_start)))
     }
 
-    /// The reason why the table does not follow its input. It names no topic, because a reader of
-    /// the table may not be allowed to see it.
-    fn staleness(&self, ctx: &TaskContext<'_>) -> Option<String> {
+    /// The reason why the table does not follow its input.
+    fn staleness(&self, ctx: &TaskContext<'_>) -> Option<Staleness> {
         let awaits_table = |one: &Upstream| {
             self.definition.plan.joined_table() == Some(&one.topic)
                 && one.stall(ctx.now.since_start).is_some()
         };
         let causes = [
-            (self.failure(ctx).or_else(|| ctx.outbox_error()).is_some(), "has failed"),
-            (self.is_replacing(), "was replaced, and is rebuilding its state"),
-            (ctx.is_cache_full(), "waits for disk space"),
-            (self.upstreams.iter().any(awaits_table), "waits for the table that it joins"),
-            (self.is_incomplete(ctx), INCOMPLETE_CAUSE),
+            (self.failure(ctx).or_else(|| ctx.outbox_error()).is_some(), Staleness::Failed),
+            (self.is_replacing(), Staleness::Rebuilding),
+            (ctx.is_cache_full(), Staleness::DiskFull),
+            (self.upstreams.iter().any(awaits_table), Staleness::AwaitsTable),
+            (self.is_incomplete(ctx), Staleness::Incomplete),
         ];
-        causes.into_iter().find_map(|(applies, cause)| applies.then(|| cause.to_owned()))
+        causes.into_iter().find_map(|(applies, cause)| applies.then_some(cause))
     }
 }

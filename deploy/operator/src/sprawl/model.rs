@@ -64,27 +64,14 @@ pub struct Health {
 
 #[derive(Debug, Deserialize)]
 struct Finding {
-    /// Absent before Sprawl 0.2.0.
-    code: Option<String>,
-    detail: String,
-}
-
-impl Finding {
-    fn is_store_unusable(&self) -> bool {
-        match &self.code {
-            Some(code) => code == "object_store_unusable",
-            // In 0.1.0, all findings about the archive have the same subject and status. Only their
-            // text differs, and the text of a released version cannot change.
-            None => self.detail.starts_with("the object store is not usable"),
-        }
-    }
+    code: String,
 }
 
 impl Health {
     /// Returns whether the node's own probe of its object store succeeds. Other findings about the
     /// archive can be caused by nodes that are still to be restarted.
     pub fn is_store_usable(&self) -> bool {
-        !self.findings.iter().any(Finding::is_store_unusable)
+        !self.findings.iter().any(|finding| finding.code == "object_store_unusable")
     }
 }
 
@@ -101,13 +88,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn code_decides_whether_the_store_is_usable_unless_the_node_sends_none() {
-        let released = "the object store is not usable, so messages stay on the disk: timeout";
+    fn code_decides_whether_the_store_is_usable() {
         for (finding, is_usable) in [
-            (json!({"code": "object_store_unusable", "detail": "reworded"}), false),
-            (json!({"code": "archiving_failed", "detail": released}), true),
-            (json!({"detail": released}), false),
-            (json!({"detail": "2 partitions could not be archived"}), true),
+            (json!({"code": "object_store_unusable"}), false),
+            (json!({"code": "archiving_failed"}), true),
         ] {
             let health = Health::deserialize(json!({"findings": [finding]})).expect("valid JSON");
             assert_eq!(health.is_store_usable(), is_usable, "{finding}");

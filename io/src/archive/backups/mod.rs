@@ -100,7 +100,9 @@ impl BackupStore {
         match request("read", name, Duration::ZERO, || self.objects.get(name, 0..1)).await {
             Ok((_, size)) => Ok(Some(size)),
             Err(ArchiveReadError::Damaged(_)) => Ok(None),
-            Err(error @ ArchiveReadError::Away(_)) => Err(error),
+            Err(error @ (ArchiveReadError::Away(_) | ArchiveReadError::MissingKey(_))) => {
+                Err(error)
+            }
         }
     }
 
@@ -161,7 +163,7 @@ impl BackupStore {
     pub async fn check_place(&self, cluster: ClusterId) -> Result<(), ArchiveReadError> {
         let Some(archive) = &self.archive else { return Ok(()) };
         let check = || -> ObjectFuture<'_, ()> {
-            Box::pin(async move { archive.check_store(cluster).await.map_err(ObjectError::failed) })
+            Box::pin(async move { archive.check_store(cluster).await.map_err(ObjectError::from) })
         };
         request("find", "the store's marker", Duration::ZERO, check).await
     }
@@ -177,7 +179,7 @@ async fn download(
         Box::pin(async move {
             let (content, size) = objects.get(name, 0..OBJECT_BYTES_MAX).await?;
             if is_encrypted_object(&content) {
-                Err(ObjectError::Failed(NO_ROOT_KEY.to_owned()))
+                Err(ObjectError::MissingKey(NO_ROOT_KEY.to_owned()))
             } else if (content.len() as u64) < size.min(OBJECT_BYTES_MAX) {
                 Err(ObjectError::Failed("incomplete response".to_owned()))
             } else {
@@ -203,9 +205,9 @@ async fn request<'a, T>(
             Err(ObjectError::Absent) => {
                 return Err(ArchiveReadError::Damaged(format!("the object {name} is missing")));
             }
-            Err(error) => ArchiveReadError::Away(format!("failed to {verb} {name}: {error}")),
+            Err(error) => ArchiveReadError::of_request(verb, name, &error),
         };
-        if error.is_missing_key() || Instant::now() >= deadline {
+        if matches!(error, ArchiveReadError::MissingKey(_)) || Instant::now() >= deadline {
             return Err(error);
         }
         sleep(backoff).await;

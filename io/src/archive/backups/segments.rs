@@ -95,7 +95,7 @@ impl ArchiveClient {
         let tail = object.len().saturating_sub(TAIL_BYTES as usize);
         let upload = || -> ObjectFuture<'_, ()> {
             let upload = self.upload_verified(home.cluster, &name, object.clone(), tail);
-            Box::pin(async move { upload.await.map_err(ObjectError::failed) })
+            Box::pin(async move { upload.await.map_err(ObjectError::from) })
         };
         request("write", &name, upload_time(object.len()), upload).await?;
         Ok(object.len() as u64)

@@ -43,18 +43,14 @@ const OBJECT_BYTES_MAX: u64 = 64 << 10;
 /// Maximum number of cached keys of other clusters.
 const FOREIGN_KEYS_MAX: usize = 4 * DATA_KEYS_MAX;
 
-/// The phrases that mark the errors for a key that this node cannot get.
-pub(super) const WRONG_ROOT_KEY: &str = "wrong root key";
-pub(super) const KEY_LOST: &str = "is missing or corrupt, so its data cannot be decrypted";
-
 /// The reason why an archive key cannot be loaded or stored.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum ArchiveKeyError {
     #[error("encrypted uploads wait until all nodes support feature level {SECURITY_LEVEL}")]
     LevelTooLow,
-    #[error("{WRONG_ROOT_KEY}: the key object {name} needs root key {needed}, not {given}")]
+    #[error("wrong root key: the key object {name} needs root key {needed}, not {given}")]
     WrongRootKey { name: String, needed: KeyId, given: String },
-    #[error("the key object {name} {KEY_LOST}")]
+    #[error("the key object {name} is missing or corrupt, so its data cannot be decrypted")]
     Lost { name: String },
     #[error("the limit of {DATA_KEYS_MAX} archive keys is reached")]
     TooManyKeys,
@@ -66,6 +62,22 @@ pub(crate) enum ArchiveKeyError {
     Incomplete { name: String },
     #[error("failed to upload the key object {name}: {error}")]
     Upload { name: String, error: ObjectError },
+}
+
+impl ArchiveKeyError {
+    /// Whether the store works, but this node cannot get the key.
+    pub(crate) fn is_missing_key(&self) -> bool {
+        matches!(self, Self::WrongRootKey { .. } | Self::Lost { .. })
+    }
+}
+
+impl From<ArchiveKeyError> for ObjectError {
+    fn from(error: ArchiveKeyError) -> Self {
+        match error.is_missing_key() {
+            true => Self::MissingKey(error.to_string()),
+            false => Self::Failed(error.to_string()),
+        }
+    }
 }
 
 /// The keys of a cluster's archive, as one node last saw them.

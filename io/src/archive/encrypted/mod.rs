@@ -18,7 +18,6 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::ClusterId;
 use sprawl_core::level::SECURITY_LEVEL;
 
-use super::ArchiveReadError;
 use super::objects::{ObjectError, ObjectFuture, ObjectStore};
 use crate::keyring::{DataKey, Keyring};
 pub(super) use format::encrypted_size;
@@ -114,7 +113,7 @@ impl EncryptedStore {
     }
 
     async fn upload(&self, name: &str, content: Bytes) -> Result<(), ObjectError> {
-        let (cluster, key) = self.upload_key().await.map_err(ObjectError::failed)?;
+        let (cluster, key) = self.upload_key().await?;
         let salt = self.keys.keyring.random();
         let content_bytes = content.len() as u64;
         let header = ObjectHeader { cluster, key: key.id(), salt, content_bytes };
@@ -129,7 +128,7 @@ impl EncryptedStore {
         self.objects.put(name, object.into()).await?;
         self.layouts().put(name.to_owned(), Layout::Encrypted(header));
         // The key may have been deleted, or stored while another store was mounted (rule E1).
-        self.keys.confirm(cluster, &key).await.map_err(ObjectError::failed)
+        self.keys.confirm(cluster, &key).await.map_err(ObjectError::from)
     }
 
     async fn read(&self, name: &str, part: Range<u64>) -> Result<(Bytes, u64), ObjectError> {
@@ -194,7 +193,7 @@ impl EncryptedStore {
             return Ok(None);
         }
         let stored = stored.slice(prefix.len()..);
-        let key = self.keys.get(header.cluster, header.key).await.map_err(ObjectError::failed)?;
+        let key = self.keys.get(header.cluster, header.key).await?;
         let content = ObjectCipher::new(&key.secret, &header, name).decrypt(&part, &stored);
         Ok(content.map(|content| (content, size)))
     }
@@ -214,15 +213,6 @@ impl EncryptedStore {
 
     fn layouts(&self) -> MutexGuard<'_, LruCache<String, Layout>> {
         self.layouts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl ArchiveReadError {
-    /// Whether the store works, but this node lacks the key of the object.
-    #[must_use]
-    pub fn is_missing_key(&self) -> bool {
-        let phrases = [NO_ROOT_KEY, keys::WRONG_ROOT_KEY, keys::KEY_LOST];
-        matches!(self, Self::Away(reason) if phrases.iter().any(|phrase| reason.contains(phrase)))
     }
 }
 
@@ -330,7 +320,7 @@ mod tests {
         let name = segment.name(HOME.cluster, HOME.partition);
         client(bucket.path(), true).await.objects.put(&name, CONTENT).await.expect("put succeeds");
         let found = client(bucket.path(), false).await.find(HOME, segment).await;
-        assert!(matches!(found, Err(ArchiveReadError::Away(_))), "{found:?}");
+        assert!(matches!(found, Err(ArchiveReadError::MissingKey(_))), "{found:?}");
         flip_bit(&bucket.path().join(&name), 0);
         let found = client(bucket.path(), true).await.find(HOME, segment).await;
         assert!(matches!(found, Err(ArchiveReadError::Damaged(_))), "{found:?}");

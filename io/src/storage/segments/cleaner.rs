@@ -276,7 +276,7 @@ impl SegmentStore {
         let Some(row) = self.stored_row(partition, end)? else { return Ok(None) };
         match self.read_entries(partition, &row) {
             Ok(records) => Ok(Some((row, records))),
-            Err(ReadError::Unreadable(unreadable)) => {
+            Err(ReadError::Unreadable(unreadable, _)) => {
                 self.on_unreadable_row(&row, &unreadable);
                 Ok(None)
             }

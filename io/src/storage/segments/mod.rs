@@ -72,7 +72,6 @@ pub use log::MARKER_FILE;
 use log::{LogSyncer, LogWriter};
 pub use marker::{MARKER_BYTES, decode_marker, encode_marker};
 pub use migration::LegacyLog;
-pub(crate) use reader::INDEX_UNREADABLE;
 use recovery::Recovered;
 pub use salvage::SalvagedFiles;
 use scattered::Survey;

@@ -52,7 +52,7 @@ impl SegmentStore {
             let entry = match reader.next_record() {
                 Ok(Some(entry)) => entry,
                 Ok(None) => break,
-                Err(ReadError::Unreadable(_)) if !found.is_empty() => break,
+                Err(ReadError::Unreadable(..)) if !found.is_empty() => break,
                 Err(error) => return Err(error),
             };
             let record = match entry {
@@ -136,7 +136,7 @@ impl SegmentStore {
                     found.push((index, entry));
                 }
                 Ok(None) => return Ok(found),
-                Err(ReadError::Unreadable(_)) if !found.is_empty() => return Ok(found),
+                Err(ReadError::Unreadable(..)) if !found.is_empty() => return Ok(found),
                 Err(error) => return Err(error),
             }
         }
@@ -200,16 +200,16 @@ impl SegmentStore {
         earliest: impl Fn(&Extent, u64) -> Option<u64>,
         read: impl Fn(u64) -> Result<R, ReadError>,
     ) -> Result<Option<R>, ReadError> {
-        let mut failed: Option<(u64, ReadFailure)> = None;
+        let mut failed: Option<(u64, ReadError)> = None;
         loop {
             let start = find_start(&self.index(), partition, bounds.clone(), &earliest);
             let start = start.map_err(|error| index_error(partition, bounds.start, error))?;
             let Some(start) = start else { return Ok(None) };
-            if let Some((_, failure)) = failed.filter(|(previous, _)| start <= *previous) {
-                return Err(failure.into());
+            if let Some((_, error)) = failed.filter(|(previous, _)| start <= *previous) {
+                return Err(error);
             }
             match read(start) {
-                Err(ReadError::Unreadable(failure)) => failed = Some((start, failure)),
+                Err(error @ ReadError::Unreadable(..)) => failed = Some((start, error)),
                 result => return result.map(Some),
             }
         }

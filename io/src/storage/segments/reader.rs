@@ -19,7 +19,7 @@ use super::damaged_extent::{intact_entries, read_pages};
 use super::files::File;
 use super::row::{Extent, Row};
 use super::table::TableError;
-use crate::storage::ReadError;
+use crate::storage::{DamagedPart, ReadError};
 
 /// The most extents and files that are looked up at once.
 const PLANNED_EXTENTS_MAX: usize = 4_096;
@@ -28,8 +28,6 @@ const PLANNED_FILES_MAX: usize = 8;
 const GAP_BYTES_MAX: u64 = 512;
 const SPAN_BYTES_MAX: u64 = 1 << 20;
 
-/// The start of the reason of a failure that affects an unknown number of entries.
-pub(crate) const INDEX_UNREADABLE: &str = "failed to read the index";
 const BAD_LENGTH: &str = "the entry's length is corrupt, or it is cut off";
 const MISSING: &str = "the entry is missing";
 
@@ -296,8 +294,9 @@ impl<'a> EntryReader<'a> {
 pub(super) fn index_error(partition: PartitionId, index: u64, error: TableError) -> ReadError {
     match error {
         TableError::Corrupt(reason) => {
-            let reason = format!("{INDEX_UNREADABLE}: {reason}");
-            ReadFailure { partition, index: EntryIndex(index), reason }.into()
+            let reason = format!("failed to read the index: {reason}");
+            let failure = ReadFailure { partition, index: EntryIndex(index), reason };
+            ReadError::Unreadable(failure, DamagedPart::Index)
         }
         TableError::Failed(reason) => ReadError::Failed(reason),
     }

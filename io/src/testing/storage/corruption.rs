@@ -50,7 +50,7 @@ pub(super) async fn corrupt_message_is_never_served<B: Harness>(harness: &mut B)
 
 fn assert_unreadable_at(log: &ModelLog, index: EntryIndex, result: Result<Vec<Record>, ReadError>) {
     match result {
-        Err(ReadError::Unreadable(unreadable)) => {
+        Err(ReadError::Unreadable(unreadable, _)) => {
             assert_eq!((unreadable.partition, unreadable.index), (log.partition, index));
             assert!(!unreadable.to_string().contains('\n'), "the error is a single line");
         }

@@ -51,6 +51,12 @@ fn assert_fails<T: std::fmt::Debug>(result: Result<T, ObjectError>, reason: &str
     assert!(matches!(&result, Err(ObjectError::Failed(why)) if why.contains(reason)), "{result:?}");
 }
 
+#[track_caller]
+fn assert_lacks_key<T: std::fmt::Debug>(result: Result<T, ObjectError>, reason: &str) {
+    let is_expected = matches!(&result, Err(ObjectError::MissingKey(why)) if why.contains(reason));
+    assert!(is_expected, "{result:?}");
+}
+
 #[tokio::test]
 async fn encrypted_folder_passes_object_store_conformance() {
     let bucket = Bucket(folder::empty());
@@ -112,8 +118,8 @@ async fn nothing_is_uploaded_below_the_level_or_under_another_root_key() {
     bucket.node(&[1]).await.put("a", CONTENT).await.expect("put succeeds");
     let before = folder::content(bucket.0.path());
     let stranger = bucket.node(&[2]).await;
-    assert_fails(stranger.put("b", CONTENT).await, "wrong root key");
-    assert_fails(stranger.get("a", 0..9).await, "wrong root key");
+    assert_lacks_key(stranger.put("b", CONTENT).await, "wrong root key");
+    assert_lacks_key(stranger.get("a", 0..9).await, "wrong root key");
     assert!(stranger.rotate().await.is_err() && !stranger.status().is_current);
     assert_eq!(folder::content(bucket.0.path()), before);
 }
@@ -138,7 +144,7 @@ async fn root_key_is_rotated_without_rewriting_objects() {
     assert_eq!((status.data_keys, status.root_keys.len(), status.is_current), (2, 1, true));
     for name in ["a", "b", "c", "d"] {
         assert_eq!(bucket.read(&[2], name).await, Ok(CONTENT));
-        assert_fails(bucket.read(&[1], name).await, "wrong root key");
+        assert_lacks_key(bucket.read(&[1], name).await, "wrong root key");
     }
     assert_eq!(object(), before);
 }
@@ -149,7 +155,7 @@ async fn deleted_key_makes_objects_unavailable_until_a_node_restores_it() {
     let node = bucket.node(&[1]).await;
     node.put("a", CONTENT).await.expect("put succeeds");
     std::fs::remove_dir_all(bucket.0.path().join(format!("{CLUSTER}/keys"))).expect("delete keys");
-    assert_fails(bucket.read(&[1], "a").await, "missing or corrupt");
+    assert_lacks_key(bucket.read(&[1], "a").await, "missing or corrupt");
     node.put("b", CONTENT).await.expect("put succeeds");
     assert_eq!(bucket.read(&[1], "a").await, Ok(CONTENT));
 }

@@ -150,7 +150,10 @@ async fn altered_entry_is_corrupt_but_a_missing_key_is_a_disk_failure() {
     let disk = unlock(dir.path(), &[1]).await.expect("unlock");
     assert_eq!(read(&disk, 0, 3).await.expect("read"), [message(1)]);
     let altered = read(&disk, 1, 3).await;
-    assert!(matches!(&altered, Err(ReadError::Unreadable(at)) if at.index.0 == 2), "{altered:?}");
+    assert!(
+        matches!(&altered, Err(ReadError::Unreadable(at, _)) if at.index.0 == 2),
+        "{altered:?}"
+    );
     let storage = disk.open().await.expect("open");
     let scanned = storage.scan(PARTITION, EntryIndex(1), usize::MAX).await.expect("scan");
     let valid = scanned.into_iter().map(|(_, bytes)| Record::open(PARTITION, bytes).is_ok());

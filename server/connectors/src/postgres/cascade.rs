@@ -33,7 +33,8 @@ pub(super) const CHECK_REFERENCES: &str = "DO $$ DECLARE \
             WHERE t.tableoid = $1 AND t.ctid = $2 AND (c.tableoid <> $1 OR c.ctid <> $2))', \
             target[1]::oid::regclass, link.scope, link.child, link.refers) \
             INTO is_used USING target[2]::oid, target[3]::tid; \
-        IF is_used THEN RAISE foreign_key_violation USING CONSTRAINT = link.conname, MESSAGE = \
+        IF is_used THEN RAISE foreign_key_violation USING CONSTRAINT = link.conname, \
+            DATATYPE = 'sprawl.cascade', MESSAGE = \
             format('foreign key %I would cascade the deletion', link.conname); \
         END IF; \
     END LOOP; END $$";
@@ -50,9 +51,10 @@ pub(super) async fn can_cascade(session: &Session, table: &Table) -> Result<bool
     session.query_value(HAS_ACTIONS, &[&table.oid.to_string()]).await
 }
 
-/// Returns whether [`CHECK_REFERENCES`] found a referring row.
+/// Returns whether [`CHECK_REFERENCES`] found a referring row. Its error has the code of any
+/// foreign key, and a tag in a field that PostgreSQL leaves empty for those.
 pub(super) fn would_cascade(report: &DbError) -> bool {
-    report.message().ends_with("would cascade the deletion")
+    report.datatype() == Some("sprawl.cascade")
 }
 
 /// Returns SQL that locks the row `t` of `rows` against new references. It leaves the row's address

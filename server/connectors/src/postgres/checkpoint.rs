@@ -7,8 +7,7 @@ use sprawl_core::tasks::connectors::{LogPosition, PartialTransaction, Reload, Ti
 use tokio_postgres::types::PgLsn;
 
 use super::fingerprint::Fingerprint;
-use super::gap::Gap;
-use crate::error::ConnectorError;
+use crate::error::{ConnectorError, Gap};
 
 /// The id of the table in the option `table`.
 pub(super) const MAIN_TABLE: &str = "";

@@ -6,14 +6,13 @@ use super::change::ROW_ID_FIELD;
 use super::checkpoint::{PublicationVersion, TableIdentity, TableProgress};
 use super::enum_types::EnumTypes;
 use super::fingerprint::types_version;
-use super::gap::Gap;
 use super::key_order::KeyOrder;
 use super::row_id::RowId;
 use super::selection::{PublishedPart, Selection};
 use super::session::Session;
 use super::source_config::WantedTable;
 use super::table::Table;
-use crate::error::ConnectorError;
+use crate::error::{ConnectorError, Gap};
 
 /// The size of the enum labels in a table's description. SQL cannot order further enums.
 const LABEL_BYTES_MAX: usize = 8 << 10;

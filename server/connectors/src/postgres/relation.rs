@@ -3,14 +3,13 @@
 use super::cascade::KEY_CHANGED_HEADER;
 use super::change::{ChangeContext, Field, ROW_BYTES_MAX};
 use super::fingerprint::{Fingerprint, was_never_renamed};
-use super::gap::Gap;
 use super::key_order::KeyOrder;
 use super::pgoutput::Value;
 use super::row_id::{content_id, has_equal_row};
 use super::session::Session;
 use super::table::{Table, ValueKind, text_array};
 use crate::batch::SourceMessage;
-use crate::error::ConnectorError;
+use crate::error::{ConnectorError, Gap};
 
 /// A table as it was at the current position of the log.
 pub(super) struct Relation {

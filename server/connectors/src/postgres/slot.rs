@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use tokio_postgres::types::PgLsn;
 
-use super::gap::Gap;
 use super::publication::Publication;
 use super::published_table::{PublishedTable, identify};
 use super::replication::Replication;
 use super::session::{Session, timed_for};
 use super::table::{IDENTIFIER_BYTES_MAX, Identifier, quote};
 use crate::connector::ConnectorIdentity;
-use crate::error::ConnectorError;
+use crate::error::{ConnectorError, Gap};
 
 /// The attempts to drop a slot that a session still uses, and the wait between them.
 const DROP_ATTEMPTS_MAX: u32 = 50;

@@ -10,7 +10,6 @@ use sprawl_core::tasks::connectors::SourceTable;
 use super::baseline::Baseline;
 use super::checkpoint::{Checkpoint, SnapshotProgress, TableIdentity, TableProgress};
 use super::cursor::{Cursor, Origin};
-use super::gap::Gap;
 use super::publication::Publication;
 use super::published_table::{PublishedTable, identify};
 use super::reload;
@@ -23,7 +22,8 @@ use crate::batch::{CHECKPOINT_BYTES_MAX, SourceBatch};
 use crate::changes::Changes;
 use crate::connector::{Connector, ConnectorFuture, ConnectorIdentity};
 use crate::environment::Environment;
-use crate::error::ConnectorError;
+use crate::error::{ConnectorError, Gap};
+use crate::legacy::stored_gap;
 
 /// The time for which added tables wait for older transactions, before the status says so.
 const BARRIER_WAIT: Duration = Duration::from_secs(2);
@@ -70,7 +70,7 @@ impl PostgresSource {
             }
             Err(error) => error,
         };
-        let found = Gap::of_failure(&error.to_string());
+        let ConnectorError::Fatal { gap: found, .. } = error else { return Err(error) };
         let mut position = match self.accepted.filter(|gap| found == Some(*gap)) {
             Some(Gap::AllTables) => self.restart_all().await?,
             Some(Gap::SomeTables) => self.restart_tables(Checkpoint::decode(checkpoint)?).await?,
@@ -285,7 +285,7 @@ impl Connector for PostgresSource {
     }
 
     fn accept_failure(&mut self, reason: &str) {
-        self.accepted = Gap::of_failure(reason);
+        self.accepted = stored_gap(reason);
     }
 
     fn describe_tables(&mut self) -> ConnectorFuture<'_, Vec<Option<SourceTable>>> {

@@ -181,24 +181,13 @@ async fn back_up(
     format: Format,
 ) -> anyhow::Result<bool> {
     let Arguments { name, location, full, no_archive, .. } = arguments;
-    let is_plain = name.is_none() && location.is_none() && !full && !no_archive;
-    let operations = client.find("/backup-operations").await?;
-    let is_supported = operations.is_some_and(|list| models::OperationList::read(&list).supported);
-    let backup = if is_plain && !is_supported {
-        client.request(Method::POST, "/backup", None, REQUEST_TIMEOUT).await?
-    } else {
-        let mut body = json!({"name": name, "location": location, "full": full});
-        // Older nodes reject the field, even if it is false.
-        if *no_archive {
-            body["no_archive"] = true.into();
-        }
-        let ended = operation::perform(client, Method::POST, "/backups", Some(&body)).await?;
-        let ended = models::Operation::read(&ended);
-        if let Some(error) = &ended.error {
-            anyhow::bail!("the backup is incomplete; run it again: {error}");
-        }
-        get(client, &Address::of_operation(&ended).path(None)).await?
-    };
+    let body = json!({"name": name, "location": location, "full": full, "no_archive": no_archive});
+    let ended = operation::perform(client, Method::POST, "/backups", Some(&body)).await?;
+    let ended = models::Operation::read(&ended);
+    if let Some(error) = &ended.error {
+        anyhow::bail!("the backup is incomplete; run it again: {error}");
+    }
+    let backup = get(client, &Address::of_operation(&ended).path(None)).await?;
     if format == Format::Json {
         return output::line(&backup.to_string()).map(|()| true);
     }

@@ -22,6 +22,7 @@ pub(super) async fn perform(
     body: Option<&Value>,
 ) -> anyhow::Result<Value> {
     loop {
+        let newest = newest_number(client).await?;
         while let Some(other) = find(client, models::Operation::is_running).await? {
             let running = models::Operation::read(&other);
             let kind = plain(&running.kind);
@@ -30,9 +31,12 @@ pub(super) async fn perform(
             follow(client, other).await?;
         }
         match client.request(method.clone(), path, body, REQUEST_TIMEOUT).await {
-            // A schedule or another client has taken the turn meanwhile.
-            Err(RequestError::Rejected(reason)) if reason.contains("one runs at a time") => {
+            Err(conflict @ RequestError::Conflict(_)) => {
+                // Try again only if a schedule or another client has taken the turn meanwhile.
                 tokio::time::sleep(POLL_INTERVAL).await;
+                if newest_number(client).await? == newest {
+                    return Err(conflict.into());
+                }
             }
             started => return follow(client, started?).await,
         }
@@ -80,6 +84,12 @@ async fn follow(client: &RetryingClient, mut record: Value) -> anyhow::Result<Va
     }
     bar.finish_and_clear();
     Ok(record)
+}
+
+/// Returns the number of the operation that began last, if there is one.
+async fn newest_number(client: &RetryingClient) -> anyhow::Result<Option<u64>> {
+    let list = models::OperationList::read(&get(client, OPERATIONS).await?);
+    Ok(list.operations.iter().filter_map(|record| models::Operation::read(record).number).max())
 }
 
 async fn find(

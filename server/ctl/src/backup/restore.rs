@@ -6,7 +6,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::{Address, REQUEST_TIMEOUT, get, operation};
-use crate::client::{RequestError, RetryingClient};
+use crate::client::RetryingClient;
 use crate::output::{self, Format, plain, row};
 use crate::{models, show};
 
@@ -22,18 +22,14 @@ pub(crate) struct Options<'a> {
     pub(crate) format: Format,
 }
 
-/// Asks which backups a restore should use. An older node knows none.
+/// Asks which backups a restore should use.
 pub(crate) async fn plan(
     client: &RetryingClient,
     question: &Value,
 ) -> anyhow::Result<models::RestorePlan> {
     let path = "/store/archives/plan-restore";
-    match client.request(Method::POST, path, Some(question), REQUEST_TIMEOUT).await {
-        Err(RequestError::NotFound(_)) => {
-            Ok(models::RestorePlan { has_archive: Some(true), ..models::RestorePlan::default() })
-        }
-        other => Ok(models::RestorePlan::read(&other?)),
-    }
+    let plan = client.request(Method::POST, path, Some(question), REQUEST_TIMEOUT).await?;
+    Ok(models::RestorePlan::read(&plan))
 }
 
 /// Restores what a plan takes from backups. Returns whether nothing is missing.

@@ -215,9 +215,9 @@ fn response_outcome(result: &Result<NodeResponse, RequestError>) -> Outcome {
         Err(RequestError::Unreachable { why, .. }) => {
             Outcome::Retry { kind: why.clone(), after: None }
         }
-        Err(RequestError::Rejected(why) | RequestError::NotFound(why)) => {
-            Outcome::Failed { kind: why.clone() }
-        }
+        Err(
+            RequestError::Rejected(why) | RequestError::NotFound(why) | RequestError::Conflict(why),
+        ) => Outcome::Failed { kind: why.clone() },
     }
 }
 

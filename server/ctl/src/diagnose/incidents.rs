@@ -13,7 +13,7 @@ pub(super) struct Incident {
     nodes: Vec<String>,
 }
 
-/// Adds the incidents of a node's `/health`. Nodes of earlier releases report none.
+/// Adds the incidents of a node's `/health`.
 pub(super) fn collect(all: &mut Vec<Incident>, node: &str, health: &Value) {
     for document in models::Health::read(health).incidents {
         let reported = models::Incident::read(&document);

@@ -64,7 +64,7 @@ struct Finding {
     node: String,
     subject: String,
     level: &'static str,
-    /// The code of a node's health finding. Nodes before 0.2.0 send none.
+    /// The code of a node's health finding; `None` for a check of `sprawlctl` itself.
     code: Option<String>,
     detail: String,
     advice: String,
@@ -153,7 +153,7 @@ fn print_report(incidents: &[Incident], mut findings: Vec<Finding>) -> anyhow::R
     })
 }
 
-/// Returns a warning for each actor without an owner. An older node lists none.
+/// Returns a warning for each actor without an owner.
 async fn ownerless_actors(client: &Client, node: &str) -> Vec<Finding> {
     let response = client.request_once(node, Method::GET, "/owners", None, Duration::ZERO).await;
     let body = response.map(|response| response.body).unwrap_or_default();

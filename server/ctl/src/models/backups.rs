@@ -50,7 +50,6 @@ models! {
 
     /// The response of `/backup-operations`. Each item is an [`Operation`].
     struct OperationList {
-        supported: bool,
         operations: Vec<Value>,
     }
 

@@ -10,7 +10,7 @@ models! {
         disk: Tier,
         cloud: Tier,
         compaction: Compaction,
-        segment_files: Option<SegmentFiles>,
+        segment_files: SegmentFiles,
     }
 
     /// The use of one storage tier.

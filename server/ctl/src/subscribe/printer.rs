@@ -94,7 +94,7 @@ impl Printer {
             if !unprinted.is_empty() {
                 let path = format!("/subscriptions/{id}/release");
                 let body = json!({"tokens": unprinted});
-                // An older node lacks the route, and redelivers them when their leases expire.
+                // If this fails, the node redelivers them when their leases expire.
                 let _ = node.request(Method::POST, &path, Some(&body), Duration::ZERO).await;
             }
         }

@@ -16,7 +16,7 @@ pub(super) async fn describe(client: &Client, topics: &[String]) -> Vec<String> 
         match client.get(&format!("/topics/{topic}")).await {
             Err(RequestError::NotFound(_)) => unknown.push(topic),
             Err(RequestError::Unreachable { .. }) => break,
-            Ok(_) | Err(RequestError::Rejected(_)) => {}
+            Ok(_) | Err(RequestError::Rejected(_) | RequestError::Conflict(_)) => {}
         }
     }
     if unknown.is_empty() {

@@ -31,7 +31,7 @@ impl From<ConnectorError> for Interruption {
             ConnectorError::Retryable { reason, retry_after } => {
                 Self::Retry { reason, wait_min: retry_after.unwrap_or_default() }
             }
-            ConnectorError::Fatal { reason } => Self::Fatal(reason),
+            ConnectorError::Fatal { reason, .. } => Self::Fatal(reason),
         }
     }
 }

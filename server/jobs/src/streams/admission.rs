@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sprawl_core::cluster::access::{Action, Actor, Allowance, Traffic};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
-use sprawl_core::streams::{Extensions, FormatError, Value};
+use sprawl_core::streams::{Extensions, FormatError, FunctionError, Value};
 use sprawl_server_service::owners::WeakService;
 
 /// The extensions that the tasks of jobs get.
@@ -53,7 +53,12 @@ impl Extensions for JobAdmission {
         self.inner.encode(view, schema, json)
     }
 
-    fn call(&self, view: &View, name: &str, arguments: &[Value]) -> (Result<Value, String>, u64) {
+    fn call(
+        &self,
+        view: &View,
+        name: &str,
+        arguments: &[Value],
+    ) -> (Result<Value, FunctionError>, u64) {
         self.inner.call(view, name, arguments)
     }
 

@@ -9,7 +9,8 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::streams::{
-    Environment, Extensions, FormatError, InputMessage, QueryRun, StateTooLarge, Value,
+    Environment, Extensions, FormatError, FunctionError, InputMessage, QueryRun, StateTooLarge,
+    Value,
 };
 use sprawl_server_service::memory::{Charge, QUERIES};
 use sprawl_server_service::{Caller, Service, ServiceError};
@@ -154,9 +155,14 @@ impl Extensions for CancellableExtensions {
         self.inner.with_schema_id(view, header, body)
     }
 
-    fn call(&self, view: &View, name: &str, arguments: &[Value]) -> (Result<Value, String>, u64) {
+    fn call(
+        &self,
+        view: &View,
+        name: &str,
+        arguments: &[Value],
+    ) -> (Result<Value, FunctionError>, u64) {
         if self.ended.is_cancelled() {
-            return (Err("the query has ended".to_owned()), 0);
+            return (Err(FunctionError::Failed("the query has ended".to_owned())), 0);
         }
         self.inner.call(view, name, arguments)
     }

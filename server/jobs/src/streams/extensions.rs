@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use sprawl_core::cluster::metadata::{SettingKey, View};
 use sprawl_core::ids::PartitionId;
-use sprawl_core::streams::{Extensions, FormatError, Value};
+use sprawl_core::streams::{Extensions, FormatError, FunctionError, Value};
 use sprawl_core::time::WallTime;
 use sprawl_server_service::Service;
 use sprawl_server_service::catalog::function_definition::FunctionDefinition;
@@ -83,18 +83,26 @@ impl Extensions for NodeExtensions {
         self.schemas.encode(view, schema, json).map_err(format_error)
     }
 
-    fn call(&self, view: &View, name: &str, arguments: &[Value]) -> (Result<Value, String>, u64) {
+    fn call(
+        &self,
+        view: &View,
+        name: &str,
+        arguments: &[Value],
+    ) -> (Result<Value, FunctionError>, u64) {
         let Some(definition) = FunctionDefinition::of(view, name) else {
-            return (Err(format!("function {name} does not exist")), 0);
+            return (Err(FunctionError::Failed(format!("function {name} does not exist"))), 0);
         };
-        let (result, fuel) = match self.compiled(view, name, definition) {
-            Ok(function) => {
-                let (result, fuel) = function.call(arguments);
-                (result.map_err(|error| error.to_string()), fuel)
-            }
-            Err(reason) => (Err(reason), 0),
+        let describe = |reason: String| format!("function {name} failed: {reason}");
+        let function = match self.compiled(view, name, definition) {
+            Ok(function) => function,
+            Err(reason) => return (Err(FunctionError::Failed(describe(reason))), 0),
         };
-        (result.map_err(|reason| format!("function {name} failed: {reason}")), fuel)
+        let (result, fuel) = function.call(arguments);
+        let result = result.map_err(|error| match error.exceeds_limit() {
+            true => FunctionError::Limit(describe(error.to_string())),
+            false => FunctionError::Failed(describe(error.to_string())),
+        });
+        (result, fuel)
     }
 }
 

@@ -123,7 +123,7 @@ impl Jobs {
             return false;
         }
         let info = self.inspect_job(job.clone()).await;
-        info.state == JobState::Running && info.is_incomplete()
+        info.state == JobState::Running && info.is_incomplete
     }
 
     /// Stores a job's changed controls and owner, together with the writes that `change` adds.

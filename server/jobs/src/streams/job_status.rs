@@ -8,7 +8,7 @@ use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
 use sprawl_core::tasks::jobs::{
-    INCOMPLETE_CAUSE, InputProgress, JOB_PREFIX, JobProgress, JobReply, JobRequest,
+    InputProgress, JOB_PREFIX, JobProgress, JobReply, JobRequest, Staleness,
 };
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::cluster::node::StatsByPartition;
@@ -50,6 +50,8 @@ pub struct JobInfo {
     pub state: JobState,
     /// The reason why the job is failed or unavailable, or cannot make progress.
     pub error: Option<String>,
+    /// Whether the job has left out rows that exceed a limit.
+    pub is_incomplete: bool,
     /// The way in which replacing an old job would correct its results.
     pub advice: Option<String>,
     /// The size of each task's state at which the job fails.
@@ -79,11 +81,6 @@ struct TaskReports {
 }
 
 impl JobInfo {
-    /// Returns whether the job runs, but has left out rows that exceed a limit.
-    pub fn is_incomplete(&self) -> bool {
-        self.error.as_ref().is_some_and(|error| error.contains(INCOMPLETE_CAUSE))
-    }
-
     /// Returns whether the job fails rows, because an enum that it orders has other labels now.
     pub fn orders_outdated_enum(&self, view: &View) -> bool {
         super::source_types::orders_outdated_enum(view, &self.job.definition.plan)
@@ -261,7 +258,7 @@ impl Jobs {
 
 /// Reads the reply to a scan. Without one, the task counts as unavailable instead of complete.
 fn shows_missing_rows(reply: Result<JobReply, ServiceError>) -> Result<bool, ServiceError> {
-    Ok(matches!(reply?, JobReply::Page { stale: Some(cause), .. } if cause == INCOMPLETE_CAUSE))
+    Ok(matches!(reply?, JobReply::Page { stale: Some(Staleness::Incomplete), .. }))
 }
 
 fn with_all_tasks(job: JobEntry) -> (JobEntry, Vec<u32>) {
@@ -308,10 +305,12 @@ fn summarize(
             None => (JobState::Running, obstacle(view, &job, &tasks)),
         },
     };
-    let missing_rows = reports.lacks_rows.then(|| {
+    let is_incomplete = reports.lacks_rows;
+    let missing_rows = is_incomplete.then(|| {
         format!(
-            "the job {INCOMPLETE_CAUSE}; topic '{}' names them; correct the job's statement, or \
-             resume it while it runs to accept its results without them",
+            "the job {}; topic '{}' names them; correct the job's statement, or resume it while it \
+             runs to accept its results without them",
+            Staleness::Incomplete,
             job.definition.errors
         )
     });
@@ -325,7 +324,7 @@ fn summarize(
     ];
     let advice = all.into_iter().flatten().reduce(join);
     let state_limit = job.control.state_limit(view);
-    JobInfo { job, state, error, advice, state_limit, ownership, tasks }
+    JobInfo { job, state, error, is_incomplete, advice, state_limit, ownership, tasks }
 }
 
 /// Replaces the end that a task last saw with the current one, and skips removed messages.

@@ -125,7 +125,7 @@ impl Jobs {
         let calls = (0..job.parallelism).map(|n| self.call_job_task(job, n, &nothing, deadline));
         let replies = future::join_all(calls.collect::<Vec<_>>()).await;
         replies.into_iter().find_map(|reply| match reply {
-            Ok(JobReply::Page { stale, .. }) => stale,
+            Ok(JobReply::Page { stale, .. }) => stale.map(|cause| cause.to_string()),
             Ok(_) => None,
             Err(_) => Some("does not respond".to_owned()),
         })

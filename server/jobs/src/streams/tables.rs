@@ -7,7 +7,7 @@ use futures_util::future;
 use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::streams::{QUERY_BYTES_MAX, Value, sort_key};
-use sprawl_core::tasks::jobs::{InputProgress, JobReply, JobRequest};
+use sprawl_core::tasks::jobs::{InputProgress, JobReply, JobRequest, Staleness};
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::groups::commands::{CHANGE_WAIT, bad_reply};
 use sprawl_server_service::messages::fetch::MESSAGES_MAX;
@@ -49,7 +49,7 @@ struct TaskScan {
     rows: VecDeque<(Vec<u8>, Bytes)>,
     /// The key at which the next page starts; `None` after the last page.
     next: Option<Vec<u8>>,
-    stale: Option<String>,
+    stale: Option<Staleness>,
 }
 
 impl Jobs {
@@ -197,7 +197,7 @@ impl TableReader<'_> {
 
     /// Says why the table does not follow its input, if it does not.
     pub(super) async fn staleness(&self) -> Option<String> {
-        let cause = self.tasks.iter().find_map(|task| task.stale.clone());
+        let cause = self.tasks.iter().find_map(|task| task.stale).map(|cause| cause.to_string());
         self.jobs.staleness(self.caller, &self.table, cause).await
     }
 
@@ -241,7 +241,7 @@ impl TaskScan {
     /// Buffers a page, and returns the inputs that it reflects.
     fn accept(&mut self, reply: JobReply) -> Result<Vec<InputProgress>, ServiceError> {
         if let JobReply::Page { rows, next, inputs, stale } = reply {
-            *self = Self { rows: rows.into(), next, stale: stale.or(self.stale.take()) };
+            *self = Self { rows: rows.into(), next, stale: stale.or(self.stale) };
             return Ok(inputs);
         }
         let JobReply::Rows { rows, has_more, inputs } = reply else { return Err(bad_reply()) };

@@ -3,7 +3,7 @@
 //! Every call gets a new instance of the module, so its result depends only on its arguments. A job
 //! therefore computes the same rows when another node repeats its work.
 
-use sprawl_core::streams::{Value, limit_error};
+use sprawl_core::streams::Value;
 use sprawl_server_service::catalog::function_definition::{FunctionDefinition, FunctionType};
 use wasmi::{
     CompilationMode, Config, Engine, ExternType, F64, Instance, Memory, Module, Store, StoreLimits,
@@ -87,6 +87,14 @@ pub(super) enum CallError {
     ResultOutOfBounds,
     #[error("its result is not UTF-8")]
     ResultNotUtf8,
+}
+
+impl CallError {
+    /// Whether the call has used up its fuel or its memory.
+    pub(super) fn exceeds_limit(&self) -> bool {
+        let Self::Trap(error) = self else { return false };
+        matches!(error.as_trap_code(), Some(TrapCode::OutOfFuel | TrapCode::GrowthOperationLimited))
+    }
 }
 
 impl CompiledFunction {
@@ -314,13 +322,11 @@ fn describe_start(error: &wasmi::Error) -> String {
 fn describe(error: &wasmi::Error) -> String {
     match error.as_trap_code() {
         Some(TrapCode::OutOfFuel) => {
-            limit_error(format!("it used more than {FUEL_MAX} units of fuel"))
+            format!("it used more than {FUEL_MAX} units of fuel")
         }
         Some(TrapCode::GrowthOperationLimited) => {
             let mebibytes = MEMORY_BYTES_MAX >> 20;
-            limit_error(format!(
-                "it grew its memory beyond {mebibytes} MiB, or a table beyond its limit"
-            ))
+            format!("it grew its memory beyond {mebibytes} MiB, or a table beyond its limit")
         }
         Some(TrapCode::StackOverflow) => {
             format!("its stack exceeded {CALL_DEPTH_MAX} calls or {STACK_BYTES_MAX} bytes")

@@ -82,7 +82,7 @@ impl<'a> Archives<'a> {
                 Ok(None) => continue,
                 Err(ArchiveReadError::Damaged(reason)) => Err(reason),
                 // A bucket may also hold the archives of clusters with other root keys.
-                Err(error) if error.is_missing_key() => Err(error.to_string()),
+                Err(ArchiveReadError::MissingKey(reason)) => Err(reason),
                 Err(error @ ArchiveReadError::Away(_)) => return Err(error.into()),
             };
             archives.push(ArchiveInfo { cluster, is_own, contents });
@@ -190,7 +190,9 @@ impl VerifyOutcome {
                 }
                 Ok(None)
             }
-            Err(error @ ArchiveReadError::Away(_)) => Err(error),
+            Err(error @ (ArchiveReadError::Away(_) | ArchiveReadError::MissingKey(_))) => {
+                Err(error)
+            }
         }
     }
 }

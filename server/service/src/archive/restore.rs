@@ -279,7 +279,9 @@ fn read_error(topic: &TopicName, error: ArchiveReadError) -> ServiceError {
         ArchiveReadError::Damaged(reason) => ServiceError::Corrupt(format!(
             "'{topic}' is incomplete, and was not restored: {reason}"
         )),
-        ArchiveReadError::Away(reason) => ServiceError::Unavailable(reason),
+        ArchiveReadError::Away(reason) | ArchiveReadError::MissingKey(reason) => {
+            ServiceError::Unavailable(reason)
+        }
     }
 }
 

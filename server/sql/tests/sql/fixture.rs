@@ -3,7 +3,7 @@
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
 use sprawl_core::streams::plan::{Column, Selected};
-use sprawl_core::streams::{Environment, Extensions, FormatError, QueryRun, Value};
+use sprawl_core::streams::{Environment, Extensions, FormatError, FunctionError, QueryRun, Value};
 use sprawl_sql::{
     Catalog, CreateJob, Direction, JobEntry, Query, SqlError, Statement, TopicEntry, compile,
 };
@@ -50,10 +50,15 @@ impl Extensions for Fixture {
         Err(FormatError::UnknownSchema(0))
     }
 
-    fn call(&self, _: &View, name: &str, arguments: &[Value]) -> (Result<Value, String>, u64) {
+    fn call(
+        &self,
+        _: &View,
+        name: &str,
+        arguments: &[Value],
+    ) -> (Result<Value, FunctionError>, u64) {
         match arguments {
             [Value::Int(number)] => (Ok(Value::Int(number * 2)), 1),
-            _ => (Err(format!("{name} trapped")), 1),
+            _ => (Err(FunctionError::Failed(format!("{name} trapped"))), 1),
         }
     }
 }

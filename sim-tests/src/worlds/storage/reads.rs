@@ -274,7 +274,7 @@ fn scan_each(
         let found = store.scan(partition, EntryIndex(from), 0).map(|page| page.into_iter().next());
         match (found, log.entries.range(from..).next()) {
             (Ok(None), None) => {}
-            (Err(ReadError::Unreadable(_)), Some((&index, _))) => {
+            (Err(ReadError::Unreadable(..)), Some((&index, _))) => {
                 unreadable.insert(index);
             }
             (Ok(Some((at, bytes))), Some((&index, expected))) if at.0 == index => {
@@ -322,7 +322,7 @@ fn read_each(
                 ReadRange { partition, from, first, below, count_max: 3, bytes_max: usize::MAX };
             let found = store.read(range);
             let stop = unreadable.range(index..end).next().copied().unwrap_or(end);
-            if stop == index && matches!(found, Err(ReadError::Unreadable(_))) {
+            if stop == index && matches!(found, Err(ReadError::Unreadable(..))) {
                 continue;
             }
             if stop == index {

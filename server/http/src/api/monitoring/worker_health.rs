@@ -21,7 +21,7 @@ pub(super) async fn findings(state: &ApiState, caller: &Caller) -> Vec<HealthFin
     let (jobs, mirrors) = join(jobs, timeout(STATUS_WAIT, state.mirrors.mirror_metrics())).await;
     let jobs: Vec<_> = jobs.into_iter().flatten().flatten().collect();
     let text = ("jobs have left out rows that exceed a limit", "their errors topics name the rows");
-    let names = jobs.iter().filter(|it| it.is_incomplete()).map(|it| it.job.name.clone());
+    let names = jobs.iter().filter(|it| it.is_incomplete).map(|it| it.job.name.clone());
     let incomplete = HealthFinding::listing(HealthCode::JobsIncomplete, "jobs", text, names);
     let text = ("jobs order an enum whose labels have changed", "use CREATE OR REPLACE");
     let view = state.service.view();

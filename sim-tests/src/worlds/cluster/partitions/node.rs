@@ -542,7 +542,7 @@ pub(crate) fn read_now<T>(
     read: impl Future<Output = Result<T, ReadError>>,
 ) -> Result<T, ReadFailure> {
     complete(read).map_err(|error| match error {
-        ReadError::Unreadable(failure) => failure,
+        ReadError::Unreadable(failure, _) => failure,
         ReadError::Failed(reason) => panic!("the model disk has failed: {reason}"),
     })
 }

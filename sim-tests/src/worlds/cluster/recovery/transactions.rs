@@ -82,7 +82,9 @@ async fn restore_and_read(
         Ok(Some(topic)) => topic,
         // The store has lost a segment that the cluster had yet to upload again.
         Ok(None) | Err(ArchiveReadError::Damaged(_)) => return Ok(visible),
-        Err(error @ ArchiveReadError::Away(_)) => return Err(error.into()),
+        Err(error @ (ArchiveReadError::Away(_) | ArchiveReadError::MissingKey(_))) => {
+            return Err(error.into());
+        }
     };
     cluster.control(topic.request()).await?;
     for partition in PARTITIONS {

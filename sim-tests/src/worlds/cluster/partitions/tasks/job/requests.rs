@@ -8,7 +8,9 @@ use sprawl_core::broker::log::{ExtendedMessage, WriterSequence};
 use sprawl_core::broker::request::{FetchFrom, Request, Response};
 use sprawl_core::cluster::metadata::{CatalogChange, Change};
 use sprawl_core::ids::{Offset, Source, TopicName};
-use sprawl_core::tasks::jobs::{InputProgress, JobControl, JobProgress, JobReply, JobRequest};
+use sprawl_core::tasks::jobs::{
+    InputProgress, JobControl, JobProgress, JobReply, JobRequest, Staleness,
+};
 
 use super::input::{Lane, Message};
 use super::{Cluster, job_topic, topic};
@@ -22,7 +24,7 @@ pub(super) struct Page {
     pub(super) rows: Vec<Bytes>,
     pub(super) next: Option<Vec<u8>>,
     pub(super) inputs: Vec<InputProgress>,
-    pub(super) stale: Option<String>,
+    pub(super) stale: Option<Staleness>,
 }
 
 /// Appends a batch exactly once, and returns its first offset.

@@ -9,7 +9,7 @@ use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::Offset;
-use sprawl_core::tasks::jobs::{INCOMPLETE_CAUSE, JobProgress, JobReply, JobRequest};
+use sprawl_core::tasks::jobs::{JobProgress, JobReply, JobRequest, Staleness};
 
 use super::batch::{Batch, Outcome};
 use super::checks::{compare, compare_rows, progress_text};
@@ -273,7 +273,7 @@ impl Run {
                 "JobMatchesBatch",
                 "a limit has cost a row, but the job is not stale".to_owned(),
             )),
-            Some(cause) if !lacks_rows || cause != INCOMPLETE_CAUSE => Err((
+            Some(cause) if !lacks_rows || cause != Staleness::Incomplete => Err((
                 "JobsDrain",
                 format!("the results are complete, but the job says that it {cause}"),
             )),
