@@ -394,7 +394,7 @@ impl NodeHandle {
     pub async fn replica_sizes(&self) -> Option<Vec<(PartitionId, u64)>> {
         let mut all = Vec::new();
         for shard in &self.inspectors.shards {
-            all.extend(shard.run(|shard, _| shard.replica_sizes()).await?);
+            all.extend(shard.run(|shard, _| shard.partitions().replica_sizes()).await?);
         }
         Some(all)
     }

@@ -20,7 +20,8 @@ impl NodeHandle {
         let mut all = Vec::new();
         let mut totals = RepairCounters::default();
         for shard in &self.inspectors.shards {
-            let (damage, repairs) = shard.run(|it, _| (it.damage(), it.repairs())).await?;
+            let (damage, repairs) =
+                shard.run(|it, _| (it.partitions().damage(), it.repairs())).await?;
             all.extend(damage);
             totals.copied += repairs.copied;
             totals.given_up += repairs.given_up;
@@ -29,9 +30,12 @@ impl NodeHandle {
         Some((all, totals))
     }
 
-    /// Calls [`sprawl_core::broker::Shard::accept_loss`].
+    /// Calls [`sprawl_core::broker::shard::Partitions::accept_loss`].
     pub async fn accept_loss(&self, of: PartitionId, entries: Range<EntryIndex>) -> Option<bool> {
-        self.inspectors.shard_of(of).run(move |it, _| it.accept_loss(of, &entries)).await
+        self.inspectors
+            .shard_of(of)
+            .run(move |it, _| it.partitions_mut().accept_loss(of, &entries))
+            .await
     }
 
     /// Returns the cluster's unavailable partitions, and the concerns of the partitions and tasks

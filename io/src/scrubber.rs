@@ -169,7 +169,7 @@ impl<S: Storage> Task<S> {
         if !is_intact {
             tracing::warn!(%partition, "the checkpoint is corrupt; writing it again");
             let shard = self.inspectors.shard_of(partition);
-            shard.run(move |it, _| it.rewrite_checkpoint(partition)).await;
+            shard.run(move |it, _| it.partitions_mut().rewrite_checkpoint(partition)).await;
         }
         self.pace(partition, from, bytes, started).await;
         // Later entries wait for the next pass, or a busy partition would never end.
@@ -189,7 +189,10 @@ impl<S: Storage> Task<S> {
     }
 
     async fn stored(&self, of: PartitionId, from: EntryIndex) -> Option<Range<EntryIndex>> {
-        self.inspectors.shard_of(of).run(move |it, _| it.stored_entries(of, from)).await?
+        self.inspectors
+            .shard_of(of)
+            .run(move |it, _| it.partitions().stored_entries(of, from))
+            .await?
     }
 
     /// Verifies some entries. Returns the index after them, and their size.
@@ -219,7 +222,7 @@ impl<S: Storage> Task<S> {
     async fn report(&self, failure: ReadFailure) {
         let shard = self.inspectors.shard_of(failure.partition);
         let reported = failure.clone();
-        if shard.run(move |it, _| it.report_damage(reported)).await == Some(true) {
+        if shard.run(move |it, _| it.partitions_mut().report_damage(reported)).await == Some(true) {
             tracing::warn!(%failure, "the scrubber found an unreadable entry");
         }
     }

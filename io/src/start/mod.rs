@@ -592,7 +592,7 @@ where
             let tasks = tasks.clone();
             let outbox = shard::Outbox { reports, completions, gauge, tasks };
             let mut shard = Shard::recover(seed);
-            shard.scale_replay(crate::memory::scaled);
+            shard.partitions_mut().scale_replay(crate::memory::scaled);
             let writer = self.to_writer.clone();
             let driver = ShardLoop::new(shard, me, inbox, io, archive.cloned(), writer, outbox);
             spawn_task(&self.stop, driver.run());

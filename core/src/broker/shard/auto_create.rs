@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use imbl::ordmap::DiffItem;
 
+use super::placement::Placement;
 use super::{InputContext, Shard};
+use crate::broker::context::ShardResources;
 use crate::broker::event::ShardEffect;
 use crate::broker::log::PublishRequest;
 use crate::broker::request::{ReplyTo, Routed};
@@ -28,7 +30,7 @@ impl Shard {
         message: PublishRequest,
         ctx: &mut InputContext<'_>,
     ) {
-        if self.peer_request_of(reply).is_some() {
+        if self.batches.peer_request_of(reply).is_some() {
             // The message waits on its entry node until both nodes know the topic.
             return self.reject(reply, Refused::NotReady, ctx);
         }
@@ -79,31 +81,39 @@ impl Shard {
     /// Rejects the messages whose topics were not created in time.
     pub(super) fn expire_topic_waiters(&mut self, ctx: &mut InputContext<'_>) {
         while let Some(waiter) = self.topic_waiters.pop_expired(ctx.now.since_start) {
-            let error = self.check_auto_create(&waiter.submission).err();
+            let error =
+                check_auto_create(&waiter.submission, &self.placement, &self.resources, &self.view)
+                    .err();
             self.reject(waiter.reply, error.unwrap_or_else(|| waiter.timeout()), ctx);
         }
     }
 
     /// Returns the time until which a message waits for its topic.
     fn topic_deadline(&self, message: &PublishRequest, now: Time) -> Time {
-        let may_create = self.check_auto_create(message).is_ok();
+        let may_create =
+            check_auto_create(message, &self.placement, &self.resources, &self.view).is_ok();
         now + if may_create { self.topic_waiters.wait() } else { VIEW_LAG_WAIT }
     }
+}
 
-    /// Checks that this node may create the topic of a message.
-    fn check_auto_create(&self, message: &PublishRequest) -> Result<(), Refused> {
-        // A view from before this boot may lack any number of topics.
-        if message.source == Source::NODE || !self.is_registered_in(&self.view) {
-            return Ok(());
-        }
-        if !message.source.may_create_topics() {
-            // The client's retry is checked against the permissions and quotas for a new topic.
-            return Err(Refused::NotReady);
-        }
-        let policy = &self.resources.options.creation;
-        policy.check_auto_create(&message.topic)?;
-        policy.check_topics(self.view.public_topic_count() + 1)
+/// Checks that this node may create the topic of a message.
+fn check_auto_create(
+    message: &PublishRequest,
+    placement: &Placement,
+    resources: &ShardResources,
+    view: &View,
+) -> Result<(), Refused> {
+    // A view from before this boot may lack any number of topics.
+    if message.source == Source::NODE || !placement.is_registered_in(view) {
+        return Ok(());
     }
+    if !message.source.may_create_topics() {
+        // The client's retry is checked against the permissions and quotas for a new topic.
+        return Err(Refused::NotReady);
+    }
+    let policy = &resources.options.creation;
+    policy.check_auto_create(&message.topic)?;
+    policy.check_topics(view.public_topic_count() + 1)
 }
 
 /// Returns the report that makes the control state machine create the topic of a message.

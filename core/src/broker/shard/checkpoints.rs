@@ -1,5 +1,6 @@
 //! Bounds the log that a restart replays, however many partitions share the writes (rule P6).
 
+use super::partitions::Partitions;
 use super::{InputContext, Shard};
 use crate::small_limits::Limit;
 use crate::state_machine::DiskSpace;
@@ -11,12 +12,6 @@ const REPLAY_BYTES_MIN: usize = 16 << 10;
 const REPLAY_STATES_MIN: usize = 16;
 
 impl Shard {
-    /// Scales the bytes between two rounds of checkpoints. A restart keeps a summary of each
-    /// replayed entry in memory until it is committed again.
-    pub fn scale_replay(&mut self, scale: fn(usize) -> usize) {
-        self.partitions.round_bytes = Some(scale(ROUND_BYTES));
-    }
-
     /// Writes a round of checkpoints if one is due.
     pub(super) fn bound_replay(&mut self, ctx: &mut InputContext<'_>) {
         let round_bytes = self.partitions.round_bytes.unwrap_or(ROUND_BYTES);
@@ -44,5 +39,13 @@ impl Shard {
                 partition.log.release_space(ctx);
             });
         }
+    }
+}
+
+impl Partitions {
+    /// Scales the bytes between two rounds of checkpoints. A restart keeps a summary of each
+    /// replayed entry in memory until it is committed again.
+    pub fn scale_replay(&mut self, scale: fn(usize) -> usize) {
+        self.round_bytes = Some(scale(ROUND_BYTES));
     }
 }

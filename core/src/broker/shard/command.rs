@@ -53,7 +53,10 @@ impl Shard {
             Command::Failure(report) => {
                 self.with_partition(id, ctx, |it, ctx| it.on_failure_report(reply, &report, ctx));
             }
-            Command::Task(call) => self.call_task(id, reply, call, ctx),
+            Command::Task(call) => {
+                let ctx = &mut self.resources.context(ctx.now, ctx.effects);
+                self.tasks.call(id, reply, call, &mut self.request_ids, ctx);
+            }
         }
     }
 }

@@ -11,6 +11,7 @@
 
 use std::time::Duration;
 
+use super::partitions::Partitions;
 use super::{InputContext, Shard};
 use crate::health::{Concern, ConcernKind};
 use crate::ids::PartitionId;
@@ -70,7 +71,7 @@ impl Shard {
     #[must_use]
     pub fn dedup_usage(&self) -> DedupUsage {
         let DedupBudget { bytes_max, evicted_ids, .. } = self.dedup_budget;
-        let ids: usize = self.window_sizes().map(|(ids, _)| ids).sum();
+        let ids: usize = self.partitions.window_sizes().map(|(ids, _)| ids).sum();
         DedupUsage { bytes: (ids * ID_BYTES) as u64, bytes_max: bytes_max as u64, evicted_ids }
     }
 
@@ -82,7 +83,7 @@ impl Shard {
             return;
         }
         self.dedup_budget.check_at = now + CHECK_INTERVAL;
-        let mut windows: Vec<_> = self.window_sizes().collect();
+        let mut windows: Vec<_> = self.partitions.window_sizes().collect();
         self.partitions.window_ids = windows.iter().map(|(ids, _)| ids).sum();
         if self.partitions.window_ids <= ids_max {
             return;
@@ -104,8 +105,10 @@ impl Shard {
             }
         }
     }
+}
 
+impl Partitions {
     fn window_sizes(&self) -> impl Iterator<Item = (usize, PartitionId)> {
-        self.partitions.iter().map(|(id, partition)| (partition.log.replica.state.dedup.len(), id))
+        self.iter().map(|(id, partition)| (partition.log.replica.state.dedup.len(), id))
     }
 }

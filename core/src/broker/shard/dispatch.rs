@@ -8,6 +8,7 @@ use super::sibling::SiblingPurpose;
 use super::{Completion, InputContext, Shard};
 use crate::broker::event::{Message, ShardEffect};
 use crate::broker::request::{ReplyTo, Request, Response, target};
+use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, PartitionId, TopicName};
 use crate::level::Versioned as _;
@@ -117,8 +118,8 @@ impl Shard {
     fn serve_partition(&mut self, reply: ReplyTo, request: Request, ctx: &mut InputContext<'_>) {
         let Some(id) = target(&self.view, &request) else {
             if let Some((topic, partition)) = named_partition(request) {
-                let error = match self.peer_request_of(reply) {
-                    None => self.missing_partition_error(topic, partition),
+                let error = match self.batches.peer_request_of(reply) {
+                    None => missing_partition_error(topic, partition, &self.view),
                     // The peer has a newer view, or will soon learn that the partition is deleted.
                     Some(_) => Refused::NotReady,
                 };
@@ -166,13 +167,13 @@ impl Shard {
             self.reject(reply, Refused::NotReady, ctx);
         }
     }
+}
 
-    fn missing_partition_error(&self, topic: TopicName, number: u32) -> Refused {
-        if self.view.topics.contains_key(&topic) {
-            Refused::NoPartition(topic, number)
-        } else {
-            Refused::NoTopic(topic)
-        }
+fn missing_partition_error(topic: TopicName, number: u32, view: &View) -> Refused {
+    if view.topics.contains_key(&topic) {
+        Refused::NoPartition(topic, number)
+    } else {
+        Refused::NoTopic(topic)
     }
 }
 

@@ -15,7 +15,7 @@ impl Shard {
         ctx: &mut InputContext<'_>,
     ) {
         let ReplicaFetch { partition: id, replica, from, count_max, wait } = fetch;
-        if replica == self.node.0 {
+        if replica == self.placement.node.0 {
             let served = self.with_partition(id, ctx, |partition, ctx| {
                 partition.fetch_at_replica(reply, from, count_max, wait, ctx);
             });
@@ -46,7 +46,8 @@ impl Shard {
             && let Request::Fetch { ref from, count_max, wait, .. } = request
             && let Some(from) = from.plain_offset()
         {
-            let fetch = ReplicaFetch { partition, replica: self.node.0, from, count_max, wait };
+            let fetch =
+                ReplicaFetch { partition, replica: self.placement.node.0, from, count_max, wait };
             return self.fetch_from_replica(reply, fetch, ctx);
         }
         self.serve(reply, request, ctx);

@@ -20,7 +20,8 @@ impl Shard {
         request: &LogEndsQuery,
         ctx: &mut InputContext<'_>,
     ) {
-        let is_shutdown = requester == self.node.0 && request.number == LogEndsQuery::DRAIN;
+        let is_shutdown =
+            requester == self.placement.node.0 && request.number == LogEndsQuery::DRAIN;
         let mut ends = Vec::new();
         for &id in &request.partitions {
             if self.partitions.get(id).is_some_and(|it| it.log.has_delivery_state()) {

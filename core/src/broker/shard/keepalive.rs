@@ -3,7 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{InputContext, Shard};
+use super::InputContext;
+use super::partitions::Partitions;
+use super::pull_state::Pulls;
+use super::watchers::Watchers;
+use crate::cluster::metadata::View;
 use crate::ids::{PartitionId, SubscriptionId};
 use crate::time::Time;
 
@@ -27,28 +31,33 @@ impl Keepalive {
     pub(super) fn wakeup(&self) -> Option<Time> {
         self.due
     }
-}
 
-impl Shard {
     /// Periodically reports subscriptions with waiting pulls or active leases, so that they do not
     /// expire.
-    pub(super) fn keep_alive(&mut self, ctx: &mut InputContext<'_>) {
+    pub(super) fn report_if_due(
+        &mut self,
+        partitions: &Partitions,
+        pulls: &Pulls,
+        watchers: &mut Watchers,
+        view: &View,
+        ctx: &mut InputContext<'_>,
+    ) {
         let now = ctx.now.since_start;
-        self.watchers.sweep_members(now);
-        if self.keepalive.due.take_if(|due| *due <= now).is_some() {
+        watchers.sweep_members(now);
+        if self.due.take_if(|due| *due <= now).is_some() {
             let mut used: BTreeSet<SubscriptionId> =
-                self.pulls.client_pulls().map(|(_, subscription)| subscription.clone()).collect();
-            self.keepalive.leasing.retain(|&id| {
-                let partition = self.partitions.get(id).filter(|partition| partition.has_leases());
+                pulls.client_pulls().map(|(_, subscription)| subscription.clone()).collect();
+            self.leasing.retain(|&id| {
+                let partition = partitions.get(id).filter(|partition| partition.has_leases());
                 if let Some(partition) = partition {
                     used.extend(partition.lease_holders().cloned());
                 }
                 partition.is_some()
             });
-            used.iter().for_each(|id| self.report_use(id, ctx));
+            used.iter().for_each(|id| watchers.report_use(id, view, ctx));
         }
-        if !self.keepalive.leasing.is_empty() || !self.pulls.is_empty() {
-            self.keepalive.due.get_or_insert(now + KEEPALIVE_INTERVAL);
+        if !self.leasing.is_empty() || !pulls.is_empty() {
+            self.due.get_or_insert(now + KEEPALIVE_INTERVAL);
         }
     }
 }

@@ -2,9 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::partitions::Partitions;
+use super::pull::check_consumer;
 use super::{InputContext, Shard, check_limit};
 use crate::broker::admission::QueuedMessages;
 use crate::broker::command::CommandResponse;
+use crate::broker::context::Context;
 use crate::broker::delivery::ConsumerId;
 use crate::broker::log::{Isolation, LogBounds, Pack};
 use crate::broker::partition::Partition;
@@ -90,6 +93,47 @@ impl LogWatches {
         let expired = self.deadlines.first().filter(|(deadline, _)| *deadline <= now);
         self.ready.first().or(expired.map(|(_, reader)| reader)).copied()
     }
+
+    /// Responds to the watches that have something to read, or have timed out.
+    pub(super) fn complete(&mut self, partitions: &Partitions, ctx: &mut Context<'_>) {
+        while let Some(reader) = self.next_due(ctx.now.since_start) {
+            self.end(reader, partitions, ctx);
+        }
+    }
+
+    fn start(
+        &mut self,
+        reply: ReplyTo,
+        watch: LogWatch,
+        accepts_follower: bool,
+        partitions: &Partitions,
+        ctx: &mut Context<'_>,
+    ) {
+        self.end(watch.reader, partitions, ctx);
+        let deadline = ctx.now.since_start + watch.wait;
+        let waiting = WaitingWatch { reply, watch, accepts_follower, deadline };
+        let watch = &waiting.watch;
+        let is_caught_up = |&(id, offset): &(PartitionId, Offset)| {
+            let bounds = partitions.bounds_of(id, accepts_follower);
+            bounds.is_some_and(|bounds| bounds.is_caught_up(offset, watch.isolation))
+        };
+        if watch.wait.is_zero() || !watch.positions.iter().all(is_caught_up) {
+            respond_with_bounds(&waiting, partitions, ctx);
+        } else if self.positions.len() + watch.positions.len()
+            > Limit::WatchedPositions.get(WATCHED_POSITIONS_MAX)
+        {
+            let why = "too many reads already wait for new messages; retry later";
+            ctx.refuse(reply, Refused::Overloaded(why));
+        } else {
+            self.insert(waiting);
+        }
+    }
+
+    fn end(&mut self, reader: u64, partitions: &Partitions, ctx: &mut Context<'_>) {
+        if let Some(waiting) = self.remove(reader) {
+            respond_with_bounds(&waiting, partitions, ctx);
+        }
+    }
 }
 
 impl Shard {
@@ -135,16 +179,15 @@ impl Shard {
             LocalRequest::ReadPacks { partition, read, accepts_follower } => {
                 self.read_log(reply, partition, read, true, accepts_follower, ctx);
             }
-            LocalRequest::Watch(watch) => self.start_watch(reply, watch, false, ctx),
-            LocalRequest::ReplicaWatch(watch) => self.start_watch(reply, watch, true, ctx),
+            LocalRequest::Watch(watch) => {
+                let ctx = &mut self.resources.context(ctx.now, ctx.effects);
+                self.log_watches.start(reply, watch, false, &self.partitions, ctx);
+            }
+            LocalRequest::ReplicaWatch(watch) => {
+                let ctx = &mut self.resources.context(ctx.now, ctx.effects);
+                self.log_watches.start(reply, watch, true, &self.partitions, ctx);
+            }
             LocalRequest::ReplicaFetch(fetch) => self.fetch_from_replica(reply, fetch, ctx),
-        }
-    }
-
-    /// Responds to the watches that have something to read, or have timed out.
-    pub(super) fn complete_watches(&mut self, ctx: &mut InputContext<'_>) {
-        while let Some(reader) = self.log_watches.next_due(ctx.now.since_start) {
-            self.end_watch(reader, ctx);
         }
     }
 
@@ -156,8 +199,8 @@ impl Shard {
         count_max: usize,
         ctx: &mut InputContext<'_>,
     ) {
-        let served = self.bounds_of(id, false).ok_or(Refused::NotReady);
-        if let Err(refused) = self.check_consumer(&consumer).and(served) {
+        let served = self.partitions.bounds_of(id, false).ok_or(Refused::NotReady);
+        if let Err(refused) = check_consumer(&consumer, &self.view).and(served) {
             return self.reject(reply, refused, ctx);
         }
         let has_responded = self.with_partition(id, ctx, |it, ctx| {
@@ -206,48 +249,17 @@ impl Shard {
             self.reject(reply, Refused::NotReady, ctx);
         }
     }
+}
 
-    fn start_watch(
-        &mut self,
-        reply: ReplyTo,
-        watch: LogWatch,
-        accepts_follower: bool,
-        ctx: &mut InputContext<'_>,
-    ) {
-        self.end_watch(watch.reader, ctx);
-        let deadline = ctx.now.since_start + watch.wait;
-        let waiting = WaitingWatch { reply, watch, accepts_follower, deadline };
-        let watch = &waiting.watch;
-        let is_caught_up = |&(id, offset): &(PartitionId, Offset)| {
-            let bounds = self.bounds_of(id, accepts_follower);
-            bounds.is_some_and(|bounds| bounds.is_caught_up(offset, watch.isolation))
-        };
-        if watch.wait.is_zero() || !watch.positions.iter().all(is_caught_up) {
-            self.respond_with_bounds(&waiting, ctx);
-        } else if self.log_watches.positions.len() + watch.positions.len()
-            > Limit::WatchedPositions.get(WATCHED_POSITIONS_MAX)
-        {
-            let why = "too many reads already wait for new messages; retry later";
-            self.reject(reply, Refused::Overloaded(why), ctx);
-        } else {
-            self.log_watches.insert(waiting);
-        }
-    }
-
-    fn end_watch(&mut self, reader: u64, ctx: &mut InputContext<'_>) {
-        if let Some(waiting) = self.log_watches.remove(reader) {
-            self.respond_with_bounds(&waiting, ctx);
-        }
-    }
-
-    fn respond_with_bounds(&mut self, waiting: &WaitingWatch, ctx: &mut InputContext<'_>) {
-        let positions = waiting.watch.positions.iter();
-        let bounds = positions.map(|(id, _)| self.bounds_of(*id, waiting.accepts_follower));
-        let response = CommandResponse::Bounds(bounds.collect());
-        self.respond(waiting.reply, Response::Command(Box::new(response)), ctx);
-    }
-
+impl Partitions {
     fn bounds_of(&self, id: PartitionId, accepts_follower: bool) -> Option<LogBounds> {
-        self.partitions.get(id)?.log.bounds(accepts_follower)
+        self.get(id)?.log.bounds(accepts_follower)
     }
+}
+
+fn respond_with_bounds(waiting: &WaitingWatch, partitions: &Partitions, ctx: &mut Context<'_>) {
+    let positions = waiting.watch.positions.iter();
+    let bounds = positions.map(|(id, _)| partitions.bounds_of(*id, waiting.accepts_follower));
+    let response = CommandResponse::Bounds(bounds.collect());
+    ctx.respond(waiting.reply, Response::Command(Box::new(response)));
 }

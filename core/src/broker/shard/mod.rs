@@ -30,6 +30,7 @@ mod local;
 mod ordering;
 mod partitions;
 mod peer_request;
+mod placement;
 mod publish;
 mod pull;
 mod pull_queues;
@@ -76,8 +77,9 @@ use dedup_budget::DedupBudget;
 pub use dedup_budget::DedupUsage;
 use keepalive::Keepalive;
 use local::LogWatches;
-use partitions::Partitions;
+pub use partitions::Partitions;
 use peer_request::InboundRequests;
+use placement::Placement;
 use pull_state::Pulls;
 use settlement::SettleRequests;
 use sibling::SiblingRequests;
@@ -106,9 +108,7 @@ pub struct ShardSeed {
 /// A state machine that shares nothing with the node's other shards except the metadata view.
 #[derive(Debug)]
 pub struct Shard {
-    id: ShardId,
-    shard_count: u16,
-    node: NodeBoot,
+    placement: Placement,
     view: Arc<View>,
     partitions: Partitions,
     resources: ShardResources,
@@ -163,9 +163,7 @@ impl Shard {
         let mut resources = ShardResources::new(options, origin);
         resources.transfer_slots.rate_share = RateShare::new(shards);
         Self {
-            id: me,
-            shard_count: shards,
-            node,
+            placement: Placement { shard: me, shard_count: shards, node },
             view: Arc::default(),
             partitions: Partitions::new(replicas),
             resources,
@@ -193,7 +191,7 @@ impl Shard {
     /// Returns the shard's index within its node.
     #[must_use]
     pub fn id(&self) -> ShardId {
-        self.id
+        self.placement.shard
     }
 
     /// Returns this shard's estimate of cluster time.
@@ -206,6 +204,17 @@ impl Shard {
     #[must_use]
     pub fn waiting_bytes(&self) -> usize {
         self.admission.waiting_bytes() + self.resources.budget.in_flight
+    }
+
+    /// Returns the shard's partitions, for inspection.
+    #[must_use]
+    pub fn partitions(&self) -> &Partitions {
+        &self.partitions
+    }
+
+    /// Returns the shard's partitions, for repairs and settings.
+    pub fn partitions_mut(&mut self) -> &mut Partitions {
+        &mut self.partitions
     }
 
     /// Returns the replicas that the last input touched, for invariant checkers.
@@ -227,12 +236,6 @@ impl Shard {
             cached_bytes: self.resources.budget.cached as u64,
             adaptive: self.resources.adaptive_status(),
         }
-    }
-
-    /// Returns the approximate bytes that each replica has on disk.
-    #[must_use]
-    pub fn replica_sizes(&self) -> Vec<(PartitionId, u64)> {
-        self.partitions.iter().map(|(id, one)| (id, one.log.replica.local_bytes())).collect()
     }
 
     /// Returns the traffic since the previous call, and the current backlogs. The shard starts
@@ -352,7 +355,8 @@ impl Shard {
         // original, which may make room for a waiting pull.
         loop {
             self.release_settlements(ctx);
-            self.complete_watches(ctx);
+            self.log_watches
+                .complete(&self.partitions, &mut self.resources.context(ctx.now, ctx.effects));
             self.deliver_responses(ctx);
             // Planted bug: dead letters are batched while their originals are already settled.
             if !is_planted("buried-after-done") || self.resources.dead_letters.queued() >= 4 {
@@ -371,7 +375,13 @@ impl Shard {
             }
         }
 
-        self.keep_alive(ctx);
+        self.keepalive.report_if_due(
+            &self.partitions,
+            &self.pulls,
+            &mut self.watchers,
+            &self.view,
+            ctx,
+        );
         self.partitions.evict(&mut self.resources, self.admission.waiting_bytes(), ctx.now);
     }
 
@@ -432,7 +442,7 @@ impl Machine for Shard {
     }
 
     fn digest(&self, hash: &mut Digest) {
-        (self.id, self.view.version, self.failed).hash(hash);
+        (self.placement.shard, self.view.version, self.failed).hash(hash);
         self.partitions.iter().for_each(|(_, partition)| partition.digest(hash));
     }
 

@@ -12,6 +12,7 @@ use crate::broker::log::PublishRequest;
 use crate::broker::request::{ReplyTo, Response, Routed, target_of};
 use crate::broker::routing::sequencer::{QUEUE_FULL, QueuedMessage};
 use crate::broker::routing::{ROUTE_WAIT, TOPIC_WAIT, is_ordered};
+use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::{DiskId, PartitionId, RequestId};
 use crate::zoo::is_planted;
@@ -52,7 +53,8 @@ impl Shard {
         for (position, message) in items {
             let partition =
                 routed.of(&self.view, position).or_else(|| target_of(&self.view, &message));
-            let (part, needs_sequencing) = parts.entry(self.leader_of(partition)).or_default();
+            let (part, needs_sequencing) =
+                parts.entry(leader_of(partition, &self.view)).or_default();
             *needs_sequencing =
                 *needs_sequencing || is_ordered(&message) && self.may_retry(partition, &message);
             part.push((position, message));
@@ -92,12 +94,9 @@ impl Shard {
 
     /// Whether a message for this partition may be retried if it is sent now.
     fn may_retry(&self, partition: Option<PartitionId>, message: &PublishRequest) -> bool {
-        self.leader_of(partition) != Some(self.node.0)
-            || partition.is_some_and(|id| self.may_move_away(id, &message.topic))
-    }
-
-    fn leader_of(&self, partition: Option<PartitionId>) -> Option<DiskId> {
-        Some(self.view.partitions.get(&partition?)?.leader)
+        leader_of(partition, &self.view) != Some(self.placement.node.0)
+            || partition
+                .is_some_and(|id| self.partitions.may_move_away(id, &message.topic, &self.view))
     }
 
     fn sequence(&mut self, messages: Vec<QueuedMessage>, ctx: &mut InputContext<'_>) {
@@ -135,6 +134,10 @@ impl Shard {
             Err(messages) => self.publish_batch(reply, messages, &Routed::default(), ctx),
         }
     }
+}
+
+fn leader_of(partition: Option<PartitionId>, view: &View) -> Option<DiskId> {
+    Some(view.partitions.get(&partition?)?.leader)
 }
 
 fn needs_order(message: &PublishRequest) -> bool {

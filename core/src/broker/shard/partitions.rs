@@ -28,7 +28,7 @@ type EarlyMessage = (NodeBoot, ReplicaMessage);
 
 /// The open partitions of a shard, and state for partitions that no view has listed yet.
 #[derive(Debug, Default)]
-pub(super) struct Partitions {
+pub struct Partitions {
     /// The open partitions. Boxed, so that half-full B-tree nodes stay small.
     open: BTreeMap<PartitionId, Box<Partition>>,
     /// Replicas recovered from disk that no view has listed yet.
@@ -54,6 +54,12 @@ impl Partitions {
         let recovered =
             replicas.into_iter().map(|(replica, epoch)| (replica.id(), (replica, epoch))).collect();
         Self { recovered, ..Self::default() }
+    }
+
+    /// Returns the approximate bytes that each replica has on disk.
+    #[must_use]
+    pub fn replica_sizes(&self) -> Vec<(PartitionId, u64)> {
+        self.iter().map(|(id, one)| (id, one.log.replica.local_bytes())).collect()
     }
 
     pub(super) fn contains(&self, id: PartitionId) -> bool {

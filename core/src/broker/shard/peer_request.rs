@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::batch::Batches;
+use super::placement::Placement;
 use super::pull_state::Poll;
 use super::{InputContext, Shard};
 use crate::broker::event::ShardEffect;
@@ -105,13 +107,51 @@ impl Shard {
         }
     }
 
+    /// Returns the location of a partition's leader, or `None` if the partition does not exist.
+    ///
+    /// A peer's request is forwarded again only if this node has a newer route than the peer.
+    pub(super) fn locate(&mut self, id: PartitionId, reply: ReplyTo) -> Option<Location> {
+        let partition = self.view.partitions.get(&id)?;
+        let peer_request = self.batches.peer_request_of(reply);
+        if partition.leader == self.placement.node.0 && peer_request.is_none() {
+            return Some(self.placement.locate_in_node(id));
+        }
+        let partition = partition.clone();
+        let route = self.route_of(&partition);
+        let leader = route.owners.first().copied().unwrap_or(self.placement.node.0);
+        let recency = peer_request.map_or(Ordering::Greater, |request| {
+            self.inbound_requests.compare_route(request, &partition, &route)
+        });
+        Some(if recency.is_lt() {
+            Location::Unknown
+        } else if leader == self.placement.node.0 {
+            self.placement.locate_in_node(id)
+        } else if recency.is_gt() && self.view.nodes.contains_key(&leader) {
+            let epochs = vec![(route.partition, route.epoch)];
+            Location::Remote(ForwardTarget { disk: leader, epochs })
+        } else {
+            Location::Unknown
+        })
+    }
+
+    /// Returns the newest known route to a partition. For a partition that this node leads, uses
+    /// only the metadata view, because any newer route will reach this node in a later view.
+    fn route_of(&mut self, partition: &Partition) -> Route {
+        let found = (partition.leader != self.placement.node.0)
+            .then(|| self.forwarder.dht.find(&self.view, &partition.topic, partition.number));
+        found.flatten().unwrap_or_else(|| Route {
+            partition: partition.id,
+            epoch: partition.epoch,
+            owners: vec![partition.leader],
+        })
+    }
+}
+
+impl Batches {
     /// Returns the peer request that `reply` responds to, directly or as an item of its batch.
     pub(super) fn peer_request_of(&self, reply: ReplyTo) -> Option<RequestId> {
-        let receiver = if let ReplyTo::BatchItem(batch, _) = reply {
-            self.batches.reply_to(batch)?
-        } else {
-            reply
-        };
+        let receiver =
+            if let ReplyTo::BatchItem(batch, _) = reply { self.reply_to(batch)? } else { reply };
         match receiver {
             ReplyTo::Peer(id) => Some(id),
             ReplyTo::Client(_)
@@ -125,50 +165,13 @@ impl Shard {
             | ReplyTo::Forwarded(_) => None,
         }
     }
+}
 
-    /// Returns the location of a partition's leader, or `None` if the partition does not exist.
-    ///
-    /// A peer's request is forwarded again only if this node has a newer route than the peer.
-    pub(super) fn locate(&mut self, id: PartitionId, reply: ReplyTo) -> Option<Location> {
-        let partition = self.view.partitions.get(&id)?;
-        let peer_request = self.peer_request_of(reply);
-        if partition.leader == self.node.0 && peer_request.is_none() {
-            return Some(self.locate_in_node(id));
-        }
-        let partition = partition.clone();
-        let route = self.route_of(&partition);
-        let leader = route.owners.first().copied().unwrap_or(self.node.0);
-        let recency = peer_request.map_or(Ordering::Greater, |request| {
-            self.inbound_requests.compare_route(request, &partition, &route)
-        });
-        Some(if recency.is_lt() {
-            Location::Unknown
-        } else if leader == self.node.0 {
-            self.locate_in_node(id)
-        } else if recency.is_gt() && self.view.nodes.contains_key(&leader) {
-            let epochs = vec![(route.partition, route.epoch)];
-            Location::Remote(ForwardTarget { disk: leader, epochs })
-        } else {
-            Location::Unknown
-        })
-    }
-
+impl Placement {
     /// Returns the shard that serves a partition that this node leads.
     fn locate_in_node(&self, id: PartitionId) -> Location {
         let shard = shard_of(id, self.shard_count);
-        if shard == self.id { Location::Local } else { Location::Sibling(shard) }
-    }
-
-    /// Returns the newest known route to a partition. For a partition that this node leads, uses
-    /// only the metadata view, because any newer route will reach this node in a later view.
-    fn route_of(&mut self, partition: &Partition) -> Route {
-        let found = (partition.leader != self.node.0)
-            .then(|| self.forwarder.dht.find(&self.view, &partition.topic, partition.number));
-        found.flatten().unwrap_or_else(|| Route {
-            partition: partition.id,
-            epoch: partition.epoch,
-            owners: vec![partition.leader],
-        })
+        if shard == self.shard { Location::Local } else { Location::Sibling(shard) }
     }
 }
 

@@ -16,7 +16,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::partitions::Partitions;
+use super::placement::Placement;
 use super::pull_state::{ActivePull, Poll, PullSource, PullStep};
+use super::watchers::Watchers;
 use super::{InputContext, Shard};
 use crate::broker::delivery::ConsumerId;
 use crate::broker::event::{Message, ShardEffect};
@@ -24,6 +27,7 @@ use crate::broker::request::{ReplyTo, Response};
 use crate::broker::routing::forwarder::{ForwardPurpose, ForwardTarget, RetryState};
 use crate::broker::rpc::CallFailed;
 use crate::cluster::event::Report;
+use crate::cluster::metadata::View;
 use crate::error::{GroupError, Refused};
 use crate::ids::{RequestId, ShardId, SubscriptionId, TopicName, shard_of};
 use crate::level::OWNERS_LEVEL;
@@ -52,22 +56,9 @@ impl Shard {
             poll.received.clear();
         }
         poll.prefetch.take_if(|_| self.view.level < OWNERS_LEVEL);
-        match self.check_consumer(&ConsumerId::of(&poll.subscription)) {
+        match check_consumer(&ConsumerId::of(&poll.subscription), &self.view) {
             Ok(()) => self.pull(reply, poll, wait, ctx),
             Err(refused) => self.reject(reply, refused, ctx),
-        }
-    }
-
-    /// Checks that a consumer's subscription exists, and is a group if the consumer is a member.
-    pub(super) fn check_consumer(&self, consumer: &ConsumerId) -> Result<(), Refused> {
-        let id = &consumer.subscription;
-        if !self.view.subscriptions.contains_key(id) {
-            return Err(Refused::NoSubscription(id.clone()));
-        }
-        match (self.view.is_group(id), consumer.member) {
-            (true, None) => Err(Refused::Group(GroupError::IsAGroup(id.clone()))),
-            (false, Some(_)) => Err(Refused::Group(GroupError::NotAGroup(id.clone()))),
-            (true, Some(_)) | (false, None) => Ok(()),
         }
     }
 
@@ -93,10 +84,10 @@ impl Shard {
         let subscription = &pull.subscription;
         let is_from_peer = pull.is_from_peer();
         if !is_from_peer {
-            self.report_use(subscription, ctx);
+            self.watchers.report_use(subscription, &self.view, ctx);
         }
         if !pull.is_watch_only {
-            pull.sources = self.sources_of(subscription, is_from_peer).into();
+            pull.sources = self.placement.sources_of(subscription, is_from_peer, &self.view).into();
             let count = pull.sources.len();
             if count > 1 {
                 let first = self.watchers.next_first_source(subscription, is_from_peer, count);
@@ -107,17 +98,6 @@ impl Shard {
         let id = self.request_ids.allocate();
         self.pulls.insert(id, pull);
         self.poll_next_source(id, ctx);
-    }
-
-    /// Reports to the control machine that a subscription is in use, so that it does not expire.
-    /// Reports are rate-limited. A member's use counts for its group.
-    pub(super) fn report_use(&mut self, id: &SubscriptionId, ctx: &mut InputContext<'_>) {
-        let id = &id.without_member();
-        if self.view.subscriptions.contains_key(id)
-            && self.watchers.claim_use_report(id, ctx.now.since_start)
-        {
-            ctx.effects.push(ShardEffect::Report(Report::Used(id.clone())));
-        }
     }
 
     pub(super) fn on_poll_response(
@@ -173,7 +153,8 @@ impl Shard {
             self.pulls.idle_ids(|subscription| affected.contains(&subscription.without_member()));
         for id in idle {
             let Some(pull) = self.pulls.get_idle(id) else { continue };
-            let sources = self.sources_of(&pull.subscription, pull.is_from_peer());
+            let sources =
+                self.placement.sources_of(&pull.subscription, pull.is_from_peer(), &self.view);
             self.pulls.set_sources(id, sources);
             self.poll_next_source(id, ctx);
         }
@@ -212,7 +193,7 @@ impl Shard {
         let subscription = &poll.subscription;
         let count_max = poll.count_max;
         let consumer = ConsumerId::of(subscription);
-        if let Err(refused) = self.check_consumer(&consumer) {
+        if let Err(refused) = check_consumer(&consumer, &self.view) {
             return self.reject(reply, refused, ctx);
         }
         if is_planted("latest-at-first-pull") {
@@ -226,26 +207,10 @@ impl Shard {
                 return self.watchers.set_last_polled(subscription, id);
             }
         }
-        match self.offline_error(&consumer) {
+        match offline_error(&consumer, &self.partitions, &self.watchers, &self.view) {
             Some(error) => self.reject(reply, error, ctx),
             None => self.respond(reply, Response::Pulled(Vec::new()), ctx),
         }
-    }
-
-    /// Returns the error of a consumer's partition whose only replica is too damaged to lead.
-    fn offline_error(&self, consumer: &ConsumerId) -> Option<Refused> {
-        self.watchers.offline().find_map(|id| {
-            let subscription = self.view.subscriptions.get(&consumer.subscription)?;
-            let offline = self.view.partitions_of(subscription).find(|one| one.id == id)?;
-            if self.view.partitions_of(subscription).nth(1).is_none() {
-                return self.partitions.get(id)?.log.offline_error();
-            }
-            // Clients retry this error, and so go on with the other partitions.
-            Some(Refused::Unread(format!(
-                "the only replica of partition {} of topic '{}' is damaged",
-                offline.number, offline.topic
-            )))
-        })
     }
 
     fn poll_next_source(&mut self, id: RequestId, ctx: &mut InputContext<'_>) {
@@ -277,7 +242,7 @@ impl Shard {
         ctx: &mut InputContext<'_>,
     ) {
         match source {
-            PullSource::Shard(shard) if shard == self.id => {
+            PullSource::Shard(shard) if shard == self.placement.shard => {
                 self.poll_local(ReplyTo::Pull(id), &poll, ctx);
             }
             PullSource::Shard(to) => {
@@ -293,29 +258,52 @@ impl Shard {
             }
         }
     }
+}
 
+impl Watchers {
+    /// Reports to the control machine that a subscription is in use, so that it does not expire.
+    /// Reports are rate-limited. A member's use counts for its group.
+    pub(super) fn report_use(
+        &mut self,
+        id: &SubscriptionId,
+        view: &View,
+        ctx: &mut InputContext<'_>,
+    ) {
+        let id = &id.without_member();
+        if view.subscriptions.contains_key(id) && self.claim_use_report(id, ctx.now.since_start) {
+            ctx.effects.push(ShardEffect::Report(Report::Used(id.clone())));
+        }
+    }
+}
+
+impl Placement {
     /// Returns the distinct sources of a subscription. For one with many topics, returns all shards
     /// and live nodes: polling them is cheaper than computing the exact set.
-    pub(super) fn sources_of(&self, id: &SubscriptionId, is_from_peer: bool) -> Vec<PullSource> {
-        let Some(subscription) = self.view.subscriptions.get(&id.without_member()) else {
+    pub(super) fn sources_of(
+        &self,
+        id: &SubscriptionId,
+        is_from_peer: bool,
+        view: &View,
+    ) -> Vec<PullSource> {
+        let Some(subscription) = view.subscriptions.get(&id.without_member()) else {
             return Vec::new();
         };
         let this_node = self.node.0;
-        let includes_peers = !is_from_peer && self.view.nodes.len() > 1;
+        let includes_peers = !is_from_peer && view.nodes.len() > 1;
         let is_eligible = |source: &PullSource| match source {
             PullSource::Shard(_) => true,
             PullSource::Node(node) => {
-                includes_peers && *node != this_node && self.view.nodes.contains_key(node)
+                includes_peers && *node != this_node && view.nodes.contains_key(node)
             }
         };
         let topics = subscription.matched.len();
         if topics > Limit::ExactSourceTopics.applied_to(topics, EXACT_SOURCES_TOPICS_MAX) {
             let shards = (0..self.shard_count).map(|index| PullSource::Shard(ShardId(index)));
-            let live = self.view.nodes.iter().filter(|(_, node)| node.down.is_none());
+            let live = view.nodes.iter().filter(|(_, node)| node.down.is_none());
             let nodes = live.map(|(disk, _)| PullSource::Node(*disk)).filter(is_eligible);
             return shards.chain(nodes).collect();
         }
-        let sources = self.view.partitions_of(subscription).map(|partition| {
+        let sources = view.partitions_of(subscription).map(|partition| {
             if partition.leader == this_node {
                 PullSource::Shard(shard_of(partition.id, self.shard_count))
             } else {
@@ -327,4 +315,38 @@ impl Shard {
         sources.dedup();
         sources
     }
+}
+
+/// Checks that a consumer's subscription exists, and is a group if the consumer is a member.
+pub(super) fn check_consumer(consumer: &ConsumerId, view: &View) -> Result<(), Refused> {
+    let id = &consumer.subscription;
+    if !view.subscriptions.contains_key(id) {
+        return Err(Refused::NoSubscription(id.clone()));
+    }
+    match (view.is_group(id), consumer.member) {
+        (true, None) => Err(Refused::Group(GroupError::IsAGroup(id.clone()))),
+        (false, Some(_)) => Err(Refused::Group(GroupError::NotAGroup(id.clone()))),
+        (true, Some(_)) | (false, None) => Ok(()),
+    }
+}
+
+/// Returns the error of a consumer's partition whose only replica is too damaged to lead.
+fn offline_error(
+    consumer: &ConsumerId,
+    partitions: &Partitions,
+    watchers: &Watchers,
+    view: &View,
+) -> Option<Refused> {
+    watchers.offline().find_map(|id| {
+        let subscription = view.subscriptions.get(&consumer.subscription)?;
+        let offline = view.partitions_of(subscription).find(|one| one.id == id)?;
+        if view.partitions_of(subscription).nth(1).is_none() {
+            return partitions.get(id)?.log.offline_error();
+        }
+        // Clients retry this error, and so go on with the other partitions.
+        Some(Refused::Unread(format!(
+            "the only replica of partition {} of topic '{}' is damaged",
+            offline.number, offline.topic
+        )))
+    })
 }

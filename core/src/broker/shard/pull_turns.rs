@@ -9,13 +9,11 @@
 //! *Without it:* the consumers on the leader's node win every race, and 1,000 waiting consumers
 //! make 668 calls for one message.
 
-use std::time::Duration;
-
-use super::pull_state::PullSource;
-use super::watchers::WatcherId;
+use super::pull_state::{PullSource, Pulls};
 use super::{InputContext, Shard};
 use crate::broker::event::{Message, ShardEffect};
 use crate::broker::request::Response;
+use crate::cluster::metadata::View;
 use crate::ids::{DiskId, RequestId, ShardId, SubscriptionId};
 use crate::level::AGEING_LEVEL;
 
@@ -27,7 +25,7 @@ impl Shard {
         is_local: bool,
         ctx: &mut InputContext<'_>,
     ) {
-        for source in self.sources_of(subscription, is_local) {
+        for source in self.placement.sources_of(subscription, is_local, &self.view) {
             match source {
                 PullSource::Shard(shard) => self.watch_shard(subscription, shard, ctx),
                 PullSource::Node(node) => self.watch_node(subscription, node, ctx),
@@ -35,22 +33,11 @@ impl Shard {
         }
     }
 
-    /// Notifies a queue when this shard has messages for it; in this input if it already has some.
-    pub(super) fn watch(
-        &mut self,
-        watcher: WatcherId,
-        subscription: SubscriptionId,
-        duration: Duration,
-        ctx: &InputContext<'_>,
-    ) {
-        self.watchers.add(subscription, watcher, duration, ctx.now.since_start);
-    }
-
     /// Notifies the queues whose subscriptions have messages. Returns `false` if there are none.
     pub(super) fn notify_watchers(&mut self, ctx: &mut InputContext<'_>) -> bool {
         let due = self.watchers.take_due();
         for &(to, id) in &due {
-            if to == self.id {
+            if to == self.placement.shard {
                 self.on_shard_ready(id, to, ctx);
             } else {
                 ctx.effects.push(ShardEffect::Send { to, message: Message::Ready { id } });
@@ -67,7 +54,7 @@ impl Shard {
         ctx: &mut InputContext<'_>,
     ) {
         let Some(subscription) = self.pulls.queues.subscription_of(queue).cloned() else { return };
-        if self.turn_of(&subscription).is_some() {
+        if self.pulls.turn_of(&subscription).is_some() {
             // The end of the turn renews the watch.
             return;
         }
@@ -77,7 +64,7 @@ impl Shard {
         };
         self.on_source_ready(id, source, ctx);
         match peer {
-            Some(node) if self.takes_turns(&subscription) && self.view.is_up(node) => {
+            Some(node) if takes_turns(&subscription, &self.view) && self.view.is_up(node) => {
                 self.pulls.queues.begin_turn(&subscription, node, ctx.now.since_start);
             }
             // The shard handles this after the poll, so it reports only messages that are left.
@@ -107,7 +94,7 @@ impl Shard {
     ) {
         // A consumer pulls again after its last pull has ended, so the node's watch may stand for a
         // pull that is gone. An empty response makes the node send the current waiting time.
-        if self.takes_turns(subscription)
+        if takes_turns(subscription, &self.view)
             && let Some(queue) = self.pulls.queues.get(subscription)
             && queue.clients.len() + queue.peers.len() > 1
             && let Some((&(_, watch), _)) = queue.peers.iter().find(|(_, peer)| **peer == node)
@@ -125,7 +112,7 @@ impl Shard {
         node: DiskId,
         ctx: &mut InputContext<'_>,
     ) {
-        if self.turn_of(subscription) == Some(node) {
+        if self.pulls.turn_of(subscription) == Some(node) {
             self.pulls.queues.end_turn(subscription);
             self.watch_sources(subscription, true, ctx);
         }
@@ -136,16 +123,6 @@ impl Shard {
         while let Some(subscription) = self.pulls.queues.pop_expired_turn(ctx.now.since_start) {
             self.watch_sources(&subscription, true, ctx);
         }
-    }
-
-    /// Returns whether nodes take turns. A group member shares its messages with no other consumer.
-    pub(super) fn takes_turns(&self, subscription: &SubscriptionId) -> bool {
-        self.view.level >= AGEING_LEVEL && subscription.split_member().is_none()
-    }
-
-    fn turn_of(&self, subscription: &SubscriptionId) -> Option<DiskId> {
-        let (node, _) = self.pulls.queues.get(subscription)?.turn?;
-        Some(node)
     }
 
     fn watch_shard(
@@ -162,11 +139,23 @@ impl Shard {
         let id = queue.id;
         let lasts = queue.deadline.since(ctx.now.since_start);
         let subscription = subscription.clone();
-        if shard == self.id {
-            self.watch((shard, id), subscription, lasts, ctx);
+        if shard == self.placement.shard {
+            self.watchers.add(subscription, (shard, id), lasts, ctx.now.since_start);
         } else {
             let message = Message::Watch { id, subscription, lasts };
             ctx.effects.push(ShardEffect::Send { to: shard, message });
         }
     }
+}
+
+impl Pulls {
+    fn turn_of(&self, subscription: &SubscriptionId) -> Option<DiskId> {
+        let (node, _) = self.queues.get(subscription)?.turn?;
+        Some(node)
+    }
+}
+
+/// Returns whether nodes take turns. A group member shares its messages with no other consumer.
+pub(super) fn takes_turns(subscription: &SubscriptionId, view: &View) -> bool {
+    view.level >= AGEING_LEVEL && subscription.split_member().is_none()
 }

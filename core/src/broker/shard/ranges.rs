@@ -12,6 +12,7 @@
 
 use std::collections::BTreeSet;
 
+use super::partitions::Partitions;
 use super::peer_request::Location;
 use super::{InputContext, Shard};
 use crate::broker::request::{ReplyTo, Request, Response};
@@ -38,7 +39,7 @@ impl Shard {
     ) -> PublishRoute {
         let location = self.locate(id, reply).unwrap_or(Location::Unknown);
         let is_in_node = matches!(location, Location::Local | Location::Sibling(_));
-        if !is_in_node || !self.may_move_away(id, topic) {
+        if !is_in_node || !self.partitions.may_move_away(id, topic, &self.view) {
             return PublishRoute::Direct(location);
         }
         let origin = if let ReplyTo::BatchItem(batch, _) = reply {
@@ -61,12 +62,6 @@ impl Shard {
             | ReplyTo::Pull(_)
             | ReplyTo::Range(_) => PublishRoute::Direct(location),
         }
-    }
-
-    /// Whether a move may reject a publish that this shard sends to a partition of this node now.
-    pub(super) fn may_move_away(&self, id: PartitionId, topic: &TopicName) -> bool {
-        self.view.has_moved_ranges(topic)
-            && !self.partitions.get(id).is_some_and(|local| local.log.keeps_its_range(&self.view))
     }
 
     /// Registers a publish with the forwarder, and makes its first attempt on this node.
@@ -120,5 +115,13 @@ impl Shard {
                 sender.on_range_response(id, response, ctx);
             });
         }
+    }
+}
+
+impl Partitions {
+    /// Whether a move may reject a publish that this shard sends to a partition of this node now.
+    pub(super) fn may_move_away(&self, id: PartitionId, topic: &TopicName, view: &View) -> bool {
+        view.has_moved_ranges(topic)
+            && !self.get(id).is_some_and(|local| local.log.keeps_its_range(view))
     }
 }

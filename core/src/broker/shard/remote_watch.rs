@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::pull::REMOTE_POLL_WAIT;
 use super::pull_state::{ActivePull, PullSource};
+use super::pull_turns::takes_turns;
 use super::{InputContext, Shard};
 use crate::broker::request::{ReplyTo, Request};
 use crate::broker::routing::forwarder::{ForwardPurpose, ForwardTarget, RetryState};
@@ -25,7 +26,7 @@ impl Shard {
     ) {
         let Some((since, _)) = self.pulls.oldest_idle_client(subscription) else { return };
         let lasts = REMOTE_WATCH_DURATION;
-        let waited = if self.takes_turns(subscription) {
+        let waited = if takes_turns(subscription, &self.view) {
             ctx.now.since_start.since(since)
         } else {
             Duration::ZERO
@@ -56,7 +57,7 @@ impl Shard {
             return self.on_source_ready(id, source, ctx);
         }
         self.fill_polling_pull(subscription, source, ctx);
-        if self.takes_turns(subscription) {
+        if takes_turns(subscription, &self.view) {
             self.decline_turn(subscription.clone(), node, ctx);
         }
     }

@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::peer_request::Location;
+use super::pull::check_consumer;
 use super::sibling::SiblingPurpose;
 use super::{Completion, InputContext, Shard, check_limit};
 use crate::broker::delivery::ConsumerId;
@@ -86,11 +87,11 @@ impl Shard {
             let consumer = ConsumerId::of(subscription);
             // The tokens of a plain subscription that no longer exists are reported as expired.
             if (consumer.member.is_some() || self.view.is_group(subscription))
-                && let Err(refused) = self.check_consumer(&consumer)
+                && let Err(refused) = check_consumer(&consumer, &self.view)
             {
                 return self.reject(reply, refused, ctx);
             }
-            self.report_use(subscription, ctx);
+            self.watchers.report_use(subscription, &self.view, ctx);
         }
         let id = self.request_ids.allocate();
         self.settle_requests.insert(id, reply);
@@ -108,10 +109,12 @@ impl Shard {
         ctx: &mut InputContext<'_>,
     ) {
         let consumer = ConsumerId::of(subscription);
-        if let Err(error) = self.settle_requests.check_room().and(self.check_consumer(&consumer)) {
+        if let Err(error) =
+            self.settle_requests.check_room().and(check_consumer(&consumer, &self.view))
+        {
             return self.reject(reply, error, ctx);
         }
-        self.report_use(subscription, ctx);
+        self.watchers.report_use(subscription, &self.view, ctx);
         let mut routed = RoutedTokens::default();
         let mut needs_commit = false;
         for (token, settlement) in settlements {

@@ -63,7 +63,7 @@ impl Shard {
             }
             Message::Answer { id, response } => self.on_sibling_response(id, response, ctx),
             Message::Watch { id, subscription, lasts } => {
-                self.watch((from, id), subscription, lasts, ctx);
+                self.watchers.add(subscription, (from, id), lasts, ctx.now.since_start);
             }
             Message::Ready { id } => self.on_shard_ready(id, from, ctx),
         }

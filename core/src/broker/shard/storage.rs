@@ -83,29 +83,11 @@ impl Shard {
                 deliver(partition, purpose, is_remote, ctx);
             });
         } else {
-            self.abort_read(&purpose, ctx);
+            let ctx = &mut self.resources.context(ctx.now, ctx.effects);
+            abort_read(&purpose, ctx);
         }
         self.init_deferred_cursors(ctx);
         self.resources.context(ctx.now, ctx.effects).start_deferred_scans();
-    }
-
-    /// Responds to a read whose partition was removed while the read was in flight.
-    fn abort_read(&mut self, purpose: &ReadPurpose, ctx: &mut InputContext<'_>) {
-        match purpose {
-            ReadPurpose::Fetch(fetch) | ReadPurpose::FetchSeek(fetch, _) => {
-                self.reject(fetch.reply, Refused::NotReady, ctx);
-            }
-            ReadPurpose::Backup(reply, _) => self.reject(*reply, Refused::NotReady, ctx),
-            ReadPurpose::Pull(pull) => self.respond(pull.reply, Response::Pulled(Vec::new()), ctx),
-            ReadPurpose::Position(pending) => self.respond(pending.reply, pending.response(), ctx),
-            ReadPurpose::CursorSeek(..)
-            | ReadPurpose::DeadLetter(_)
-            | ReadPurpose::Carry(_)
-            | ReadPurpose::Compaction(_)
-            | ReadPurpose::FirstMessage(_)
-            | ReadPurpose::Ahead(_)
-            | ReadPurpose::Entries { .. } => {}
-        }
     }
 
     /// Creates the cursors that were deferred because too many reads were in flight.
@@ -117,5 +99,24 @@ impl Shard {
                 }
             });
         }
+    }
+}
+
+/// Responds to a read whose partition was removed while the read was in flight.
+fn abort_read(purpose: &ReadPurpose, ctx: &mut Context<'_>) {
+    match purpose {
+        ReadPurpose::Fetch(fetch) | ReadPurpose::FetchSeek(fetch, _) => {
+            ctx.refuse(fetch.reply, Refused::NotReady);
+        }
+        ReadPurpose::Backup(reply, _) => ctx.refuse(*reply, Refused::NotReady),
+        ReadPurpose::Pull(pull) => ctx.respond(pull.reply, Response::Pulled(Vec::new())),
+        ReadPurpose::Position(pending) => ctx.respond(pending.reply, pending.response()),
+        ReadPurpose::CursorSeek(..)
+        | ReadPurpose::DeadLetter(_)
+        | ReadPurpose::Carry(_)
+        | ReadPurpose::Compaction(_)
+        | ReadPurpose::FirstMessage(_)
+        | ReadPurpose::Ahead(_)
+        | ReadPurpose::Entries { .. } => {}
     }
 }

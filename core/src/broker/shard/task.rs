@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{InputContext, Shard, check_limit};
+use super::{InputContext, RequestIds, Shard, check_limit};
 use crate::broker::command::{CommandResponse, TaskCall};
+use crate::broker::context::Context;
 use crate::broker::event::{Freshness, ShardEffect, TaskMessage, TaskOutcome};
 use crate::broker::request::{ReplyTo, Response};
 use crate::cluster::metadata::View;
@@ -76,6 +77,29 @@ impl TaskLinks {
     pub(super) fn check(&self) -> Result<(), String> {
         check_limit("calls to tasks", self.calls.len(), TASK_CALLS_MAX)
     }
+
+    /// Passes a call to the task of a partition.
+    pub(super) fn call(
+        &mut self,
+        partition: PartitionId,
+        reply: ReplyTo,
+        call: TaskCall,
+        request_ids: &mut RequestIds,
+        ctx: &mut Context<'_>,
+    ) {
+        let Some(epoch) = self.running.get(&partition).map(|task| task.epoch) else {
+            return ctx.refuse(reply, Refused::NotReady);
+        };
+        if Limit::TaskCalls.is_reached(self.calls.len(), TASK_CALLS_MAX) {
+            let error = Refused::Overloaded("16384 calls to tasks are in progress; retry later");
+            return ctx.refuse(reply, error);
+        }
+        let id = request_ids.allocate();
+        let own = ctx.resources.view.partitions.get(&partition);
+        let disk = own.map_or(ctx.resources.disk, |own| ctx.resources.space_for(&own.topic));
+        self.calls.insert(id, PendingCall { reply, partition, epoch });
+        ctx.effects.push(ShardEffect::Task(TaskMessage::Call { id, partition, call, disk }));
+    }
 }
 
 impl Shard {
@@ -83,28 +107,6 @@ impl Shard {
     /// other leaders for them (rule J10).
     pub fn set_cold_tables(&mut self, partitions: BTreeSet<PartitionId>) {
         self.tasks.cold = partitions;
-    }
-
-    /// Passes a call to the task of a partition.
-    pub(super) fn call_task(
-        &mut self,
-        partition: PartitionId,
-        reply: ReplyTo,
-        call: TaskCall,
-        ctx: &mut InputContext<'_>,
-    ) {
-        let Some(epoch) = self.tasks.running.get(&partition).map(|task| task.epoch) else {
-            return self.reject(reply, Refused::NotReady, ctx);
-        };
-        if Limit::TaskCalls.is_reached(self.tasks.calls.len(), TASK_CALLS_MAX) {
-            let error = Refused::Overloaded("16384 calls to tasks are in progress; retry later");
-            return self.reject(reply, error, ctx);
-        }
-        let id = self.request_ids.allocate();
-        let own = self.view.partitions.get(&partition);
-        let disk = own.map_or(self.resources.disk, |own| self.resources.space_for(&own.topic));
-        self.tasks.calls.insert(id, PendingCall { reply, partition, epoch });
-        ctx.effects.push(ShardEffect::Task(TaskMessage::Call { id, partition, call, disk }));
     }
 
     pub(super) fn on_task_done(

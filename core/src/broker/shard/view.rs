@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use imbl::ordmap::DiffItem;
 
+use super::partitions::Partitions;
+use super::placement::Placement;
 use super::{InputContext, Shard};
 use crate::broker::event::ShardEffect;
 use crate::cluster::metadata;
@@ -26,13 +28,13 @@ impl Shard {
         let old = std::mem::replace(&mut self.view, view.clone());
         self.resources.view = view.clone();
         self.resources.dead_letter_gate.on_view();
-        if !self.is_registered_in(&view) {
+        if !self.placement.is_registered_in(&view) {
             return;
         }
         // The first view of this boot is compared with an empty one, so that all of it is new.
-        let old = if self.is_registered_in(&old) { old } else { Arc::default() };
+        let old = if self.placement.is_registered_in(&old) { old } else { Arc::default() };
         let changes = self.apply_partition_changes(&old, &view, ctx);
-        for id in self.partitions_on_changed_nodes(&old) {
+        for id in self.partitions.with_changed_nodes(&old, &self.view) {
             self.apply_partition(&view.partitions[&id], ctx);
         }
         if old.store.is_some() && old.store != view.store {
@@ -46,7 +48,7 @@ impl Shard {
                 self.with_partition(id, ctx, |partition, ctx| partition.on_level_raised(ctx));
             }
         }
-        for partition in self.partitions.take_orphans(&view, self.node.0) {
+        for partition in self.partitions.take_orphans(&view, self.placement.node.0) {
             ctx.effects.push(ShardEffect::Erase { partition });
         }
         self.partitions.prune_early_messages(&view);
@@ -59,14 +61,9 @@ impl Shard {
         self.restart_pulls(&changes.moved_topics, ctx);
         self.resume_topic_waiters(&old, ctx);
         self.tasks.is_following = self.tasks.is_following
-            || self.id == ShardId(0) && view.warm_tasks_on(self.node.0).next().is_some();
+            || self.placement.shard == ShardId(0)
+                && view.warm_tasks_on(self.placement.node.0).next().is_some();
         self.tasks.send_view(&view, ctx.effects);
-    }
-
-    /// Returns whether a view contains this node's current boot.
-    pub(super) fn is_registered_in(&self, view: &View) -> bool {
-        let (disk, boot) = self.node;
-        view.nodes.get(&disk).is_some_and(|node| node.boot == boot)
     }
 
     /// Creates a subscription's missing cursors in this shard's partitions.
@@ -149,8 +146,8 @@ impl Shard {
     /// Opens, updates or removes the local replica of a partition to match its metadata.
     fn apply_partition(&mut self, metadata: &Arc<metadata::Partition>, ctx: &mut InputContext<'_>) {
         let id = metadata.id;
-        let node = self.node;
-        if shard_of(id, self.shard_count) != self.id {
+        let node = self.placement.node;
+        if shard_of(id, self.placement.shard_count) != self.placement.shard {
             return;
         }
         if !metadata.replicas.contains(&node.0) {
@@ -181,17 +178,6 @@ impl Shard {
         if let Some(partition) = self.partitions.remove(id) {
             partition.remove(&mut self.resources.context(ctx.now, ctx.effects));
         }
-    }
-
-    /// Returns the open partitions with a replica on a node that has joined, left or changed, for
-    /// example by rebooting.
-    fn partitions_on_changed_nodes(&self, old: &View) -> BTreeSet<PartitionId> {
-        let nodes = old.nodes.diff(&self.view.nodes).map(|item| match item {
-            DiffItem::Add(disk, _) | DiffItem::Remove(disk, _) => *disk,
-            DiffItem::Update { new: (disk, _), .. } => *disk,
-        });
-        let hosted = nodes.flat_map(|disk| self.view.held_by(disk));
-        hosted.map(|metadata| metadata.id).filter(|&id| self.partitions.contains(id)).collect()
     }
 
     fn apply_subscription_changes(&mut self, old: &View, new: &View, ctx: &mut InputContext<'_>) {
@@ -252,5 +238,26 @@ impl Shard {
         self.resources.deferred_seeks.retain(|(_, other)| other != id);
         self.watchers.remove_subscription(id);
         self.reject_pulls_of(id, ctx);
+    }
+}
+
+impl Partitions {
+    /// Returns the open partitions with a replica on a node that has joined, left or changed, for
+    /// example by rebooting.
+    fn with_changed_nodes(&self, old: &View, view: &View) -> BTreeSet<PartitionId> {
+        let nodes = old.nodes.diff(&view.nodes).map(|item| match item {
+            DiffItem::Add(disk, _) | DiffItem::Remove(disk, _) => *disk,
+            DiffItem::Update { new: (disk, _), .. } => *disk,
+        });
+        let hosted = nodes.flat_map(|disk| view.held_by(disk));
+        hosted.map(|metadata| metadata.id).filter(|&id| self.contains(id)).collect()
+    }
+}
+
+impl Placement {
+    /// Returns whether a view contains this node's current boot.
+    pub(super) fn is_registered_in(&self, view: &View) -> bool {
+        let (disk, boot) = self.node;
+        view.nodes.get(&disk).is_some_and(|node| node.boot == boot)
     }
 }

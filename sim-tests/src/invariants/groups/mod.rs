@@ -148,6 +148,6 @@ impl GroupHistory {
 /// Whether a written entry replaces one that the log already has, with the rest of its batch.
 fn is_repair(shard: &Shard, of: PartitionId, entry: &Record) -> bool {
     let index = entry.header().index;
-    shard.stored_entries(of, index).is_some_and(|stored| stored.start == index)
+    shard.partitions().stored_entries(of, index).is_some_and(|stored| stored.start == index)
         || shard.touched().any(|replica| replica.id() == of && replica.damaged().is_some())
 }

@@ -124,10 +124,14 @@ impl World {
                 continue;
             };
             for &Damage { partition, index, .. } in corrupt {
-                let stored = process.shard.stored_entries(partition, index);
+                let stored = process.shard.partitions().stored_entries(partition, index);
                 if stored.is_some_and(|entries| entries.contains(&index)) {
                     let reason = "the scrubber cannot read it".to_owned();
-                    process.shard.report_damage(ReadFailure { partition, index, reason });
+                    process.shard.partitions_mut().report_damage(ReadFailure {
+                        partition,
+                        index,
+                        reason,
+                    });
                 }
             }
             self.post(machine, Duration::ZERO, NodeInput::Shard(ShardInput::Woke));
