@@ -21,7 +21,6 @@ use crate::broker::request::{FetchFrom, Request, Response};
 use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::{NUMBER_MAX, Offset, TopicName};
-use crate::level::CHAINS_LEVEL;
 
 /// The barriers of one topic, as far as a reader has fetched it. Nothing of it needs storing.
 #[derive(Debug, Default)]
@@ -75,15 +74,12 @@ impl KeyOrder {
     /// Whether the topic can have barriers, and all nodes can report them.
     #[must_use]
     pub fn applies(view: &View, topic: &TopicName) -> bool {
-        view.level >= CHAINS_LEVEL && view.has_moved_ranges(topic)
+        view.has_moved_ranges(topic)
     }
 
     /// Makes a read by offset fail if the view is too old for the barriers of its partition.
     #[must_use]
     pub fn guard(view: &View, topic: &TopicName, from: FetchFrom) -> FetchFrom {
-        if view.level < CHAINS_LEVEL {
-            return from;
-        }
         let FetchFrom::Offset(offset, mut options) = from else { return from };
         let donors = match view.topics.get(topic) {
             Some(found) if view.has_moved_ranges(topic) => found.partitions.len() as u32,

@@ -167,11 +167,6 @@ impl<'a> Environment<'a> {
         self.has_damaged_state.set(true);
     }
 
-    /// The feature level of the cluster.
-    pub(super) fn level(&self) -> u32 {
-        self.view.level
-    }
-
     /// Makes the environment that of the job whose task has this partition.
     pub(crate) fn of_task(self, task: PartitionId) -> Self {
         Self { task: Some(task), ..self }

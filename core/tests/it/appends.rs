@@ -12,15 +12,13 @@ use sprawl_core::broker::command::{
 use sprawl_core::broker::log::{ExtendedMessage, WriterSequence};
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::topic::ConfigPatch;
 use sprawl_core::error::{AppendError, Refused};
 use sprawl_core::ids::*;
-use sprawl_core::level::GROUPS_LEVEL;
 use sprawl_core::time::WallTime;
 
 use crate::admission::busy_node;
-use crate::harness::{Disk, Node, Unsynced, published, topic};
+use crate::harness::{Disk, Node, published, topic};
 
 /// The first offset of a stored batch, and whether it was a duplicate.
 type Outcome = Result<(u64, bool), Refused>;
@@ -30,14 +28,8 @@ pub(crate) fn started() -> Node {
     prepared(Node::start(Disk::default()))
 }
 
-fn raise(node: &mut Node) {
-    node.unsynced.push_back(Unsynced::Change(Change::Raise { level: GROUPS_LEVEL }));
-    node.sync();
-}
-
-/// Raises the node's feature level, and creates the topic if it is missing.
+/// Creates the topic if it is missing.
 fn prepared(mut node: Node) -> Node {
-    raise(&mut node);
     configure(&mut node, ConfigPatch::default());
     node
 }
@@ -146,18 +138,9 @@ fn batch_is_acknowledged_and_visible_only_once_it_is_durable() {
 }
 
 #[test]
-fn append_needs_feature_level_4() {
-    let mut node = Node::start(Disk::default());
-    configure(&mut node, ConfigPatch::default());
-    let outcome = append(&mut node, batch(vec![sized(1)]));
-    assert!(matches!(outcome, Err(Refused::FeatureLevel { needed: 4, .. })), "{outcome:?}");
-}
-
-#[test]
 fn partitions_that_share_the_writes_get_checkpoints() {
     let mut node = Node::start(Disk::default());
     let partitions = 48;
-    raise(&mut node);
     configure(&mut node, ConfigPatch { partitions: Some(partitions), ..ConfigPatch::default() });
     let megabytes = 80 * node.shards.len() as u32;
     assert!(megabytes / partitions < 15, "no partition is due by itself");

@@ -16,7 +16,6 @@ use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{Change, SettingKey, SettingScope, SettingValue};
 use sprawl_core::cluster::topic::{ConfigPatch, TopicConfig};
 use sprawl_core::ids::*;
-use sprawl_core::level::GROUPS_LEVEL;
 use sprawl_core::state_machine::DiskSpace;
 use sprawl_core::time::WallTime;
 
@@ -35,8 +34,6 @@ fn configure(node: &mut Node, patch: ConfigPatch) {
 /// Starts a node with a compacted topic that has no retention.
 fn start() -> Node {
     let mut node = Node::start(Disk::default());
-    node.unsynced.push_back(Unsynced::Change(Change::Raise { level: GROUPS_LEVEL }));
-    node.sync();
     let compaction = Some(true);
     let retention = Some(None);
     configure(&mut node, ConfigPatch { compaction, retention, ..ConfigPatch::default() });

@@ -15,22 +15,18 @@ use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, StartFrom};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::*;
-use sprawl_core::level::{GROUPS_LEVEL, SETTINGS_LEVEL};
 use sprawl_core::time::WallTime;
 
 use crate::creation_limits::errors;
-use crate::harness::{Disk, Node, Unsynced, subscription, topic};
+use crate::harness::{Disk, Node, subscription, topic};
 
-fn start(level: u32, creation: CreationPolicy) -> Node {
+fn start(creation: CreationPolicy) -> Node {
     let options = ShardOptions { creation, ..ShardOptions::default() };
-    let mut node = Node::start_with(Disk::default(), options);
-    node.unsynced.push_back(Unsynced::Change(Change::Raise { level }));
-    node.sync();
-    node
+    Node::start_with(Disk::default(), options)
 }
 
 fn upgraded() -> Node {
-    start(GROUPS_LEVEL, CreationPolicy::default())
+    start(CreationPolicy::default())
 }
 
 fn patterns(names: &[&str]) -> Vec<TopicPattern> {
@@ -115,14 +111,6 @@ fn group_is_created_with_its_cursors_and_the_coordinators_topic() {
 }
 
 #[test]
-fn group_needs_its_feature_level() {
-    let mut node = start(SETTINGS_LEVEL, CreationPolicy::default());
-    let too_low = Refused::FeatureLevel { needed: GROUPS_LEVEL, current: SETTINGS_LEVEL };
-    assert_eq!(errors(&mut node, [create(&["a"], labelled("x"))]), [Some(too_low)]);
-    assert!(node.view.subscriptions.is_empty() && node.view.topics.is_empty());
-}
-
-#[test]
 fn existing_group_keeps_its_settings_and_rejects_other_topics() {
     let mut node = upgraded();
     let racing = [create(&["a"], labelled("x")), create(&["b"], labelled("x")), subscribe(&["a"])];
@@ -183,7 +171,7 @@ fn topic_that_is_removed_before_its_cursor_commits_has_no_backlog() {
 
 #[test]
 fn coordinators_topic_does_not_count_towards_the_topic_limit() {
-    let mut node = start(GROUPS_LEVEL, CreationPolicy { topics_max: 2, ..Default::default() });
+    let mut node = start(CreationPolicy { topics_max: 2, ..Default::default() });
     assert_eq!(errors(&mut node, [create(&["a"], labelled("x"))]), [None]);
     assert_eq!(errors(&mut node, [configure(&["a", "b"], labelled("x"))]), [None]);
     let too_many = Some(Refused::TooManyTopics(2));

@@ -30,6 +30,7 @@ use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::shard_of;
 use sprawl_core::ids::*;
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::state_machine::Machine;
 use sprawl_core::time::{Now, Time, WallTime};
 
@@ -161,8 +162,18 @@ impl Node {
 
     pub(crate) fn start_with(disk: Disk, options: ShardOptions) -> Self {
         let mut node = Self::start_unregistered(disk, options);
-        node.sync();
+        node.sync_start();
         node
+    }
+
+    /// Commits the registration, and the lowest feature level at which a node serves. The
+    /// controller raises the level further at its next tick.
+    pub(crate) fn sync_start(&mut self) {
+        self.sync();
+        if self.view.level < OLDEST_LEVEL {
+            self.unsynced.push_back(Unsynced::Change(Change::Raise { level: OLDEST_LEVEL }));
+            self.sync();
+        }
     }
 
     /// Starts a node without syncing, so that its registration is not committed yet.

@@ -197,15 +197,13 @@ fn idle_producer_expires_although_no_leader_lasts_a_day() {
 }
 
 #[test]
-fn producer_of_an_idle_partition_expires_after_an_upgrade() {
+fn producer_of_an_idle_partition_expires() {
     let mut node = with_transactions(ConfigPatch::default());
     mark(&mut node, 2, MarkerKind::Commit);
-    for level in [AGEING_LEVEL - 1, AGEING_LEVEL] {
-        node.hold_level(level);
-        for _ in 0..25 {
-            node.advance(Duration::from_secs(3_600));
-            node.sync();
-        }
+    node.hold_level(AGEING_LEVEL);
+    for _ in 0..50 {
+        node.advance(Duration::from_secs(3_600));
+        node.sync();
     }
     mark(&mut node, 3, MarkerKind::Begin);
     assert_eq!(produce(&mut node, Some(2), 0), Err(Refused::Append(AppendError::UnknownWriter)));

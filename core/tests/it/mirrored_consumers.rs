@@ -81,12 +81,10 @@ fn consumer_settings(node: &Node) -> usize {
 
 #[test]
 fn mirror_changes_consumers_while_a_topic_follows_it() {
-    for level in [MIRROR_CURSORS_LEVEL - 1, MIRROR_CURSORS_LEVEL] {
-        for request in requests() {
-            let (response, has_changed) = call_as_mirror(&mut start(level), &request);
-            assert!(matches!(response, ControlResponse::Subscribed { .. } | ControlResponse::Done));
-            assert!(has_changed, "{request:?} at level {level}");
-        }
+    for request in requests() {
+        let (response, has_changed) = call_as_mirror(&mut start(MIRROR_CURSORS_LEVEL), &request);
+        assert!(matches!(response, ControlResponse::Subscribed { .. } | ControlResponse::Done));
+        assert!(has_changed, "{request:?} ");
     }
 }
 

@@ -4,13 +4,14 @@
 use std::time::Duration;
 
 use sprawl_core::broker::command::Command;
+use sprawl_core::broker::event::{ArchiveWork, ShardEffect};
 use sprawl_core::broker::log::{MarkerKind, TransactionMarker};
 use sprawl_core::broker::replication::RestorePoint;
 use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::remote::{Origin, RemotePartition};
 use sprawl_core::cluster::topic::RETENTION_DEFAULT;
 use sprawl_core::ids::{ClusterId, KafkaProducer, Offset, PartitionId};
-use sprawl_core::level::{AGEING_LEVEL, SAFE_DEFAULTS_LEVEL};
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 
 use crate::compaction::command;
 use crate::harness::{Disk, Node, topic};
@@ -30,11 +31,13 @@ fn lost_cluster() -> (Disk, ClusterId) {
     (only_objects(node.disk), source)
 }
 
-/// Restores the topic at a feature level at which it copies nothing.
+/// Restores the topic and holds back its first copy until `perform_deferred`.
 fn restored_in_place() -> (Node, ClusterId) {
     let (disk, source) = lost_cluster();
-    let mut node = Node::start_with(Disk { holds_level: true, ..disk }, options());
-    node.hold_level(AGEING_LEVEL - 1);
+    let mut node = Node::start_with(disk, options());
+    node.defer_if = Some(|effect| {
+        matches!(effect, ShardEffect::Archive { work: ArchiveWork::Copy { .. }, .. })
+    });
     restore(&mut node, source);
     advance(&mut node, 10);
     assert_eq!(objects_of(&node, node.disk.cluster), 0);
@@ -77,11 +80,11 @@ fn restored_topic_outlives_the_archive_of_its_source() {
 }
 
 #[test]
-fn earlier_restore_is_copied_after_an_upgrade_despite_a_crash_at_any_step() {
+fn restore_is_copied_despite_a_crash_at_any_step() {
     for steps in 0..25 {
         let (mut node, source) = restored_in_place();
         let segments = objects_of(&node, source);
-        node.hold_level(SAFE_DEFAULTS_LEVEL);
+        node.perform_deferred();
         for _ in 0..steps {
             node.advance(Duration::from_millis(500));
             node.sync_one();
@@ -98,7 +101,7 @@ fn earlier_restore_is_copied_after_an_upgrade_despite_a_crash_at_any_step() {
 fn purge_during_the_copy_deletes_no_copy_that_is_in_use() {
     for steps in 0..12 {
         let (mut node, source) = restored_in_place();
-        node.hold_level(SAFE_DEFAULTS_LEVEL);
+        node.perform_deferred();
         for _ in 0..steps {
             node.advance(Duration::from_millis(500));
             node.sync_one();
@@ -114,7 +117,7 @@ fn purge_during_the_copy_deletes_no_copy_that_is_in_use() {
 fn missing_object_of_the_source_is_reported_and_holds_up_no_upload() {
     let (mut node, source) = restored_in_place();
     let (name, records) = node.disk.objects.pop_first().expect("the source has objects");
-    node.hold_level(SAFE_DEFAULTS_LEVEL);
+    node.perform_deferred();
     publish(&mut node, MESSAGES..MESSAGES + 10);
     advance(&mut node, 200);
     assert_eq!(status(&node).archive.problem.as_deref(), Some("there is no such object"));

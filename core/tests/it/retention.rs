@@ -14,7 +14,7 @@ use sprawl_core::broker::status::PartitionStatus;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::topic::ConfigPatch;
 use sprawl_core::ids::{EntryIndex, Epoch, NUMBER_MAX, Offset, PartitionId};
-use sprawl_core::level::{AGEING_LEVEL, SETTINGS_LEVEL};
+use sprawl_core::level::SETTINGS_LEVEL;
 
 use crate::cursors::cursor_request;
 use crate::harness::{Disk, Node, draft, published, subscription, topic};
@@ -293,26 +293,6 @@ fn checkpoint_of_a_slow_topic_stays_small() {
     assert_eq!(status(&node).messages(), 1_000);
     let bytes = node.disk.checkpoints[&status(&node).partition].len();
     assert!(bytes < 7_000, "the checkpoint has {bytes} bytes");
-}
-
-#[test]
-fn checkpoint_of_an_idle_topic_shrinks_after_an_upgrade() {
-    let checkpoint_bytes = |node: &Node| node.disk.checkpoints[&status(node).partition].len();
-    let mut node = Node::start(Disk::default());
-    node.hold_level(AGEING_LEVEL - 1);
-    configure(&mut node, ConfigPatch::default());
-    trickle(&mut node, 600, 10 * SECOND);
-    let mut node = node.crash_with(ShardOptions::default());
-    for _ in 0..3 {
-        advance(&mut node, HOUR);
-    }
-    let before = checkpoint_bytes(&node);
-
-    node.hold_level(AGEING_LEVEL);
-    advance(&mut node, HOUR);
-    let after = checkpoint_bytes(&node);
-    assert!(after < before / 2, "the checkpoint went from {before} to {after} bytes");
-    assert_eq!(status(&node.crash()).messages(), 600);
 }
 
 #[test]

@@ -16,6 +16,7 @@ use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::state_machine::DiskSpace;
 
 use crate::harness::{Disk, Node, SHARDS, published, subscription, topic};
@@ -58,7 +59,7 @@ fn requests_before_registration_wait_for_it() {
     let id = "nobody".parse().expect("valid name");
     let unsubscribed = node.request_control(ControlRequest::Unsubscribe { id });
     assert!(node.responses.is_empty() && node.control_responses.is_empty());
-    node.sync();
+    node.sync_start();
     assert!(matches!(node.responses[&published], Response::Published { .. }));
     for id in [subscribed, again] {
         let response = &node.control_responses[&id];
@@ -70,6 +71,25 @@ fn requests_before_registration_wait_for_it() {
         "{response:?}"
     );
     assert_eq!(node.pull().len(), 1, "the first request's start position applies");
+}
+
+#[test]
+fn nothing_is_served_until_the_oldest_level_has_committed() {
+    let disk = Disk { holds_level: true, ..Disk::default() };
+    let mut node = Node::start_unregistered(disk, ShardOptions::default());
+    node.sync();
+    node.hold_level(OLDEST_LEVEL - 1);
+    let published = node.publish("a");
+    let subscribed = node.subscribe();
+    node.advance(std::time::Duration::from_secs(2));
+    node.sync();
+    assert!(node.responses.is_empty() && node.control_responses.is_empty());
+    assert!(node.view.topics.is_empty() && node.disk.logs.is_empty());
+
+    node.hold_level(OLDEST_LEVEL);
+    assert!(matches!(node.responses[&published], Response::Published { .. }));
+    let response = &node.control_responses[&subscribed];
+    assert!(matches!(response, ControlResponse::Subscribed { .. }), "{response:?}");
 }
 
 #[test]

@@ -76,8 +76,3 @@ fn changed_group_does_not_undo_a_deletion() {
     };
     assert!(!race(&mut node, request));
 }
-
-#[test]
-fn request_is_unrestricted_below_its_feature_level() {
-    assert!(race(&mut start(OWNERS_LEVEL - 1), subscribe()));
-}

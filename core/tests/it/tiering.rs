@@ -596,20 +596,16 @@ fn restored_table_keeps_its_tombstone_horizon() {
 }
 
 #[test]
-fn idle_restored_table_is_compacted_after_an_upgrade() {
+fn idle_restored_table_is_compacted() {
     let mut node = Node::start_with(Disk::default(), options());
     publish_values(&mut node, &[("a", "1"), ("a", "2")]);
     advance(&mut node, 300);
     let source = node.disk.cluster;
     let mut node = Node::start_with(only_objects(node.disk), options());
-    node.hold_level(AGEING_LEVEL - 1);
+    node.hold_level(AGEING_LEVEL);
     restore(&mut node, source);
     enable_compaction(&mut node);
-    advance(&mut node, 300);
-    assert_eq!(read_from(&mut node, Offset(0)), offsets_below(2));
-
-    node.hold_level(AGEING_LEVEL);
-    advance(&mut node, 60);
+    advance(&mut node, 360);
     assert_eq!(read_from(&mut node, Offset(0)), [Offset(1)]);
 }
 

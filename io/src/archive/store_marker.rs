@@ -15,7 +15,7 @@ use bytes::Bytes;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::remote::StoreMark;
 use sprawl_core::ids::{Boot, ClusterId, DiskId};
-use sprawl_core::level::SECURITY_LEVEL;
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::zoo::is_planted;
 
 use super::probe_cache::CachedProbe;
@@ -94,7 +94,7 @@ impl ArchiveClient {
         let is_marked = self.store_marker.is_encrypted.load(Ordering::Relaxed);
         match &self.encrypted {
             None if is_marked => Err(ArchiveError::NoRootKey),
-            Some(store) if self.view().level >= SECURITY_LEVEL => {
+            Some(store) if self.view().level >= OLDEST_LEVEL => {
                 store.upload_key().await?;
                 Ok(!is_marked)
             }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,7 +11,6 @@ use sprawl_core::cluster::gossip::{
     MemberState, Members, PeerLatency,
 };
 use sprawl_core::cluster::liveness::{Liveness, LivenessMap};
-use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{DiskId, ExchangeId, RequestId};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::state_machine::Machine;
@@ -68,46 +67,31 @@ impl Inbox {
     }
 }
 
-/// Watches the cluster keys and the feature level, which decide how gossip is protected.
+/// Watches the cluster keys, which decide how gossip is protected.
 pub(crate) struct SecuritySource {
     policy: SecurityPolicy,
-    view: Arc<RwLock<Arc<View>>>,
     nonce_prefix: [u8; 16],
-    reported: Option<(KeyRing, u32)>,
+    reported: Option<KeyRing>,
 }
 
 impl SecuritySource {
     /// Returns `None` for a node without security settings.
-    pub(crate) fn new<S: Sockets>(
-        network: &Peers<S>,
-        view: &Arc<RwLock<Arc<View>>>,
-    ) -> Option<Self> {
+    pub(crate) fn new<S: Sockets>(network: &Peers<S>) -> Option<Self> {
         let policy = network.security();
         if !policy.is_configured() {
             return None;
         }
-        Some(Self {
-            policy: policy.clone(),
-            view: view.clone(),
-            nonce_prefix: network.nonce_prefix(),
-            reported: None,
-        })
+        Some(Self { policy: policy.clone(), nonce_prefix: network.nonce_prefix(), reported: None })
     }
 
     /// Returns the settings if they have changed since the last call.
     fn changed(&mut self) -> Option<GossipSecurity> {
-        let level = self.view.read().unwrap_or_else(PoisonError::into_inner).level;
-        let current = (self.policy.keys(), level);
+        let current = self.policy.keys();
         if self.reported.as_ref() == Some(&current) {
             return None;
         }
-        let keys = self.reported.insert(current).0.secrets();
-        Some(GossipSecurity {
-            keys,
-            level,
-            tls: self.policy.tls_mode(),
-            nonce_prefix: self.nonce_prefix,
-        })
+        let keys = self.reported.insert(current).secrets();
+        Some(GossipSecurity { keys, tls: self.policy.tls_mode(), nonce_prefix: self.nonce_prefix })
     }
 }
 

@@ -113,7 +113,7 @@ pub(super) fn spawn_gossip<C: Clock, T: Trace<Gossip>, S: Sockets>(
         requests: inbound.lane(Lane::Gossip),
         me: io.network.identity(),
         contacts: discovery.contacts.subscribe(),
-        security: gossip::SecuritySource::new(&io.network, &discovery.view),
+        security: gossip::SecuritySource::new(&io.network),
         retired: retired.subscribe(),
         is_leaving: is_leaving.subscribe(),
         load,

@@ -237,7 +237,6 @@ impl State {
             parts.into_iter().filter(|(id, _)| [SAVED_IDS_PART, ID_LISTS_PART].contains(id));
         state.parts.extend(window);
         state.dedup = DedupWindow::after(state.time);
-        state.may_write_optional_parts = true;
         Ok((state, stored.window_first))
     }
 
@@ -309,14 +308,10 @@ impl State {
         if let Some(lists) = self.dedup.stored_lists() {
             parts.insert(ID_LISTS_PART, wire::encode_state(&lists).into());
         }
-        if let Some(sizes) = self.time_index.stored_exempt_bytes()
-            && self.may_write_optional_parts
-        {
+        if let Some(sizes) = self.time_index.stored_exempt_bytes() {
             parts.insert(CONSUMER_BYTES_PART, wire::encode_state(&sizes).into());
         }
-        if let Some(horizon) = &self.archive_horizon
-            && self.may_write_optional_parts
-        {
+        if let Some(horizon) = &self.archive_horizon {
             parts.insert(ARCHIVE_HORIZON_PART, wire::encode_state(horizon).into());
         }
         if !self.addressed.is_empty() && self.may_write_addressed {
@@ -389,8 +384,6 @@ impl State {
             survivors,
             priorities: stored.ranked,
             time_index: stored.blocks.with_exempt_bytes(take(&mut parts, CONSUMER_BYTES_PART)?),
-            may_write_optional_parts: false,
-            may_pack: false,
             may_write_addressed: false,
             addressed: take(&mut parts, ADDRESSED_PART)?.unwrap_or_default(),
             archive: if is_planted("manifest-not-rebuilt") {

@@ -160,8 +160,8 @@ impl ControlRecord {
     pub(crate) const NO_OP: Self = Self::Trim { below: Offset(0) };
 
     /// Builds a leader's first entry, for a log that ends in the epoch `previous` (0 if empty).
-    pub(crate) fn start(leader: DiskId, boot: Boot, previous: Epoch, level: u32) -> Self {
-        if level >= AGEING_LEVEL && previous > Epoch(0) {
+    pub(crate) fn start(leader: DiskId, boot: Boot, previous: Epoch) -> Self {
+        if previous > Epoch(0) {
             Self::StartAfter { leader, boot, previous }
         } else {
             Self::Start { leader, boot }

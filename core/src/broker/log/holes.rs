@@ -152,9 +152,8 @@ impl Replica {
             Some(next) if next.index <= state.applied => (next.epoch, next.offset, next.time),
             Some(_) | None => return None,
         };
-        // Without packs, only a lost skip of a mirror explains more offsets than entries.
-        let each = if state.may_pack { PACK_MESSAGES_MAX } else { 1 };
-        let earliest = Offset(end.0.saturating_sub((indexes.end.0 - indexes.start.0) * each));
+        let messages_max = (indexes.end.0 - indexes.start.0) * PACK_MESSAGES_MAX;
+        let earliest = Offset(end.0.saturating_sub(messages_max));
         let retained = state.first_local_offset().max(state.survivors.end_offset());
         let start = start.unwrap_or(retained).clamp(earliest, end);
         let blocks = state.survivors.blocks().filter(|block| indexes.contains(&block.index));

@@ -589,15 +589,13 @@ impl Replica {
     }
 
     pub(crate) fn set_feature_level(&mut self, level: u32) {
-        self.state.may_write_optional_parts = level >= crate::level::REPAIR_LEVEL;
         self.state.may_write_addressed = level >= crate::level::SAFE_DEFAULTS_LEVEL;
-        self.state.may_pack = level >= crate::level::PACKS_LEVEL;
     }
 
     /// Moves the ids of trimmed or evicted entries into the checkpoint, if that frees much more
     /// space than it takes, or if any space is needed.
     pub(crate) fn unpin_trimmed(&mut self, needs_space: bool) {
-        if !self.is_pinned_by_dedup() || !self.state.may_write_optional_parts || self.is_filling() {
+        if !self.is_pinned_by_dedup() || self.is_filling() {
             return;
         }
         let first = self.first();

@@ -138,18 +138,16 @@ impl RemoteLog {
     /// `bytes_max`.
     ///
     /// Selects none until half of their bytes or `UNCOMPACTED_MAX` of them are new, which bounds
-    /// how often data is rewritten. With `is_eager`, one new segment is enough. The segments of a
-    /// restore's source are selected only `with_inherited`.
+    /// how often data is rewritten. With `is_eager`, one new segment is enough.
     pub(crate) fn compactable(
         &self,
         below: EntryIndex,
         bytes_max: u64,
         is_eager: bool,
-        with_inherited: bool,
     ) -> Option<Vec<Segment>> {
         // The result is the partition's own, and no inherited segment may follow an own one.
         let next = self.segments.get(self.evicted_below(below));
-        let with_inherited = with_inherited && next.is_none_or(|next| self.home(next).is_none());
+        let with_inherited = next.is_none_or(|next| self.home(next).is_none());
         let selected = self.newest_evicted(below, bytes_max, with_inherited)?;
         let oldest = selected[0];
         let is_new = |segment: &Segment| !segment.is_compacted_with(&oldest);
@@ -542,7 +540,7 @@ mod tests {
     use crate::ids::PartitionId;
 
     fn compactable(archive: &RemoteLog) -> Vec<Segment> {
-        archive.compactable(ALL, u64::MAX, false, false).unwrap_or_default()
+        archive.compactable(ALL, u64::MAX, false).unwrap_or_default()
     }
 
     /// Three segments of ten messages each.
@@ -628,7 +626,7 @@ mod tests {
         assert_eq!(segments.len(), 6);
         segments.iter_mut().for_each(|segment| segment.compaction = 9);
         archive.replace(&segments, Epoch(1), WallTime(900));
-        assert_eq!(archive.compactable(ALL, u64::MAX, true, false), None);
+        assert_eq!(archive.compactable(ALL, u64::MAX, true), None);
     }
 
     #[test]
@@ -827,10 +825,9 @@ mod tests {
         let own = segment(7, 3);
         archive.add(&own, Epoch(7), EntryIndex(1));
         archive.evict_below(ALL);
-        assert_eq!(compactable(&archive), [own], "an older replica would misplace the result");
-        assert_eq!(archive.compactable(EntryIndex(21), u64::MAX, true, true), None);
+        assert_eq!(archive.compactable(EntryIndex(21), u64::MAX, true), None);
 
-        let selected = archive.compactable(ALL, 3_000, true, true).expect("three segments");
+        let selected = archive.compactable(ALL, 3_000, true).expect("three segments");
         let Segment { first, start, from, .. } = selected[0];
         let made = Segment { first, start, from, compaction: 1, ..own };
         archive.replace(&[made], Epoch(7), WallTime(500));

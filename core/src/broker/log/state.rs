@@ -99,12 +99,8 @@ pub(crate) struct State {
     pub(crate) survivors: Survivors,
     /// Whether the state came from a snapshot and the entries below it are still missing.
     pub(crate) needs_backfill: bool,
-    /// Whether the feature level lets checkpoints have the optional parts of level 7.
-    pub(crate) may_write_optional_parts: bool,
     /// Whether the feature level lets checkpoints have `addressed`.
     pub(crate) may_write_addressed: bool,
-    /// Whether the feature level allows packs.
-    pub(crate) may_pack: bool,
     /// Tagged state for features above the base feature level. Empty until the cluster enables such
     /// features.
     pub(crate) parts: Parts,

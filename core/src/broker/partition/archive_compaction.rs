@@ -29,7 +29,6 @@ use crate::broker::event::ArchiveWork;
 use crate::broker::log::{CompactionOptions, Segment};
 use crate::broker::options::ArchiveOptions;
 use crate::ids::EntryIndex;
-use crate::level::AGEING_LEVEL;
 use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};
 use crate::zoo::is_planted;
@@ -152,10 +151,8 @@ fn compactable(
     log: &PartitionLog,
     ctx: &Context<'_>,
 ) -> Option<Vec<Segment>> {
-    // An older replica would look for the result among the objects of the restore's source.
-    let with_inherited = ctx.resources.view.level >= AGEING_LEVEL;
     let bytes_max = lasting_bytes(below, log, ctx);
-    log.replica.state.archive.compactable(below, bytes_max, is_eager, with_inherited)
+    log.replica.state.archive.compactable(below, bytes_max, is_eager)
 }
 
 /// The most bytes to compact by key, counted back from entry `below`.

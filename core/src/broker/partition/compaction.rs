@@ -49,7 +49,6 @@ use crate::broker::log::{
 };
 use crate::broker::request::{ReplyTo, Response};
 use crate::ids::{EntryIndex, Offset};
-use crate::level::PACKS_LEVEL;
 use crate::marks::rare_branch;
 use crate::small_limits::Limit;
 use crate::time::Time;
@@ -369,7 +368,7 @@ impl LocalCompaction {
                 // Survivors of packs would otherwise grow past the topic's size limit (rule A9).
                 let view = &ctx.resources.view;
                 let compresses = Packing::of(view, &log.view).is_on()
-                    || view.level >= PACKS_LEVEL && log.replica.state.create_times.is_some();
+                    || log.replica.state.create_times.is_some();
                 let append = |block| log.replica.append_block(block, compresses, time);
                 let records: Vec<Record> = blocks.into_iter().map(append).collect();
                 let sizes = records.iter().map(|record| (record.header().index, record.len()));

@@ -3,7 +3,6 @@
 use super::Partition;
 use crate::broker::context::Context;
 use crate::broker::log::{ControlRecord, DedupRecord, Eviction};
-use crate::level::PACKS_LEVEL;
 
 /// The age in milliseconds below which no id is evicted. A node retries a forwarded publish for
 /// 10 s, and the last attempt may take 5 s to arrive.
@@ -43,7 +42,6 @@ impl Partition {
     fn may_write_dedup_record(&self, ctx: &Context<'_>) -> bool {
         self.log.replica.serving()
             && self.dedup_record <= self.log.replica.commit()
-            && ctx.resources.view.level >= PACKS_LEVEL
             && ctx.may_record()
             && !self.log.view.frozen
     }

@@ -23,7 +23,6 @@ use super::partition_log::PartitionLog;
 use crate::broker::context::Context;
 use crate::broker::delivery::Deliveries;
 use crate::ids::{EntryIndex, RequestId};
-use crate::level::SETTINGS_LEVEL;
 use crate::marks::rare_branch;
 use crate::time::Time;
 
@@ -68,10 +67,7 @@ impl HandoverState {
             return;
         }
         let mut records = deliveries.flush_now();
-        let leases = deliveries.flush_leases(ctx.input_time());
-        if ctx.resources.view.level >= SETTINGS_LEVEL {
-            records.extend(leases);
-        }
+        records.extend(deliveries.flush_leases(ctx.input_time()));
         if !records.is_empty() {
             log.write_control_records(records, ctx);
             let last = log.replica.last();

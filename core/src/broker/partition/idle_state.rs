@@ -8,7 +8,6 @@ use super::partition_log::PartitionLog;
 use crate::broker::context::Context;
 use crate::broker::log::ControlRecord;
 use crate::ids::{EntryIndex, Offset};
-use crate::level::AGEING_LEVEL;
 use crate::time::Time;
 use crate::zoo::is_planted;
 
@@ -104,5 +103,5 @@ fn overdue_producers_below(log: &PartitionLog, ctx: &Context<'_>) -> Option<Offs
 }
 
 fn may_remove_idle_state(log: &PartitionLog, ctx: &Context<'_>) -> bool {
-    ctx.resources.view.level >= AGEING_LEVEL && !log.view.frozen && ctx.may_write()
+    !log.view.frozen && ctx.may_write()
 }

@@ -77,7 +77,6 @@ use crate::cluster::subscription::{StartFrom, Subscription};
 use crate::digest::Digest;
 use crate::error::Refused;
 use crate::ids::{EntryIndex, Offset, SubscriptionId};
-use crate::level::SETTINGS_LEVEL;
 use crate::state_machine::DiskSpace;
 use crate::time::Time;
 use crate::zoo::is_planted;
@@ -166,8 +165,6 @@ impl Partition {
     /// Schedules the clean-up that a new feature level allows. An idle partition gets no other
     /// input that would do so.
     pub(crate) fn on_level_raised(&mut self, ctx: &Context<'_>) {
-        // The last check for a compaction may have left out restored segments.
-        self.archiving.compacted = None;
         self.retention.plan(&self.log, &mut self.idle_state, &self.handover, ctx);
         self.archiving.plan(&self.log, &self.access, ctx);
     }
@@ -431,9 +428,7 @@ impl Partition {
             self.cursor_requests.settlement_needs_commit |= consumer.member.is_some();
             let mut records = attempt_records(id, &[attempt]);
             // The next leader must not mistake a rejection for an ordinary retry.
-            if matches!(settlement, Settlement::Nack { dead_letter: true, .. })
-                && ctx.resources.view.level >= SETTINGS_LEVEL
-            {
+            if matches!(settlement, Settlement::Nack { dead_letter: true, .. }) {
                 let offset = attempt.offset;
                 let state = LeaseState::Rejected;
                 let changes = vec![LeaseChange { offset, attempt: attempt.number, state }];

@@ -10,7 +10,6 @@ use crate::broker::expansions::PageRequest;
 use crate::broker::log::{CacheRead, Record};
 use crate::broker::request::{AckToken, Delivered, PrefetchOptions, ReplyTo, Response};
 use crate::ids::SubscriptionId;
-use crate::level::OWNERS_LEVEL;
 use crate::small_limits::Limit;
 
 /// The maximum disk reads per round of a pull.
@@ -34,8 +33,6 @@ impl Partition {
         let until = ctx.now.since_start + SCAN_TIMEOUT;
         let received = received.iter().find(|token| token.partition == self.log.view.id);
         let received = received.map(|token| (token.offset, token.attempt));
-        // The sender's view may be ahead, but a handover logs the lease at this node's level.
-        let prefetch = if ctx.resources.view.level >= OWNERS_LEVEL { prefetch } else { None };
         let origin = PullOrigin { member: consumer.member, received, prefetch };
         let round = PullRound { count_max, read_max: count_max, until, origin };
         self.pull_rounds(reply, &consumer.subscription, round, ctx)

@@ -17,7 +17,6 @@
 use super::partition_log::PartitionLog;
 use crate::broker::context::Context;
 use crate::broker::event::ArchiveWork;
-use crate::level::AGEING_LEVEL;
 use crate::zoo::is_planted;
 
 /// The maximum number of segments that one operation copies. The partition's uploads wait for it.
@@ -27,9 +26,7 @@ const COPIED_SEGMENTS_MAX: usize = 8;
 pub(super) fn needs_copies(log: &PartitionLog, ctx: &Context<'_>) -> bool {
     let view = &ctx.resources.view;
     let archive = &log.replica.state.archive;
-    // An older replica would look for a copy among the objects of the source.
     view.cluster.is_some_and(|own| archive.has_foreign_segments(own))
-        && view.level >= AGEING_LEVEL
         && !is_planted("restore-reads-in-place")
 }
 

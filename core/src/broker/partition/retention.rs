@@ -22,7 +22,7 @@ use crate::cluster::metadata::{DeletionRule, WriteMode};
 use crate::cluster::topic::TopicConfig;
 use crate::error::Refused;
 use crate::ids::{EntryIndex, Offset};
-use crate::level::{AGEING_LEVEL, SAFE_DEFAULTS_LEVEL, SETTINGS_LEVEL};
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};
 use crate::zoo::is_planted;
@@ -160,7 +160,6 @@ impl Retention {
     fn is_thinning_due(&self, log: &PartitionLog, ctx: &Context<'_>) -> bool {
         let blocks = log.replica.state.time_index.block_count();
         blocks >= self.fewest_blocks + Limit::ThinnedBlocks.get(THINNED_BLOCKS_MIN)
-            && ctx.resources.view.level >= AGEING_LEVEL
             && !log.view.frozen
             && ctx.may_write()
             && !is_planted("time-index-never-thinned")
@@ -357,7 +356,7 @@ impl Partition {
             first_unfinished(&extensible, since, &self.log, &self.deliveries, ctx).unwrap_or(keep);
         let mut delayed = protected_offsets(start..keep, time, &self.log, &self.deliveries, ctx);
         // Age alone does not justify a copy: such a message is protected for minutes at most.
-        let may_carry = ctx.resources.view.level >= SETTINGS_LEVEL && ctx.may_write();
+        let may_carry = ctx.may_write();
         let carries = delayed.partition_point(|offset| may_carry && *offset < by_size);
         let carries = carries.min(Limit::CarriedMessages.get(TRIM_MESSAGES_MAX));
         let below = delayed.get(carries).copied().unwrap_or(keep);

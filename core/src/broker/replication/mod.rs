@@ -304,8 +304,7 @@ impl Replication {
 
         // The log may end with entries of earlier epochs that were acknowledged, although this
         // replica never learned of their commit. They stay, and commit with `Start` (rule P3).
-        let note =
-            ControlRecord::start(self.me, self.boot, ctx.replica.last_epoch(), ctx.view.level);
+        let note = ControlRecord::start(self.me, self.boot, ctx.replica.last_epoch());
         let record = ctx.replica.lead(partition, note, time);
         let start = record.header().index;
         let mut records = vec![record];

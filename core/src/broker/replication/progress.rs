@@ -84,8 +84,6 @@ pub(super) struct Progress {
     pub(super) is_outdated: bool,
     /// The time of the follower's last valid response.
     pub(super) responded_at: Time,
-    /// Whether the follower must copy the log from the start, because the snapshot is too large.
-    pub(super) is_oldest_first: bool,
     /// The verification of the leader's log that the next snapshot waits for, or 0.
     pub(super) verification: u64,
     /// The commit index at reconciliation. The follower pins the log until it reaches this entry.
@@ -147,7 +145,6 @@ impl Progress {
             previous_backfill: None,
             is_outdated: false,
             responded_at: now,
-            is_oldest_first: false,
             verification: 0,
             catch_up_target: EntryIndex(0),
             durable: EntryIndex(0),

@@ -23,9 +23,6 @@ use crate::time::Time;
 
 /// Maximum size of a snapshot: any checkpoint that can be stored, with its marker and checksum.
 pub const SNAPSHOT_BYTES_MAX: usize = crate::wire::STATE_BYTES_MAX + 12;
-/// The largest snapshot that release 0.1.0 accepts. A replica that needs a larger one stays out of
-/// sync until every node is upgraded.
-pub(super) const BASE_SNAPSHOT_BYTES_MAX: usize = 64 << 20;
 /// The number of slots for the snapshots that a shard sends. After a mass failure, hundreds of its
 /// partitions may reject writes until a new replica has their snapshot.
 const SENDS_MAX: usize = 256;

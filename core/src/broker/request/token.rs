@@ -9,7 +9,6 @@ use std::str::FromStr;
 use crate::broker::log::Record;
 use crate::cluster::metadata::View;
 use crate::ids::{Epoch, IdHash, Offset, PartitionId, SubscriptionId, TopicName};
-use crate::level::SETTINGS_LEVEL;
 
 // The layout of `AckToken::attempt`:
 //
@@ -98,12 +97,6 @@ impl TokenScope {
         let created = view.subscriptions.get(id).map_or(0, |held| held.created.0);
         Self(IdHash::of(format!("{cluster} {created} {id}").as_bytes()).0 as u32)
     }
-
-    /// The scope to put into new tokens; `None` while some node may be unable to parse one.
-    #[must_use]
-    pub fn to_issue(view: &View, id: &SubscriptionId) -> Option<Self> {
-        (view.level >= SETTINGS_LEVEL).then(|| Self::of(view, id))
-    }
 }
 
 impl fmt::Display for TokenScope {
@@ -117,7 +110,7 @@ impl fmt::Display for TokenScope {
 pub struct ClientToken {
     /// The delivery.
     pub token: AckToken,
-    /// The subscription; `None` in the short form, which release 0.1.0 issues.
+    /// The subscription; `None` in the short form, which release 0.1.0 issued.
     pub scope: Option<TokenScope>,
 }
 

@@ -14,7 +14,6 @@ use crate::broker::partition::Partition;
 use crate::broker::request::{LocalRequest, LogRead, LogWatch, ProducerBatch, ReplyTo, Response};
 use crate::error::Refused;
 use crate::ids::{Offset, PartitionId};
-use crate::level::{KAFKA_LEVEL, PACKS_LEVEL};
 use crate::small_limits::Limit;
 use crate::time::Time;
 
@@ -143,10 +142,6 @@ impl Shard {
         request: LocalRequest,
         ctx: &mut InputContext<'_>,
     ) {
-        if self.view.level < KAFKA_LEVEL {
-            let error = Refused::FeatureLevel { needed: KAFKA_LEVEL, current: self.view.level };
-            return self.reject(reply, error, ctx);
-        }
         match request {
             LocalRequest::Produce(id, batch) => {
                 self.admit_produced(reply, id, Box::new((batch, None)), false, ctx);
@@ -221,7 +216,6 @@ impl Shard {
     ) {
         let checked = match &*batch {
             (batch, None) => batch.validate().map_err(Refused::Append),
-            (_, Some(_)) if self.view.level < PACKS_LEVEL => Err(Refused::NotReady),
             (batch, Some(_)) => {
                 assert!(batch.messages.is_empty(), "a packed batch has its messages in the pack");
                 Ok(())

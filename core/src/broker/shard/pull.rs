@@ -30,7 +30,6 @@ use crate::cluster::event::Report;
 use crate::cluster::metadata::View;
 use crate::error::{GroupError, Refused};
 use crate::ids::{RequestId, ShardId, SubscriptionId, TopicName, shard_of};
-use crate::level::OWNERS_LEVEL;
 use crate::small_limits::Limit;
 use crate::zoo::is_planted;
 
@@ -55,7 +54,6 @@ impl Shard {
             // It is forwarded as an ordinary pull, which every feature level can send.
             poll.received.clear();
         }
-        poll.prefetch.take_if(|_| self.view.level < OWNERS_LEVEL);
         match check_consumer(&ConsumerId::of(&poll.subscription), &self.view) {
             Ok(()) => self.pull(reply, poll, wait, ctx),
             Err(refused) => self.reject(reply, refused, ctx),

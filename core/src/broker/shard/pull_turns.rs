@@ -13,9 +13,7 @@ use super::pull_state::{PullSource, Pulls};
 use super::{InputContext, Shard};
 use crate::broker::event::{Message, ShardEffect};
 use crate::broker::request::Response;
-use crate::cluster::metadata::View;
 use crate::ids::{DiskId, RequestId, ShardId, SubscriptionId};
-use crate::level::AGEING_LEVEL;
 
 impl Shard {
     /// Watches the sources of a subscription for its queue; with `is_local`, only this node's.
@@ -64,7 +62,7 @@ impl Shard {
         };
         self.on_source_ready(id, source, ctx);
         match peer {
-            Some(node) if takes_turns(&subscription, &self.view) && self.view.is_up(node) => {
+            Some(node) if takes_turns(&subscription) && self.view.is_up(node) => {
                 self.pulls.queues.begin_turn(&subscription, node, ctx.now.since_start);
             }
             // The shard handles this after the poll, so it reports only messages that are left.
@@ -94,7 +92,7 @@ impl Shard {
     ) {
         // A consumer pulls again after its last pull has ended, so the node's watch may stand for a
         // pull that is gone. An empty response makes the node send the current waiting time.
-        if takes_turns(subscription, &self.view)
+        if takes_turns(subscription)
             && let Some(queue) = self.pulls.queues.get(subscription)
             && queue.clients.len() + queue.peers.len() > 1
             && let Some((&(_, watch), _)) = queue.peers.iter().find(|(_, peer)| **peer == node)
@@ -156,6 +154,6 @@ impl Pulls {
 }
 
 /// Returns whether nodes take turns. A group member shares its messages with no other consumer.
-pub(super) fn takes_turns(subscription: &SubscriptionId, view: &View) -> bool {
-    view.level >= AGEING_LEVEL && subscription.split_member().is_none()
+pub(super) fn takes_turns(subscription: &SubscriptionId) -> bool {
+    subscription.split_member().is_none()
 }

@@ -26,7 +26,7 @@ impl Shard {
     ) {
         let Some((since, _)) = self.pulls.oldest_idle_client(subscription) else { return };
         let lasts = REMOTE_WATCH_DURATION;
-        let waited = if takes_turns(subscription, &self.view) {
+        let waited = if takes_turns(subscription) {
             ctx.now.since_start.since(since)
         } else {
             Duration::ZERO
@@ -57,7 +57,7 @@ impl Shard {
             return self.on_source_ready(id, source, ctx);
         }
         self.fill_polling_pull(subscription, source, ctx);
-        if takes_turns(subscription, &self.view) {
+        if takes_turns(subscription) {
             self.decline_turn(subscription.clone(), node, ctx);
         }
     }

@@ -21,7 +21,6 @@ use crate::broker::routing::forwarder::{ForwardPurpose, ForwardTarget, RetryStat
 use crate::broker::routing::{ROUTE_WAIT, SETTLEMENTS_MAX};
 use crate::error::Refused;
 use crate::ids::{DiskId, Epoch, PartitionId, RequestId, ShardId, SubscriptionId};
-use crate::level::OWNERS_LEVEL;
 use crate::small_limits::Limit;
 use crate::zoo::is_planted;
 
@@ -77,13 +76,6 @@ impl Shard {
             return self.reject(reply, error, ctx);
         }
         if matches!(reply, ReplyTo::Client(_)) {
-            let needed = OWNERS_LEVEL;
-            let current = self.view.level;
-            if matches!(settlement, Settlement::Probe(_) | Settlement::Disconnect(_))
-                && current < needed
-            {
-                return self.reject(reply, Refused::FeatureLevel { needed, current }, ctx);
-            }
             let consumer = ConsumerId::of(subscription);
             // The tokens of a plain subscription that no longer exists are reported as expired.
             if (consumer.member.is_some() || self.view.is_group(subscription))

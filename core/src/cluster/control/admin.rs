@@ -16,7 +16,7 @@ use crate::cluster::metadata::{
 use crate::cluster::topic::{ConfigPatch, KeyRange};
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, RequestId, SubscriptionId, TopicName};
-use crate::level::{MIRROR_CURSORS_LEVEL, OWNERS_LEVEL, Versioned as _};
+use crate::level::Versioned as _;
 use crate::small_limits::Limit;
 use crate::state_machine::DiskSpace;
 use crate::time::{Now, Time};
@@ -64,7 +64,7 @@ impl ReceivedRequest {
 }
 
 impl Control {
-    /// Handles a client's request. Most requests are queued until this boot is registered.
+    /// Handles a client's request. Most requests are queued until this node serves.
     pub(super) fn on_request(
         &mut self,
         id: RequestId,
@@ -73,9 +73,8 @@ impl Control {
         effects: &mut Vec<ControlEffect>,
     ) {
         let since = now.since_start;
-        let early = matches!(request, ControlRequest::Status | ControlRequest::Farewell);
         let received = ReceivedRequest { id, request, received_at: since, mirror: None };
-        if self.registered() || early {
+        if self.may_serve(&received.request) {
             self.serve(received, now, effects);
         } else if !Limit::DeferredRequests.is_reached(self.deferred.len(), DEFERRED_REQUESTS_MAX) {
             self.deferred.push_back(received);
@@ -88,11 +87,23 @@ impl Control {
         }
     }
 
-    /// Serves the requests that were queued before this boot was registered.
+    /// Serves the queued requests that no longer have to wait.
     pub(super) fn serve_deferred(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         for early in std::mem::take(&mut self.deferred) {
-            self.serve(early, now, effects);
+            if self.may_serve(&early.request) {
+                self.serve(early, now, effects);
+            } else {
+                self.deferred.push_back(early);
+            }
         }
+    }
+
+    /// A decommission does not wait for the feature level, because it removes the node that holds
+    /// the level back (rule U3).
+    fn may_serve(&self, request: &ControlRequest) -> bool {
+        self.is_serving()
+            || matches!(request, ControlRequest::Status | ControlRequest::Farewell)
+            || self.registered() && matches!(request, ControlRequest::Decommission { .. })
     }
 
     fn serve(&mut self, received: ReceivedRequest, now: Now, effects: &mut Vec<ControlEffect>) {
@@ -103,7 +114,7 @@ impl Control {
         let fence = |change: Change| change.fenced_by(mirror);
         let refused = match request {
             ControlRequest::Mirrored(token, request) => {
-                let mirror = (self.view.level >= MIRROR_CURSORS_LEVEL).then_some(token);
+                let mirror = Some(token);
                 let inner = ReceivedRequest { id, request: *request, received_at: since, mirror };
                 return self.serve(inner, now, effects);
             }
@@ -197,7 +208,6 @@ impl Control {
         effects: &mut Vec<ControlEffect>,
     ) -> Option<Refused> {
         let ReceivedRequest { id, request, received_at: since, mirror } = received;
-        let creatable = if self.view.level >= OWNERS_LEVEL { creatable } else { None };
         if let ControlRequest::Subscribe { id: subscription, topics, from, delivery } = request {
             let requested =
                 PendingSubscribe::new(subscription, topics, delivery, None, mirror, since);

@@ -45,7 +45,7 @@ impl Control {
             return;
         }
         self.creating.insert(name.clone(), self.now + CREATE_RETRY_INTERVAL);
-        if self.registered() {
+        if self.is_serving() {
             effects.push(propose_default_topic(name, &self.view));
         }
     }

@@ -44,7 +44,7 @@ impl Control {
     pub(super) fn record_use(&mut self, id: SubscriptionId, now: Now) {
         // Before it is registered, a boot has only its own clock. A use that this clock put in the
         // future would be recorded again by every sweep, and keep the subscription alive.
-        if !self.registered() {
+        if !self.is_serving() {
             return;
         }
         let at = self.clock.at(now);

@@ -170,12 +170,23 @@ impl Control {
         if !view.nodes.ptr_eq(&self.view.nodes) {
             self.controller.on_view(&view, now);
         }
-        self.view = view.clone();
+        let awaited_level = self.registered() && !self.has_usable_level();
+        self.view = view;
         self.halt_if_superseded(effects);
+        if awaited_level && self.is_serving() {
+            self.propose_wanted_topics(effects);
+        }
         self.try_start(now, effects);
-        let waits = is_registered(&view, &self.registration) && !self.registered();
-        effects.push(if waits { ControlEffect::Meet(view) } else { ControlEffect::Show(view) });
+        self.publish_view(effects);
         self.complete_joins(now, effects);
+    }
+
+    /// Publishes the view. The shards get it only if it cannot make them serve too early.
+    fn publish_view(&self, effects: &mut Vec<ControlEffect>) {
+        let view = self.view.clone();
+        let awaits_time = is_registered(&view, &self.registration) && !self.registered();
+        let waits = awaits_time || !self.has_usable_level();
+        effects.push(if waits { ControlEffect::Meet(view) } else { ControlEffect::Show(view) });
     }
 
     /// Advances the pending requests after the view has changed.
@@ -192,7 +203,7 @@ impl Control {
     /// Starts serving if this boot is registered and was only waiting for cluster time.
     fn start_if_time_known(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         if self.try_start(now, effects) {
-            effects.push(ControlEffect::Show(self.view.clone()));
+            self.publish_view(effects);
             self.after_view_change(now, effects);
         }
     }
@@ -299,7 +310,7 @@ impl Control {
         self.controller.decide(&self.view, now, time, effects);
         self.retry_reports(now, effects);
         self.advance_shutdown(now, effects);
-        if self.registered() {
+        if self.is_serving() {
             for (name, retry_at) in &mut self.creating {
                 if *retry_at <= now.since_start {
                     *retry_at = now.since_start + CREATE_RETRY_INTERVAL;

@@ -14,8 +14,9 @@ use crate::cluster::liveness::Liveness;
 use crate::cluster::message::{ControlMessage, JoinAttempt, JoinError, JoinResponse, Joined};
 use crate::cluster::metadata::{Change, NODES_MAX, Registration};
 use crate::ids::{Boot, DiskId};
-use crate::level::REJOIN_LEVEL;
+use crate::level::OLDEST_LEVEL;
 use crate::time::{Now, Time};
+use crate::zoo::is_planted;
 
 /// The interval between registration attempts.
 pub const JOIN_INTERVAL: Duration = Duration::from_millis(500);
@@ -67,6 +68,16 @@ impl Control {
     /// requests, and publishes no view that would activate the shards.
     pub(super) fn registered(&self) -> bool {
         self.joining.serving_since.is_some() && is_registered(&self.view, &self.registration)
+    }
+
+    /// Returns whether the cluster has a feature level whose formats this version writes (rule U3).
+    pub(super) fn has_usable_level(&self) -> bool {
+        self.view.level >= OLDEST_LEVEL || is_planted("serves-below-oldest-level")
+    }
+
+    /// Returns whether this node takes requests, and changes topics and subscriptions.
+    pub(super) fn is_serving(&self) -> bool {
+        self.registered() && self.has_usable_level()
     }
 
     /// Starts serving once the metadata shows this boot as registered and cluster time is known.
@@ -165,7 +176,7 @@ impl Control {
         // number, and the controller needs no history to notice it.
         let known = self.view.nodes.get(&registration.disk);
         let is_next = known.is_some_and(|node| node.boot.next() >= registration.boot);
-        let history = if is_next || self.view.level < REJOIN_LEVEL {
+        let history = if is_next || self.view.level < OLDEST_LEVEL {
             BootHistory::default()
         } else {
             self.history.clone()
@@ -334,6 +345,13 @@ impl Control {
         if let Some(outcome) = outcome_if_registered(&self.view.clone(), &self.registration, time) {
             self.on_join_outcome(outcome, now, effects);
         }
+        if self.has_usable_level() {
+            self.propose_wanted_topics(effects);
+        }
+    }
+
+    /// Proposes the topics that were requested before this node served.
+    pub(super) fn propose_wanted_topics(&self, effects: &mut Vec<ControlEffect>) {
         for name in self.creating.keys() {
             effects.push(propose_default_topic(name.clone(), &self.view));
         }

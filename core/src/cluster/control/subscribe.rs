@@ -12,7 +12,7 @@ use crate::cluster::subscription::{
 };
 use crate::error::{GroupError, Refused};
 use crate::ids::{RequestId, SubscriptionId, TopicName};
-use crate::level::{GROUPS_LEVEL, KAFKA_LEVEL, Versioned as _};
+use crate::level::Versioned as _;
 use crate::small_limits::Limit;
 use crate::time::{Now, Time};
 use crate::zoo::is_planted;
@@ -216,9 +216,6 @@ impl Control {
         topics: Vec<TopicName>,
         now: Now,
     ) -> Result<Change, Refused> {
-        if self.view.level < KAFKA_LEVEL {
-            return Err(Refused::FeatureLevel { needed: KAFKA_LEVEL, current: self.view.level });
-        }
         if !self.view.subscriptions.contains_key(&id) {
             self.check_group(&GroupConfig::default())?;
             self.check_subscriptions([&id])?;
@@ -230,9 +227,6 @@ impl Control {
 
     /// Checks that the cluster can store a group with these settings.
     fn check_group(&self, config: &GroupConfig) -> Result<(), Refused> {
-        if self.view.level < GROUPS_LEVEL {
-            return Err(Refused::FeatureLevel { needed: GROUPS_LEVEL, current: self.view.level });
-        }
         self.view.validate_group(config).map_err(Refused::Settings)
     }
 }

@@ -91,7 +91,7 @@ impl Envelope {
         if self.keys.is_empty() {
             self.keys.push(None);
         }
-        let encrypts = security.may_encrypt() && !is_planted("gossip-sent-in-clear");
+        let encrypts = !is_planted("gossip-sent-in-clear");
         self.nonce_prefix = encrypts.then_some(security.nonce_prefix);
         self.requires_encryption = security.tls == Some(PeerTlsMode::Required);
     }

@@ -4,8 +4,6 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::level::SECURITY_LEVEL;
-
 /// The steps of moving a cluster to TLS between nodes. Nodes in neighbouring steps work together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum PeerTlsMode {
@@ -34,27 +32,16 @@ pub struct GossipSecurity {
     /// The accepted cluster keys; the first is used for sending. `None` stands for no key, and so
     /// does an empty list.
     pub keys: Vec<Option<Bytes>>,
-    /// The feature level of the node's view.
-    pub level: u32,
     /// The TLS mode of the node's connections, if it has a certificate.
     pub tls: Option<PeerTlsMode>,
     /// The start of every nonce. It must be random, and differ between boots.
     pub nonce_prefix: [u8; 16],
 }
 
-impl GossipSecurity {
-    /// Whether every other node can read encrypted gossip. A node dials TLS only once all nodes
-    /// accept it, and so have been upgraded.
-    pub(super) fn may_encrypt(&self) -> bool {
-        self.level >= SECURITY_LEVEL || self.tls.is_some_and(PeerTlsMode::dials_tls)
-    }
-}
-
 impl fmt::Debug for GossipSecurity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("GossipSecurity")
             .field("keys", &self.keys.len())
-            .field("level", &self.level)
             .field("tls", &self.tls)
             .finish_non_exhaustive()
     }

@@ -3,7 +3,7 @@
 use super::{Change, SettingKey, SettingScope, SettingValue, View};
 use crate::cluster::placement::WeightedLoad;
 use crate::ids::DiskId;
-use crate::level::REPAIR_LEVEL;
+use crate::level::OLDEST_LEVEL;
 
 /// The setting from which on leaders are chosen by load. Every node replays the metadata log, so
 /// the log itself has to say where the rule changes.
@@ -12,7 +12,7 @@ const BY_LOAD: &str = "balance.first-leaders";
 impl View {
     /// Returns the change that starts the choice by load, if the cluster is ready for it.
     pub(crate) fn first_leader_switch(&self) -> Option<Change> {
-        let is_due = self.level >= REPAIR_LEVEL && self.nodes.len() > 1 && !self.chooses_by_load();
+        let is_due = self.level >= OLDEST_LEVEL && self.nodes.len() > 1 && !self.chooses_by_load();
         is_due.then(|| Change::Set { updates: vec![(key(), Some(SettingValue::Number(1)))] })
     }
 

@@ -31,9 +31,6 @@ impl View {
     /// Returns the marks that keep the limits in a patch from counting as inherited.
     #[must_use]
     pub fn own_limits(&self, name: &TopicName, patch: &ConfigPatch) -> Vec<SettingUpdate> {
-        if self.level < DEFAULTS_LEVEL {
-            return Vec::new();
-        }
         let replication = self.topics.get(name).map(|topic| topic.config.replication);
         let default = self.defaults().topic(patch.replication.or(replication));
         let is_same = |given: Option<Option<u32>>, default: Option<u32>| {

@@ -14,7 +14,7 @@ use crate::cluster::topic::{
     ConfigPatch, Durability, KeyRange, PARTITIONS_MAX, Topic, TopicConfig,
 };
 use crate::ids::{Epoch, PartitionId, SubscriptionId, TopicName};
-use crate::level::{GROUPS_LEVEL, SETTINGS_LEVEL};
+use crate::level::SETTINGS_LEVEL;
 use crate::time::WallTime;
 
 impl View {
@@ -23,7 +23,7 @@ impl View {
     #[must_use]
     pub fn compacts_locally(&self, partition: &Partition) -> bool {
         let has_no_store = partition.config.compaction && self.store.is_none();
-        (has_no_store || partition.topic.is_internal()) && self.level >= GROUPS_LEVEL
+        has_no_store || partition.topic.is_internal()
     }
 
     pub(super) fn create_topic(&mut self, name: &TopicName, config: &TopicConfig) {

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use super::evaluation::{Evaluated, FAN_OUT_BYTES_MAX, FAN_OUT_FUEL_MAX, FAN_OUT_MAX};
 use super::rows::{Decoded, Rejection, failed};
 use super::{Mode, Step};
-use crate::level::CHANGE_DATA_LEVEL;
 use crate::small_limits::Limit;
 use crate::streams::decode::InputMessage;
 use crate::streams::join::{self, Side, SourceRow};
@@ -208,7 +207,6 @@ impl Step<'_> {
     ) -> Result<Option<Matches>, RowError> {
         let follows = self.plan.follows_changes && self.mode != Mode::Batch;
         let is_change_stream = follows && self.keeps_message_keys();
-        let may_defer = self.env.level() >= CHANGE_DATA_LEVEL && !is_change_stream;
         let candidates_max = if follows { NARROW_CANDIDATES_MAX } else { FAN_OUT_MAX };
         let fuel_before = self.env.fuel();
         let mut matches = Matches::default();
@@ -217,7 +215,7 @@ impl Step<'_> {
         while let Some((state_key, other)) =
             join::next_candidate(join.kind, side, key, row.time, &from, &self.state)
         {
-            if may_defer && Limit::JobJoinCandidates.is_reached(seen, candidates_max) {
+            if !is_change_stream && Limit::JobJoinCandidates.is_reached(seen, candidates_max) {
                 return Ok(None);
             }
             seen += 1;

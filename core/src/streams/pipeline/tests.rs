@@ -203,8 +203,7 @@ fn keys_expire_with_all_of_their_state() {
 
 #[test]
 fn row_with_more_matches_than_fit_a_step_is_joined() {
-    let mut view = View::default();
-    view.level = crate::level::CHANGE_DATA_LEVEL;
+    let view = View::default();
     let env = Environment::new(&view, &NoExtensions);
     let order = |id: i64, row: Row| {
         let mut input = message(false, 0, row);

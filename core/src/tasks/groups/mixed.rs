@@ -13,7 +13,6 @@ use super::state::Groups;
 use crate::broker::command::TaskReply;
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, SubscriptionId};
-use crate::level::MIXED_GROUPS_LEVEL;
 use crate::tasks::runtime::{CallId, TaskContext};
 use crate::wire;
 
@@ -27,7 +26,7 @@ impl Groups {
         mut action: ClassicAction,
         ctx: &mut TaskContext<'_>,
     ) -> Result<(), Refused> {
-        if ctx.view.level < MIXED_GROUPS_LEVEL || !self.consumer.serves_classic(id, &action) {
+        if !self.consumer.serves_classic(id, &action) {
             let has_others = self.has_http_members(id) || self.consumer.has_members(id);
             self.classic.on_call(id, created, call, action, has_others, ctx);
             return Ok(());
@@ -62,7 +61,6 @@ impl Groups {
         if let ConsumerAction::Heartbeat(beat) = action
             && beat.epoch == ConsumerHeartbeat::JOIN
             && !beat.is_shared
-            && ctx.view.level >= MIXED_GROUPS_LEVEL
             && let Some(group) = self.classic.convert(id)
         {
             let answer = GroupReply::Consumer(self.upgrade(id, group, beat, ctx)?);

@@ -12,7 +12,6 @@ use crate::cluster::group::{SESSION_TIMEOUT_MAX, SESSION_TIMEOUT_MIN};
 use crate::cluster::metadata::View;
 use crate::error::{GroupError, Refused};
 use crate::ids::{ChangeIndex, Generation, MemberId, SubscriptionId};
-use crate::level::OWNERS_LEVEL;
 use crate::tasks::runtime::{CallId, TaskContext};
 use crate::zoo::is_planted;
 
@@ -150,9 +149,7 @@ impl Groups {
         let group = self.by_id.entry(id.clone()).or_insert_with(new_group);
         group.add(member, instance, timeout, replaces);
         if let Some(replaced) = replaces {
-            let handoff =
-                if ctx.view.level >= OWNERS_LEVEL { Handoff::Replace } else { Handoff::Release };
-            self.sessions.end((id.clone(), replaced), handoff);
+            self.sessions.end((id.clone(), replaced), Handoff::Replace);
         }
         self.sessions.begin((id.clone(), member), timeout, ctx.now.since_start);
         self.rebalance(id, ctx);

@@ -131,7 +131,7 @@ impl Groups {
     pub(super) fn vacancy(&self, id: &SubscriptionId) -> Vacancy {
         let is_vacant = !self.has_http_members(id) && !self.transfers.is_rebalancing(id);
         let generation = self.by_id.get(id).map(|group| group.generation).unwrap_or_default();
-        (is_vacant && self.view.level >= crate::level::REPAIR_LEVEL).then_some(generation)
+        is_vacant.then_some(generation)
     }
 
     /// Checks that a Kafka client may commit offsets, and renews its session (rule Q5).

@@ -14,7 +14,6 @@ use crate::cluster::access::Actor;
 use crate::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
 use crate::cluster::topic::{DEAD_LETTERS, TopicConfig};
 use crate::ids::{Offset, PartitionId, TopicName};
-use crate::level::LARGE_TABLES_LEVEL;
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::streams::Plan;
 use crate::time::WallTime;
@@ -210,16 +209,10 @@ impl JobControl {
         read(view, topic, CONTROL)
     }
 
-    /// Returns the highest limit on a task's state that the cluster allows.
-    #[must_use]
-    pub fn largest_state_limit(view: &View) -> u64 {
-        if view.level >= LARGE_TABLES_LEVEL { LARGE_STATE_BYTES_MAX } else { STATE_BYTES_MAX }
-    }
-
     /// Returns the size of each task's state at which the job fails.
     #[must_use]
-    pub fn state_limit(&self, view: &View) -> u64 {
-        self.state_bytes_max.min(Self::largest_state_limit(view))
+    pub fn state_limit(&self) -> u64 {
+        self.state_bytes_max.min(LARGE_STATE_BYTES_MAX)
     }
 
     /// Returns the write that stores the controls.

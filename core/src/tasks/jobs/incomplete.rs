@@ -10,7 +10,6 @@
 use super::definition::JobControl;
 use super::job::Job;
 use super::rows::{self, Write};
-use crate::level::CHANGE_DATA_LEVEL;
 use crate::streams::Output;
 use crate::tasks::runtime::TaskContext;
 
@@ -22,8 +21,7 @@ impl Job {
     }
 
     /// Returns the write that sets the mark, if a step's output needs it.
-    pub(super) fn mark_incomplete(&self, output: &Output, ctx: &TaskContext<'_>) -> Option<Write> {
-        let is_needed = ctx.view.level >= CHANGE_DATA_LEVEL && output.exceeds_limit();
-        is_needed.then(|| rows::write(rows::INCOMPLETE, &self.control.resumes))
+    pub(super) fn mark_incomplete(&self, output: &Output) -> Option<Write> {
+        output.exceeds_limit().then(|| rows::write(rows::INCOMPLETE, &self.control.resumes))
     }
 }

@@ -30,7 +30,6 @@ use super::rows;
 use super::upstream::{RequiredProgress, Upstream, Writers};
 use crate::broker::tombstone_copies::may_need_copies;
 use crate::cluster::access::{Actor, Allowance};
-use crate::level::CHAINS_LEVEL;
 use crate::streams::{Division, Environment, Mode, Pipeline, Share};
 use crate::tasks::runtime::{TaskContext, TopicPartition};
 use crate::time::{Time, WallTime};
@@ -128,13 +127,11 @@ impl Job {
             let newest = self.successor.as_ref().map_or(&self.definition, |(new, _)| new);
             self.actor = newest.actor(view, topic);
         }
-        if view.level >= CHAINS_LEVEL {
-            self.find_upstreams(ctx);
-            if self.successor.is_none() && ctx.get(rows::INSTALLED).is_none() {
-                let row = wire::encode_at(view.level, &(&self.definition, self.revision));
-                // After an error, the next view tries again.
-                _ = ctx.put(rows::INSTALLED, row);
-            }
+        self.find_upstreams(ctx);
+        if self.successor.is_none() && ctx.get(rows::INSTALLED).is_none() {
+            let row = wire::encode_at(view.level, &(&self.definition, self.revision));
+            // After an error, the next view tries again.
+            _ = ctx.put(rows::INSTALLED, row);
         }
         self.update_inputs(ctx);
         self.routes.on_view(&self.definition.output, ctx);

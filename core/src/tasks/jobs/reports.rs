@@ -11,7 +11,6 @@ use super::job::Job;
 use super::protocol::{JobReply, JobReport, Lane, Sample};
 use super::rows::{self, Write};
 use crate::error::Refused;
-use crate::level::CHAINS_LEVEL;
 use crate::streams::{Environment, InputMessage, ResultRow, SessionScan};
 use crate::tasks::runtime::{CallId, OutboxMark, TaskContext, TopicPartition};
 use crate::time::{Time, WallTime};
@@ -111,7 +110,7 @@ impl Job {
         ctx: &TaskContext<'_>,
     ) -> Vec<Write> {
         let is_filter = self.definition.plan.filter.is_some() && self.pipeline.keeps_row_order();
-        if !is_filter || ctx.view.level < CHAINS_LEVEL {
+        if !is_filter {
             return Vec::new();
         }
         let writes = self.inputs.streams().filter_map(|name| {

@@ -16,7 +16,6 @@ use crate::broker::request::Response;
 use crate::cluster::layout::KeyOwners;
 use crate::ids::{Offset, RequestId, TopicName};
 use crate::key_order::{barriers_in, end_request, range_request};
-use crate::level::CHAINS_LEVEL;
 use crate::tasks::runtime::TaskContext;
 use crate::wire;
 use crate::zoo::is_planted;
@@ -56,7 +55,7 @@ impl Routes {
     }
 
     pub(in crate::tasks) fn on_view(&mut self, topic: &TopicName, ctx: &TaskContext<'_>) {
-        let is_kept = ctx.view.level >= CHAINS_LEVEL && !is_planted("job-output-ignores-move");
+        let is_kept = !is_planted("job-output-ignores-move");
         let wanted = if is_kept { ctx.view.key_owners(topic) } else { None };
         if wanted == self.wanted {
             return;

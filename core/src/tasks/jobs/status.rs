@@ -4,7 +4,6 @@ use super::job::Job;
 use super::protocol::{JobProgress, JobReply, Staleness};
 use super::rows;
 use super::upstream::Upstream;
-use crate::level::CHAINS_LEVEL;
 use crate::small_limits::Limit;
 use crate::streams::{Section, table_row};
 use crate::tasks::runtime::TaskContext;
@@ -25,8 +24,8 @@ impl Job {
             inputs: self.inputs.progress(ctx),
         };
         match self.waiting_for(ctx) {
-            Some(cause) if ctx.view.level >= CHAINS_LEVEL => JobReply::Waiting(progress, cause),
-            _ => JobReply::Status(progress),
+            Some(cause) => JobReply::Waiting(progress, cause),
+            None => JobReply::Status(progress),
         }
     }
 
@@ -55,8 +54,7 @@ impl Job {
         }
         let inputs = self.inputs.progress(ctx);
         let stale = self.staleness(ctx);
-        if ctx.view.level >= CHAINS_LEVEL && (stale.is_some() || rows.is_empty() && next.is_some())
-        {
+        if stale.is_some() || rows.is_empty() && next.is_some() {
             return JobReply::Page { rows, next, inputs, stale };
         }
         JobReply::Rows { rows, has_more: next.is_some(), inputs }

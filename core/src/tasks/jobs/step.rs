@@ -39,7 +39,6 @@ use super::rows::{self, Write};
 use crate::broker::log::{ExtendedMessage, Record};
 use crate::cluster::access::{Action, Allowance, Traffic};
 use crate::ids::TopicName;
-use crate::level::CHAINS_LEVEL;
 use crate::small_limits::Limit;
 use crate::streams::{Environment, InputMessage, Section};
 use crate::tasks::runtime::{BulkStep, TaskContext, TopicPartition};
@@ -213,10 +212,10 @@ impl Job {
             progress.units += 1;
         }
         self.project_groups(&mut progress, env, ctx);
-        let limit = self.control.state_limit(ctx.view);
+        let limit = self.control.state_limit();
         if rows::state_bytes(ctx) > limit {
             // The windows that this step has closed may free enough.
-            let failure = || (state_limit_message(limit, ctx), Cause::Limit);
+            let failure = || (state_limit_message(limit), Cause::Limit);
             progress.failure = (progress.units == 0).then(failure);
             return progress;
         }
@@ -364,13 +363,13 @@ impl Job {
         if self.replacement.replay().is_some() {
             // The results were published before, but the rebuilt state lacks the rejected rows.
             let replayed = self.pipeline.take_output();
-            rows.extend(self.mark_incomplete(&replayed, ctx));
+            rows.extend(self.mark_incomplete(&replayed));
         }
         if let Some(schema) = self.revision.schema {
             self.pipeline.encode_results(schema, env);
         }
         let output = self.pipeline.take_output();
-        rows.extend(self.mark_incomplete(&output, ctx));
+        rows.extend(self.mark_incomplete(&output));
         if self.replacement.stage == Some(Stage::Rebuilding) {
             let keys = output.results.iter().filter_map(|row| row.message_key());
             rows.extend(keys.map(|key| (leftover_key(&key), None)));
@@ -398,7 +397,6 @@ impl Job {
     fn samples(&mut self, progress: &StepProgress, ctx: &TaskContext<'_>) -> Vec<Write> {
         let results = self.pipeline.results();
         let newest: Vec<_> = match self.pipeline.keeps_row_order() {
-            _ if ctx.view.level < CHAINS_LEVEL => Vec::new(),
             true => progress.newest.iter().map(|(name, at)| (Some(name), &results[*at])).collect(),
             false => Vec::from_iter(
                 results.iter().rfind(|row| row.json.is_some()).map(|row| (None, row)),
@@ -430,8 +428,8 @@ fn traffic_of(step: &BulkStep, ctx: &TaskContext<'_>) -> Vec<(Action, TopicName,
     reads.chain(writes).collect()
 }
 
-fn state_limit_message(limit: u64, ctx: &TaskContext<'_>) -> String {
-    let may_raise = limit < super::JobControl::largest_state_limit(ctx.view);
+fn state_limit_message(limit: u64) -> String {
+    let may_raise = limit < super::LARGE_STATE_BYTES_MAX;
     let raise = if may_raise { "resume the job with a higher state_limit, or " } else { "" };
     format!(
         "the state of a task exceeds its limit of {limit} bytes; {raise}create the job again with \

@@ -75,7 +75,7 @@ impl Task for JobTask {
     }
 
     fn occupancy(&self, ctx: &TaskContext<'_>) -> Vec<Occupancy> {
-        let limit = |job: &Job| job.control.state_limit(ctx.view) as usize;
+        let limit = |job: &Job| job.control.state_limit() as usize;
         let used = rows::state_bytes(ctx) as usize;
         self.job.iter().map(|job| Occupancy::new("bytes of job state", used, limit(job))).collect()
     }

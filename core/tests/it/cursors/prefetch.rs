@@ -153,11 +153,3 @@ fn disconnect_frees_only_the_leases_of_its_stream() {
     it.advance(SECOND);
     assert_eq!(it.dead_letters(), 1, "only the named one of two suspects pays");
 }
-
-#[test]
-fn prefetch_is_an_ordinary_pull_below_its_feature_level() {
-    let mut it = Fixture::plain("--", usize::MAX);
-    it.prefetch(None);
-    it.advance(ACK_WAIT + SECOND);
-    assert_eq!(attempts(&it.prefetch(None)), [(0, 2), (1, 2)]);
-}

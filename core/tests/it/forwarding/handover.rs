@@ -6,7 +6,7 @@ use sprawl_core::broker::request::{AckToken, Request, Response, Settlement};
 use sprawl_core::cluster::metadata::*;
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::*;
-use sprawl_core::level::SETTINGS_LEVEL;
+use sprawl_core::level::OLDEST_LEVEL;
 
 use super::{pull, pulled, settle, subscribe};
 use crate::harness::cluster::brokers::{BrokerCluster, name};
@@ -15,9 +15,9 @@ use crate::harness::subscription;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A replicated topic with three leased messages. Returns its replicas, the leader first.
-fn leased(level: u32) -> (BrokerCluster, [u128; 3], Vec<AckToken>) {
+fn leased() -> (BrokerCluster, [u128; 3], Vec<AckToken>) {
     let mut nodes = BrokerCluster::new(3);
-    nodes.commit(Change::Raise { level });
+    nodes.commit(Change::Raise { level: OLDEST_LEVEL });
     nodes.commit(Change::create_topic(name("t"), TopicConfig::default()));
     subscribe(&mut nodes, &["t"]);
     nodes.advance(SECOND);
@@ -62,7 +62,7 @@ fn start_ack(nodes: &mut BrokerCluster, disk: u128, token: AckToken) -> RequestI
 
 #[test]
 fn next_leader_has_the_acks_and_the_leases() {
-    let (mut nodes, [first, next, _], leases) = leased(SETTINGS_LEVEL);
+    let (mut nodes, [first, next, _], leases) = leased();
     assert_eq!(settle(&mut nodes, first, vec![leases[0]], Settlement::Ack), (1, 0));
     nodes.query_log_end(first, "t");
     assert_eq!(settle(&mut nodes, first, vec![leases[1]], Settlement::Ack), (1, 0));
@@ -80,17 +80,8 @@ fn next_leader_has_the_acks_and_the_leases() {
 }
 
 #[test]
-fn cluster_below_the_feature_level_carries_acks_but_no_leases() {
-    let (mut nodes, [first, next, _], leases) = leased(REPLICATION_LEVEL);
-    assert_eq!(settle(&mut nodes, first, vec![leases[0]], Settlement::Ack), (1, 0));
-    nodes.query_log_end(first, "t");
-    move_leader(&mut nodes, next);
-    assert_eq!(take(&mut nodes, next), leases[1..]);
-}
-
-#[test]
 fn ack_during_a_handover_is_not_confirmed_before_its_commit() {
-    let (mut nodes, [first, next, other], leases) = leased(SETTINGS_LEVEL);
+    let (mut nodes, [first, next, other], leases) = leased();
     nodes.query_log_end(first, "t");
     nodes.env.partitioned = true;
     let local = start_ack(&mut nodes, first, leases[0]);
@@ -108,7 +99,7 @@ fn ack_during_a_handover_is_not_confirmed_before_its_commit() {
 
 #[test]
 fn handover_without_a_move_times_out() {
-    let (mut nodes, [first, ..], leases) = leased(SETTINGS_LEVEL);
+    let (mut nodes, [first, ..], leases) = leased();
     nodes.query_log_end(first, "t");
     nodes.env.partitioned = true;
     let ack = start_ack(&mut nodes, first, leases[0]);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use sprawl_core::broker::request::{Request, Routed};
 use sprawl_core::cluster::metadata::Change;
 use sprawl_core::ids::RequestId;
-use sprawl_core::level::{AGEING_LEVEL, BASE_LEVEL};
+use sprawl_core::level::AGEING_LEVEL;
 
 use super::{pulled, subscribe, three_nodes};
 use crate::harness::cluster::brokers::{BrokerCluster, Link, message};
@@ -104,12 +104,4 @@ fn node_that_does_not_poll_loses_its_turn() {
     assert!(!nodes.env.responses.contains_key(&local));
     nodes.advance(Duration::from_millis(100));
     assert_eq!(pulled(&mut nodes, local).len(), 1);
-}
-
-#[test]
-fn waiting_pulls_need_no_new_request_at_the_base_level() {
-    let mut nodes = three_nodes();
-    subscribe(&mut nodes, &["t1"]);
-    assert_eq!(receivers(&mut nodes, &["t1"], &[2, 2], 4), [0, 1, 0, 1]);
-    assert_eq!(nodes.env.call_level, BASE_LEVEL);
 }

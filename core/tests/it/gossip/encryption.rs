@@ -7,7 +7,6 @@ use sprawl_core::cluster::Gossip;
 use sprawl_core::cluster::gossip::{
     DropReason, GossipInit, GossipInput, GossipSecurity, MemberState, PeerTlsMode,
 };
-use sprawl_core::level::SECURITY_LEVEL;
 use sprawl_core::time::{Now, Time};
 
 use super::{Network, address, gossip_init};
@@ -22,9 +21,9 @@ fn keyed_init(node: u16) -> GossipInit {
 
 impl Network {
     /// Sets the security of one node. An empty key stands for no key.
-    fn secure(&mut self, node: usize, keys: &[&'static str], level: u32, tls: Option<PeerTlsMode>) {
+    fn secure(&mut self, node: usize, keys: &[&'static str], tls: Option<PeerTlsMode>) {
         let keys = keys.iter().map(|key| (!key.is_empty()).then(|| Bytes::from(*key))).collect();
-        let security = GossipSecurity { keys, level, tls, nonce_prefix: [node as u8; 16] };
+        let security = GossipSecurity { keys, tls, nonce_prefix: [node as u8; 16] };
         self.input(node, GossipInput::Secure(security));
     }
 
@@ -43,13 +42,12 @@ impl Network {
 }
 
 #[test]
-fn encryption_starts_once_all_nodes_can_read_it() {
+fn keyed_and_encrypted_gossip_work_together() {
     let mut network = Network::new((0..2).map(keyed_init).collect());
-    network.secure(0, &["old"], SECURITY_LEVEL - 1, Some(PeerTlsMode::Accept));
     assert_eq!(network.forms(), [KEYED].into());
-    network.secure(0, &["old"], SECURITY_LEVEL - 1, Some(PeerTlsMode::Prefer));
+    network.secure(0, &["old"], Some(PeerTlsMode::Accept));
     assert_eq!(network.forms(), [KEYED, ENCRYPTED].into());
-    network.secure(1, &["old"], SECURITY_LEVEL, None);
+    network.secure(1, &["old"], None);
     assert_eq!(network.forms(), [ENCRYPTED].into());
     assert_eq!(network.rejected(0) + network.rejected(1), 0);
 }
@@ -57,7 +55,7 @@ fn encryption_starts_once_all_nodes_can_read_it() {
 #[test]
 fn node_that_requires_tls_drops_unencrypted_gossip() {
     let mut network = Network::new((0..2).map(keyed_init).collect());
-    network.secure(0, &["old"], SECURITY_LEVEL, Some(PeerTlsMode::Required));
+    network.secure(0, &["old"], Some(PeerTlsMode::Required));
     network.advance(1_000);
     assert!(network.machine(0).counters().dropped(DropReason::Unsealed) > 0);
 }
@@ -69,7 +67,7 @@ fn key_rotation_drops_nothing_and_repeats_no_nonce() {
     let second_key: [&[&str]; 3] = [&["old", "new"], &["new", "old"], &["new"]];
     for keys in first_key.into_iter().chain(second_key) {
         for node in 0..3 {
-            network.secure(node, keys, SECURITY_LEVEL, None);
+            network.secure(node, keys, None);
             network.advance(500);
         }
     }
@@ -79,7 +77,7 @@ fn key_rotation_drops_nothing_and_repeats_no_nonce() {
     let nonces: BTreeSet<_> = encrypted.iter().map(|datagram| &datagram[2..26]).collect();
     assert!(nonces.len() > 10 && nonces.len() == encrypted.len());
 
-    network.secure(2, &["old"], SECURITY_LEVEL, None);
+    network.secure(2, &["old"], None);
     network.advance(1_000);
     assert!(network.machine(0).counters().dropped(DropReason::Forged) > 0);
 }
@@ -87,7 +85,7 @@ fn key_rotation_drops_nothing_and_repeats_no_nonce() {
 #[test]
 fn altered_encrypted_datagram_is_dropped() {
     let mut network = Network::new((0..2).map(keyed_init).collect());
-    (0..2).for_each(|node| network.secure(node, &["old"], SECURITY_LEVEL, None));
+    (0..2).for_each(|node| network.secure(node, &["old"], None));
     assert_eq!(network.forms(), [ENCRYPTED].into());
     let original = network.datagrams[0].clone();
     for at in 0..original.len() {
@@ -110,7 +108,7 @@ fn long_names_fit_in_encrypted_datagrams_and_stay_hidden() {
         let mut init = keyed_init(node);
         init.about.name = "n".repeat(255 - 8 * usize::from(node));
         network.nodes.push(Some(Gossip::new(init, now)));
-        network.secure(node.into(), &["old"], SECURITY_LEVEL, None);
+        network.secure(node.into(), &["old"], None);
     }
     network.advance(2_000);
     assert!((0..16).all(|node| network.state(15, node) == Some(MemberState::Healthy)));

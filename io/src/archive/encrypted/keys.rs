@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sprawl_core::ids::ClusterId;
-use sprawl_core::level::SECURITY_LEVEL;
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use tokio::time::Instant;
@@ -46,7 +46,7 @@ const FOREIGN_KEYS_MAX: usize = 4 * DATA_KEYS_MAX;
 /// The reason why an archive key cannot be loaded or stored.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum ArchiveKeyError {
-    #[error("encrypted uploads wait until all nodes support feature level {SECURITY_LEVEL}")]
+    #[error("encrypted uploads wait until all nodes support feature level {OLDEST_LEVEL}")]
     LevelTooLow,
     #[error("wrong root key: the key object {name} needs root key {needed}, not {given}")]
     WrongRootKey { name: String, needed: KeyId, given: String },

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use lru::LruCache;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::ClusterId;
-use sprawl_core::level::SECURITY_LEVEL;
+use sprawl_core::level::OLDEST_LEVEL;
 
 use super::objects::{ObjectError, ObjectFuture, ObjectStore};
 use crate::keyring::{DataKey, Keyring};
@@ -97,11 +97,11 @@ impl EncryptedStore {
         Ok((cluster, self.keys.active(cluster, || self.restore_sources()).await?))
     }
 
-    /// Returns the cluster, once all of its nodes can read encrypted objects (rule U1).
+    /// Returns the cluster, once it has a feature level at which nodes write (rule U3).
     fn cluster(&self) -> Result<ClusterId, ArchiveKeyError> {
         let view = self.view();
         match view.cluster {
-            Some(cluster) if view.level >= SECURITY_LEVEL => Ok(cluster),
+            Some(cluster) if view.level >= OLDEST_LEVEL => Ok(cluster),
             Some(_) | None => Err(ArchiveKeyError::LevelTooLow),
         }
     }
@@ -275,7 +275,7 @@ mod tests {
         let keyring = Keyring::open(None, roots, rand::random(), io).await.expect("a keyring");
         let mut view = View::default();
         view.cluster = Some(HOME.cluster);
-        view.level = SECURITY_LEVEL;
+        view.level = OLDEST_LEVEL;
         let objects = Arc::new(Folder::open(bucket).expect("open folder"));
         let archive = Archive { objects, options: ArchiveOptions::default() };
         let view = Arc::new(RwLock::new(Arc::new(view)));

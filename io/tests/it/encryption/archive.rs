@@ -5,7 +5,7 @@ use std::sync::{Arc, RwLock};
 use bytes::Bytes;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::ClusterId;
-use sprawl_core::level::SECURITY_LEVEL;
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_io::archive::folder::Folder;
 use sprawl_io::archive::objects::{ObjectError, ObjectStore as _};
 use sprawl_io::encryption::{EncryptedStore, is_encrypted_object};
@@ -28,7 +28,7 @@ impl Bucket {
 
     /// Returns the store as a new node with these root keys sees it.
     async fn node(&self, keys: &[u8]) -> EncryptedStore {
-        self.node_at(SECURITY_LEVEL, keys).await
+        self.node_at(OLDEST_LEVEL, keys).await
     }
 
     async fn node_at(&self, level: u32, keys: &[u8]) -> EncryptedStore {
@@ -112,7 +112,7 @@ async fn altered_truncated_and_renamed_objects_read_as_empty() {
 #[tokio::test]
 async fn nothing_is_uploaded_below_the_level_or_under_another_root_key() {
     let bucket = Bucket(folder::empty());
-    let early = bucket.node_at(SECURITY_LEVEL - 1, &[1]).await;
+    let early = bucket.node_at(OLDEST_LEVEL - 1, &[1]).await;
     assert_fails(early.put("a", CONTENT).await, "feature level");
     assert!(folder::content(bucket.0.path()).is_empty());
     bucket.node(&[1]).await.put("a", CONTENT).await.expect("put succeeds");

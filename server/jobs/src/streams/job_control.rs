@@ -6,7 +6,7 @@ use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{CatalogChange, SettingKey, SettingUpdate, View};
 use sprawl_core::error::{Refused, SettingsError};
-use sprawl_core::tasks::jobs::JobControl;
+use sprawl_core::tasks::jobs::LARGE_STATE_BYTES_MAX;
 use sprawl_server_formats::size;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError};
@@ -45,7 +45,7 @@ impl Jobs {
         name: &str,
         state_bytes_max: Option<u64>,
     ) -> Result<JobInfo, ServiceError> {
-        state_bytes_max.map_or(Ok(()), |bytes| check_state_limit(&self.service.view(), bytes))?;
+        state_bytes_max.map_or(Ok(()), check_state_limit)?;
         let before = self.job_to_change(caller, name, Intent::Run).await?;
         let before = before.ok_or_else(|| no_job(name))?;
         let accepts_rows = self.is_running_incomplete(&before).await;
@@ -174,12 +174,11 @@ impl Jobs {
 }
 
 /// Checks a limit on the state of each task.
-pub(super) fn check_state_limit(view: &View, bytes: u64) -> Result<(), ServiceError> {
-    let largest = JobControl::largest_state_limit(view);
-    if (1..=largest).contains(&bytes) {
+pub(super) fn check_state_limit(bytes: u64) -> Result<(), ServiceError> {
+    if (1..=LARGE_STATE_BYTES_MAX).contains(&bytes) {
         return Ok(());
     }
-    let reason = format!("must be from 1 byte to {}", size::render(largest));
+    let reason = format!("must be from 1 byte to {}", size::render(LARGE_STATE_BYTES_MAX));
     Err(ServiceError::invalid("state_limit", reason))
 }
 

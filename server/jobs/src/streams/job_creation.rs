@@ -11,8 +11,8 @@ use sprawl_core::ids::{Offset, PartitionId, TopicName};
 use sprawl_core::streams::{Division, Plan, RowType};
 use sprawl_core::tasks::INPUTS_MAX;
 use sprawl_core::tasks::jobs::{
-    JOB_PREFIX, JobControl, JobDefinition, JobRevision, LARGE_STATE_BYTES_MAX, PARALLELISM_MAX,
-    job_topic, job_topic_config,
+    JOB_PREFIX, JobControl, JobDefinition, JobRevision, PARALLELISM_MAX, job_topic,
+    job_topic_config,
 };
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::catalog::function_definition::FunctionDefinition;
@@ -126,11 +126,8 @@ impl Jobs {
         if options.start == Start::Latest {
             definition.starts = self.end_offsets(&definition.plan).await?;
         }
-        let view = self.service.view();
-        let state_bytes_max = match options.state_limit {
-            LARGE_STATE_BYTES_MAX => JobControl::largest_state_limit(&view),
-            chosen => check_state_limit(&view, chosen).map(|()| chosen)?,
-        };
+        let state_bytes_max = options.state_limit;
+        check_state_limit(state_bytes_max)?;
         Ok(JobEntry {
             topic: job_topic(&name).expect("a valid name gives a valid topic"),
             name,

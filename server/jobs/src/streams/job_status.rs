@@ -323,7 +323,7 @@ fn summarize(
         lost_json_nulls(view, &job.definition),
     ];
     let advice = all.into_iter().flatten().reduce(join);
-    let state_limit = job.control.state_limit(view);
+    let state_limit = job.control.state_limit();
     JobInfo { job, state, error, is_incomplete, advice, state_limit, ownership, tasks }
 }
 

@@ -246,7 +246,7 @@ impl Messages<'_> {
         session: Option<&MemberSession>,
         messages: Vec<Delivered>,
     ) -> Deliveries {
-        let scope = TokenScope::to_issue(&self.service.view(), subscription);
+        let scope = Some(TokenScope::of(&self.service.view(), subscription));
         Deliveries { messages, scope, generation: session.and_then(MemberSession::generation) }
     }
 }

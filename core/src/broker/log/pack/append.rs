@@ -12,7 +12,6 @@ use crate::broker::log::{
 };
 use crate::cluster::metadata::{Partition, View};
 use crate::ids::{IdHash, Offset, Priority};
-use crate::level::PACKS_LEVEL;
 use crate::records::Compression;
 use crate::small_limits::Limit;
 use crate::time::WallTime;
@@ -44,7 +43,7 @@ pub(crate) struct Run {
 impl Packing {
     pub(crate) fn of(view: &View, partition: &Partition) -> Self {
         // Compaction soon expands the rows of internal topics again.
-        if view.level < PACKS_LEVEL || partition.topic.is_internal() {
+        if partition.topic.is_internal() {
             return Self(None);
         }
         // Without a copy to repair it from, one bad bit costs the whole pack.
@@ -54,8 +53,7 @@ impl Packing {
 
     /// The packing of a mirror's copies. Their source may have been compressed by its producer.
     pub(crate) fn of_copies(view: &View, partition: &Partition) -> Self {
-        let compression = || view.compression(&partition.topic).unwrap_or(Compression::Zstd);
-        Self((view.level >= PACKS_LEVEL).then(compression))
+        Self(Some(view.compression(&partition.topic).unwrap_or(Compression::Zstd)))
     }
 
     pub(crate) fn is_on(self) -> bool {

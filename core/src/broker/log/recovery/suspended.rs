@@ -177,13 +177,12 @@ mod tests {
     use super::*;
     use crate::broker::log::{Body, Header, Timing};
     use crate::ids::{Boot, DiskId, PartitionId};
-    use crate::level::AGEING_LEVEL;
     use crate::time::WallTime;
 
     const PARTITION: PartitionId = PartitionId(7);
 
-    /// Builds a log of control records with these epochs.
-    fn log(epochs: &[u64], level: u32) -> Vec<Record> {
+    /// Builds a log of control records with these epochs. `start` gets the previous epoch.
+    fn log(epochs: &[u64], start: fn(Epoch) -> ControlRecord) -> Vec<Record> {
         let mut records = Vec::new();
         let mut previous = Epoch(0);
         for (index, &epoch) in (1..).zip(epochs) {
@@ -195,15 +194,16 @@ mod tests {
                 is_message: false,
                 timing: Timing::default(),
             };
-            let note = if header.epoch == previous {
-                ControlRecord::NO_OP
-            } else {
-                ControlRecord::start(DiskId(1), Boot(1), previous, level)
-            };
+            let note =
+                if header.epoch == previous { ControlRecord::NO_OP } else { start(previous) };
             records.push(Record::seal(PARTITION, header, &Body::Note(note)));
             previous = header.epoch;
         }
         records
+    }
+
+    fn start(previous: Epoch) -> ControlRecord {
+        ControlRecord::start(DiskId(1), Boot(1), previous)
     }
 
     /// Replays a log in which only the first and the last entry are intact.
@@ -223,11 +223,11 @@ mod tests {
         let cases: [(&[u64], &[u64]); 3] =
             [(&[1, 2, 3], &[1, 1]), (&[1, 1, 3], &[1, 2]), (&[1, 1, 3, 4], &[1, 2, 2])];
         for (epochs, divergent) in cases {
-            let records = log(epochs, AGEING_LEVEL);
+            let records = log(epochs, start);
             let last = records.len() - 1;
             let accepted = Epoch(epochs[last]);
             let mut recovery = suspended(&records);
-            let stale = log(divergent, AGEING_LEVEL);
+            let stale = log(divergent, start);
             assert_eq!(recovery.proven(&stale[1..], accepted), 0, "{epochs:?}");
 
             let originals = &records[1..last];
@@ -239,7 +239,8 @@ mod tests {
 
     #[test]
     fn start_of_an_earlier_level_does_not_prove_an_ambiguous_entry() {
-        let records = log(&[1, 2, 3], AGEING_LEVEL - 1);
+        let records =
+            log(&[1, 2, 3], |_| ControlRecord::Start { leader: DiskId(1), boot: Boot(1) });
         assert_eq!(suspended(&records).proven(&records[1..2], Epoch(3)), 0);
     }
 }

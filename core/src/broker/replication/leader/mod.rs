@@ -23,7 +23,7 @@ use bytes::Bytes;
 
 use super::message::{APPEND_BYTES_MAX, EntryId, MatchOutcome, ReplicaMessage};
 use super::progress::{COMMIT_NOTIFY_DELAY, Progress, ProgressStage};
-use super::snapshot::{BASE_SNAPSHOT_BYTES_MAX, ChunkAck, SnapshotSender};
+use super::snapshot::{ChunkAck, SnapshotSender};
 use super::{Action, ReplicationContext};
 use crate::broker::log::{Header, Record, drop_partial_batch};
 use crate::broker::status::FollowerStatus;
@@ -32,7 +32,6 @@ use crate::cluster::metadata::{IsrChange, IsrMember, IsrState, Partition, REPLIC
 use crate::cluster::topic::Durability;
 use crate::error::ReadFailure;
 use crate::ids::{Boot, DiskId, EntryIndex, Epoch, PartitionId};
-use crate::level::SETTINGS_LEVEL;
 use crate::marks::rare_branch;
 use crate::small_limits::Limit;
 use crate::time::Time;
@@ -338,9 +337,7 @@ impl Leader {
                 is_relied_on
             }
             // Copying the whole log would keep it out of the ISR for too long.
-            MatchOutcome::At(EntryIndex(0))
-                if !is_relied_on && is_large && !progress.is_oldest_first =>
-            {
+            MatchOutcome::At(EntryIndex(0)) if !is_relied_on && is_large => {
                 progress.reset(ProgressStage::NeedsSnapshot, now);
                 false
             }
@@ -722,8 +719,7 @@ impl Leader {
         progress: &Progress,
         ctx: &ReplicationContext<'_>,
     ) -> bool {
-        let has_removable_entries =
-            progress.snapshot_start < ctx.replica.deleted_below && !progress.is_oldest_first;
+        let has_removable_entries = progress.snapshot_start < ctx.replica.deleted_below;
         let is_behind = match progress.stage {
             ProgressStage::Streaming => progress.durable < ctx.replica.last(),
             // A former leader cannot even store the new epoch.
@@ -749,16 +745,6 @@ impl Leader {
         let Some(slot) = ctx.images.acquire_send() else { return progress.wait_for_slot(now) };
 
         let snapshot = ctx.replica.snapshot();
-        if snapshot.bytes.len() > BASE_SNAPSHOT_BYTES_MAX && ctx.view.level < SETTINGS_LEVEL {
-            // Too large for older nodes: send the whole log instead, if it is still there.
-            let stage = if progress.is_oldest_first {
-                ProgressStage::Diverged
-            } else {
-                ProgressStage::Reconciling
-            };
-            progress.is_oldest_first = true;
-            return progress.enter(stage, now);
-        }
 
         rare_branch("snapshot-started", Some(self.id));
         progress.start_snapshot(SnapshotSender::begin(snapshot, slot, now), now);

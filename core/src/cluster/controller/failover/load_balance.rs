@@ -25,7 +25,7 @@ use crate::cluster::load::{LoadMoves, LoadReport};
 use crate::cluster::metadata::{PINS_MAX, Partition, Pins, View};
 use crate::cluster::placement::{Candidates, Move};
 use crate::ids::{ChangeIndex, DiskId, PartitionId};
-use crate::level::SETTINGS_LEVEL;
+use crate::level::OLDEST_LEVEL;
 use crate::time::Time;
 
 /// The maximum number of leadership transfers in one step.
@@ -170,7 +170,7 @@ impl LoadBalancer {
             self.staged = Some(staged);
             return BTreeMap::new();
         }
-        if now < self.next_step_at || view.level < SETTINGS_LEVEL {
+        if now < self.next_step_at || view.level < OLDEST_LEVEL {
             return BTreeMap::new();
         }
         self.next_step_at = now + STEP_INTERVAL;

@@ -42,7 +42,6 @@ use super::rows::{ClassicRow, StoredMember};
 use crate::cluster::group::{SESSION_TIMEOUT_MAX, SESSION_TIMEOUT_MIN};
 use crate::cluster::group_names::escape_name;
 use crate::ids::{Generation, IdHash, MemberId, NUMBER_MAX, TopicName};
-use crate::level::LARGE_GROUPS_LEVEL;
 use crate::marks::rare_branch;
 use crate::tasks::groups::classic_protocol::{
     ClassicDescription, ClassicError, ClassicJoin, ClassicMember, ClassicReply, ClassicState,
@@ -50,7 +49,6 @@ use crate::tasks::groups::classic_protocol::{
     PROFILES_BYTES_MAX,
 };
 use crate::tasks::groups::conversion::DepartedMembers;
-use crate::tasks::groups::group::MEMBERS_MAX;
 use crate::tasks::groups::protocol::{GroupDescription, MemberDescription};
 use crate::tasks::groups::roster::Roster;
 use crate::time::Time;
@@ -94,7 +92,7 @@ impl ClassicGroup {
     }
 
     /// Checks that the group can take a member with this profile, in place of its earlier one.
-    pub(super) fn check_join(&self, join: &ClassicJoin, level: u32) -> Result<(), ClassicError> {
+    pub(super) fn check_join(&self, join: &ClassicJoin) -> Result<(), ClassicError> {
         let profile = &join.profile;
         if !(SESSION_TIMEOUT_MIN..=SESSION_TIMEOUT_MAX).contains(&profile.session_timeout) {
             return Err(ClassicError::InvalidSessionTimeout);
@@ -118,10 +116,7 @@ impl ClassicGroup {
             let all = others.iter().copied().chain([(&join.member, profile)]);
             stored_bytes = all.map(|(id, one)| one.bytes_without_subscription(id)).sum();
         }
-        // An older coordinator would let no member of a larger group join again.
-        let members_max =
-            if level >= LARGE_GROUPS_LEVEL { KAFKA_MEMBERS_MAX } else { MEMBERS_MAX as usize };
-        if others.len() >= members_max
+        if others.len() >= KAFKA_MEMBERS_MAX
             || own_bytes.max(stored_bytes) > PROFILES_BYTES_MAX
             || bytes + own_bytes > GROUP_BYTES_MAX
         {
@@ -541,9 +536,8 @@ mod tests {
             let member = StoredMember { profile, assignment: MemberAssignment::default() };
             group.row.members.insert(format!("{number:054}"), member);
         }
-        assert_eq!(group.check_join(&join, LARGE_GROUPS_LEVEL), Err(ClassicError::GroupFull));
+        assert_eq!(group.check_join(&join), Err(ClassicError::GroupFull));
         group.row.members.pop_last();
-        assert_eq!(group.check_join(&join, LARGE_GROUPS_LEVEL), Ok(()));
-        assert_eq!(group.check_join(&join, LARGE_GROUPS_LEVEL - 1), Err(ClassicError::GroupFull));
+        assert_eq!(group.check_join(&join), Ok(()));
     }
 }

@@ -75,9 +75,7 @@ struct WaitingCall {
 impl ClassicGroups {
     /// Reads the groups from the table. They have no sessions until [`Self::start`].
     pub(in crate::tasks::groups) fn load(ctx: &TaskContext<'_>) -> Self {
-        let level = ctx.view.level;
-        let rows =
-            ctx.scan(&[PREFIX]).filter_map(|(key, value)| ClassicRow::decode(key, value, level));
+        let rows = ctx.scan(&[PREFIX]).filter_map(|(key, value)| ClassicRow::decode(key, value));
         let entry = |row| Entry { group: ClassicGroup::new(row), ..Entry::default() };
         Self { by_id: rows.map(|(id, row)| (id, entry(row))).collect(), ..Self::default() }
     }
@@ -150,9 +148,7 @@ impl ClassicGroups {
         let entry = self.by_id.get_mut(id).unwrap_or(&mut absent);
         let result = match action {
             ClassicAction::Join(_) if has_others => Err(ClassicError::InconsistentProtocol),
-            ClassicAction::Join(join) => {
-                self.join(id, created, call, *join, ctx.view.level, now).map(|()| None)
-            }
+            ClassicAction::Join(join) => self.join(id, created, call, *join, now).map(|()| None),
             ClassicAction::Sync(from, assignments) => {
                 let result = entry.group.sync(&from, assignments, now);
                 result.map(|()| entry.hold(call, from, false, now)).map(|()| None)
@@ -377,12 +373,11 @@ impl ClassicGroups {
         created: ChangeIndex,
         call: CallId,
         mut join: ClassicJoin,
-        level: u32,
         now: Time,
     ) -> Result<(), ClassicError> {
         let group = ClassicGroup::new(ClassicRow { created, ..ClassicRow::default() });
         let entry = self.by_id.entry(id.clone()).or_insert(Entry { group, ..Entry::default() });
-        entry.group.check_join(&join, level)?;
+        entry.group.check_join(&join)?;
         self.apply_reservation(id, created, &mut join, now)?;
         let entry = self.by_id.get_mut(id).expect("the group was inserted above");
         let member = join.member.clone();

@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ChangeIndex, SubscriptionId};
-use crate::level::Versioned;
 use crate::tasks::groups::classic_protocol::{
     ASSIGNMENTS_BYTES_MAX, ClassicState, MemberAssignment, MemberProfile, PROFILES_BYTES_MAX,
 };
@@ -91,14 +90,12 @@ impl ClassicRow {
         }))
     }
 
-    pub(super) fn decode(key: &[u8], value: &[u8], level: u32) -> Option<(SubscriptionId, Self)> {
+    pub(super) fn decode(key: &[u8], value: &[u8]) -> Option<(SubscriptionId, Self)> {
         let group = std::str::from_utf8(key.strip_prefix(&[PREFIX])?).ok()?.parse().ok()?;
         let Value::Group(mut row) = wire::decode::<Value<Self>>(value).ok()?;
         for StoredMember { assignment, .. } in row.members.values_mut() {
             if assignment.partitions.is_empty() {
                 assignment.partitions = parse_assignment(&assignment.data).unwrap_or_default();
-                // Older nodes could not decode a row with such a name.
-                assignment.partitions.retain(|(topic, _)| topic.level() <= level);
             }
         }
         Some((group, row))

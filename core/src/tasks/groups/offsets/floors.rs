@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 
 use super::rows::{self, FLOORS_PREFIX, GroupId};
 use crate::ids::PartitionId;
-use crate::level::LARGE_GROUPS_LEVEL;
 use crate::tasks::runtime::TaskContext;
 use crate::wire;
 
@@ -48,8 +47,7 @@ impl Floors {
     }
 
     pub(super) fn add(&mut self, group: &GroupId, row: FloorsRow, ctx: &mut TaskContext<'_>) {
-        // An older coordinator would give new offsets a rank below the floor.
-        if row.is_empty() || ctx.view.level < LARGE_GROUPS_LEVEL {
+        if row.is_empty() {
             return;
         }
         let last = self.rows.range(rows::keys_of(group)).next_back();

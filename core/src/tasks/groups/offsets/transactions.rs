@@ -8,7 +8,6 @@ use super::protocol::OffsetsError;
 use super::rows::{self, CommitRow, GroupId, TRANSACTION_PREFIX, TransactionRow, keys_of};
 use crate::broker::log::TransactionMarker;
 use crate::ids::{KafkaProducer, PartitionId};
-use crate::level::LARGE_GROUPS_LEVEL;
 use crate::small_limits::Limit;
 use crate::tasks::runtime::TaskContext;
 use crate::time::Time;
@@ -136,10 +135,7 @@ impl TransactionalOffsets {
             // The commit itself must fit the step, so a row beyond the budget is rewritten later.
             let value = row.encode(ctx.view);
             let total = spent + value.len().max(ROW_COST_MIN);
-            let budget = match ctx.view.level >= LARGE_GROUPS_LEVEL {
-                true => Limit::RewrittenOffsetBytes.applied_to(total, REWRITTEN_BYTES_MAX),
-                false => OFFSETS_BYTES_MAX,
-            };
+            let budget = Limit::RewrittenOffsetBytes.applied_to(total, REWRITTEN_BYTES_MAX);
             if total <= budget {
                 spent = total;
                 let name = rows::key(TRANSACTION_PREFIX, &key.0, key.1);
@@ -162,8 +158,7 @@ impl TransactionalOffsets {
         let Some(key) = self.outdated.pop_first() else { return self.floors.delete(ctx) };
         let Some((row, _)) = self.rows.get(&key) else { return };
         let name = rows::key(TRANSACTION_PREFIX, &key.0, key.1);
-        if ctx.view.level >= LARGE_GROUPS_LEVEL
-            && let Some(value) = ctx.get(&name)
+        if let Some(value) = ctx.get(&name)
             && let Some(mut stored) = TransactionRow::decode(value)
         {
             stored.drop_below(|partition| self.floors.get(&key.0, partition));
@@ -217,10 +212,7 @@ impl TransactionalOffsets {
         let merged: BTreeMap<_, _> = row.offsets.iter().cloned().chain(added).collect();
         let row =
             TransactionRow { latest: row.latest, offsets: merged.into_iter().collect(), ranks };
-        // An older coordinator commits all offsets in one step.
-        let count_max =
-            if ctx.view.level >= LARGE_GROUPS_LEVEL { OFFSETS_MAX } else { STEP_OFFSETS_MAX };
-        if row.offsets.len() > count_max || wire::length(&row) > OFFSETS_BYTES_MAX {
+        if row.offsets.len() > OFFSETS_MAX || wire::length(&row) > OFFSETS_BYTES_MAX {
             return Err(OffsetsError::TooLarge);
         }
         self.write(key, row, ctx);

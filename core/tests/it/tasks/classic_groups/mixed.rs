@@ -1,6 +1,5 @@
 //! Groups that roll between the classic and the consumer protocol.
 
-use sprawl_core::level::KAFKA_4_LEVEL;
 use sprawl_core::tasks::groups::{
     ClassicState, ConsumerAction, ConsumerError, ConsumerHeartbeat, ConsumerReply, OffsetsAction,
     OffsetsError, OffsetsReply, OffsetsRequest, encode_assignment,
@@ -207,14 +206,4 @@ fn group_whose_assignor_sends_user_data_is_not_upgraded() {
     fixture.classic(ClassicAction::Sync(claim("a", 1), vec![("a".to_owned(), own)]));
     assert_eq!(fixture.beat("b", 0, &[]), Err(ConsumerError::OtherProtocol));
     assert_eq!(fixture.heartbeat("a", 1), ClassicReply::Done);
-}
-
-#[test]
-fn protocols_do_not_mix_below_their_feature_level() {
-    let mut cluster = BrokerCluster::with_tasks_at_level(1, builtin_task, KAFKA_4_LEVEL);
-    cluster.create_topic("t", 2);
-    let mut fixture = Fixture { cluster, group: "g".parse().expect("valid name") };
-    fixture.create();
-    let mut fixture = fixture.with_owner(request("a", JoinKind::New));
-    assert_eq!(fixture.beat("b", 0, &[]), Err(ConsumerError::OtherProtocol));
 }
