@@ -414,7 +414,8 @@ const GOSSIP: &[Invariant] = &[
     // crashes within 3 s, even if a third of the nodes crash at once. Checked: gossip.
     liveness("FailureDetectedWithin"),
     // Within 60 s of healing, and of each later final check, all live nodes have the same, correct
-    // membership, are registered, and share one metadata view. Checked: gossip, final check.
+    // membership, are registered, and share one metadata view, at the highest feature level that
+    // all registered nodes support. Checked: gossip, final check.
     liveness("Converges"),
 ];
 

@@ -1,5 +1,5 @@
 //! Converges: all nodes are running, are registered with their current boot, and have the same
-//! view.
+//! view, at the highest feature level that all registered nodes support.
 
 use std::time::Duration;
 
@@ -40,6 +40,10 @@ pub(crate) fn divergence(world: &World) -> Option<String> {
                 "machine {number} has view {}; the newest is {newest}",
                 view.version
             ));
+        }
+        let supported = view.nodes.values().map(|known| known.level).min();
+        if supported.is_some_and(|supported| supported > view.level) {
+            return Some(format!("the feature level has not risen from {}", view.level));
         }
         let identity = node.identity();
         match view.nodes.get(&identity.disk) {
