@@ -16,7 +16,6 @@ use crate::cluster::event::Report;
 use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::Source;
-use crate::time::Time;
 use crate::zoo::is_planted;
 
 /// The wait for a topic that this node will not create. Another node may have just created it.
@@ -38,7 +37,9 @@ impl Shard {
             return self.reject(reply, Refused::DiskFull, ctx);
         }
         let report = message.source.may_create_topics().then(|| creation_request(&message));
-        let deadline = self.topic_deadline(&message, ctx.now.since_start);
+        let allowed = check_auto_create(&message, &self.placement, &self.resources, &self.view);
+        let wait = if allowed.is_ok() { self.topic_waiters.wait() } else { VIEW_LAG_WAIT };
+        let deadline = ctx.now.since_start + wait;
         match self.topic_waiters.push(reply, message, deadline) {
             Ok(()) => ctx.effects.extend(report.map(ShardEffect::Report)),
             Err(error) => self.reject(reply, error, ctx),
@@ -86,13 +87,6 @@ impl Shard {
                     .err();
             self.reject(waiter.reply, error.unwrap_or_else(|| waiter.timeout()), ctx);
         }
-    }
-
-    /// Returns the time until which a message waits for its topic.
-    fn topic_deadline(&self, message: &PublishRequest, now: Time) -> Time {
-        let may_create =
-            check_auto_create(message, &self.placement, &self.resources, &self.view).is_ok();
-        now + if may_create { self.topic_waiters.wait() } else { VIEW_LAG_WAIT }
     }
 }
 

@@ -1,7 +1,5 @@
 //! Dispatches requests to their handlers, and responses to their receivers.
 
-use std::time::Duration;
-
 use super::peer_request::Location;
 use super::pull_state::Poll;
 use super::sibling::SiblingPurpose;

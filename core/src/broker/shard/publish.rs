@@ -11,6 +11,7 @@ use super::sibling::SiblingPurpose;
 use super::{InputContext, Shard};
 use crate::broker::admission::{QueuedMessages, QueuedPublishes};
 use crate::broker::command::AppendBatch;
+use crate::broker::context::Context;
 use crate::broker::log::PublishRequest;
 use crate::broker::partition::BatchOptions;
 use crate::broker::request::{ReplyTo, Request, target_of};
@@ -97,7 +98,7 @@ impl Shard {
         self.resources.counters.queued += messages.count();
         let queued = QueuedPublishes { partition, messages };
         if let Err((queued, error)) = self.admission.enqueue(queued, ctx.now) {
-            self.shed(queued, &error, ctx);
+            shed(queued, &error, &mut self.resources.context(ctx.now, ctx.effects));
         }
     }
 
@@ -115,7 +116,7 @@ impl Shard {
     /// Rejects publishes that have been in the admission queue for too long.
     pub(super) fn shed_expired(&mut self, ctx: &mut InputContext<'_>) {
         while let Some((queued, error)) = self.admission.pop_expired(ctx.now.since_start) {
-            self.shed(queued, &error, ctx);
+            shed(queued, &error, &mut self.resources.context(ctx.now, ctx.effects));
         }
     }
 
@@ -123,13 +124,6 @@ impl Shard {
     pub(super) fn publish_load_event(&mut self, ctx: &mut InputContext<'_>) {
         if let Some(event) = self.admission.announce(ctx.now) {
             self.publish(ReplyTo::Discard, event, ctx);
-        }
-    }
-
-    fn shed(&mut self, queued: QueuedPublishes, error: &Refused, ctx: &mut InputContext<'_>) {
-        self.resources.counters.shed += queued.messages.count();
-        for reply in queued.messages.replies() {
-            self.reject(reply, error.clone(), ctx);
         }
     }
 
@@ -150,5 +144,13 @@ impl Shard {
                 self.reject(reply, Refused::NotReady, ctx);
             }
         }
+    }
+}
+
+/// Rejects publishes that the admission queue does not keep.
+fn shed(queued: QueuedPublishes, error: &Refused, ctx: &mut Context<'_>) {
+    ctx.counters().shed += queued.messages.count();
+    for reply in queued.messages.replies() {
+        ctx.refuse(reply, error.clone());
     }
 }
