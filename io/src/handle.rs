@@ -427,7 +427,7 @@ impl NodeHandle {
     pub async fn shutdown(&self) -> ExitReason {
         // The node stops whatever the outcome. Failure detection covers partitions that were not
         // handed over.
-        let handover = self.control(ControlRequest::Farewell);
+        let handover = self.control(ControlRequest::Shutdown);
         let _ = tokio::time::timeout(HANDOVER_TIMEOUT * 2, handover).await;
         // An error means that the node has already stopped; `ended` returns the reason.
         let _ = self.stop.send(()).await;

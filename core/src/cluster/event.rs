@@ -227,7 +227,7 @@ pub enum ControlRequest {
     Rebalance,
     /// Start a controlled shutdown, which hands over this node's leaderships. The response comes
     /// when the handover is complete, or is `Unknown` on timeout. The node must then stop.
-    Farewell,
+    Shutdown,
     /// Return this node's view of the control plane.
     Status,
     /// Write or remove settings atomically.

@@ -14,87 +14,88 @@ use crate::time::WallTime;
 
 /// A message between control machines. Any message may be lost, duplicated or delayed, so a node
 /// that waits for a response retries.
+///
+/// The derived code writes tagged frames, so the names of variants and fields are the format.
+/// `legacy::control_message` implements the serde traits, and adds the positional form of level 10.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum ControlMessage {
     /// A heartbeat, from a node to every voter.
     Heartbeat(Heartbeat),
     /// A voter's response to a heartbeat.
-    HeartbeatAnswer(HeartbeatResponse),
+    HeartbeatResponse(HeartbeatResponse),
     /// A request to register a node's new boot. Any node accepts the request and forwards it to the
     /// Raft leader.
-    Join {
-        /// The registration.
-        said: Registration,
-        /// The cluster that the node already belongs to, if any.
-        cluster: Option<ClusterId>,
-        /// The node that forwarded the request and will relay the response.
-        via: Option<DiskId>,
-    },
+    Join(Box<JoinAttempt>),
     /// The controller's request for a node's log ends.
-    AskLogEnds(LogEndsQuery),
-    /// The response to `AskLogEnds`.
+    LogEndsQuery(LogEndsQuery),
+    /// The response to `LogEndsQuery`.
     LogEnds(LogEnds),
     /// A replica's report of a problem to the controller.
-    Complaint(ReplicaReport),
+    ReplicaReport(ReplicaReport),
     /// The response to `Join`, sent to the joining node or to the node that forwarded the request.
-    JoinAnswer {
+    JoinResponse {
         /// The joining node.
         disk: DiskId,
         /// The joining node's boot.
         boot: Boot,
         /// The result.
-        answer: JoinResponse,
+        response: JoinResponse,
     },
     /// Asks the leader of some partitions whether a subscription's start offsets are committed.
     /// Sent by the node that received the subscribe request.
-    AskBegun(SubscriptionPartitions),
-    /// The response to `AskBegun`: the requested partitions whose start offset is committed.
-    Begun(SubscriptionPartitions),
+    StartsQuery(SubscriptionPartitions),
+    /// The response to `StartsQuery`: the requested partitions whose start offset is committed.
+    StartsCommitted(SubscriptionPartitions),
     /// Announces the sender's controlled shutdown to every voter, so that its partition leaderships
     /// move to other nodes.
-    Farewell,
+    Shutdown,
     /// Asks the controller to rebalance replicas and leadership now.
     Rebalance,
-    /// A `Join` with the directory's boot history. A node sends it after starts that it has not
-    /// seen registered, because its boot number alone would then hide a rollback (rule C5).
-    Rejoin(Box<JoinAttempt>),
 }
 
-/// The content of a `Join` or a `Rejoin`.
+/// A request to register a node's new boot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct JoinAttempt {
-    pub(super) registration: Registration,
-    pub(super) cluster: Option<ClusterId>,
-    pub(super) via: Option<DiskId>,
-    /// Empty in a `Join`.
-    pub(super) history: BootHistory,
+    pub(crate) registration: Registration,
+    /// The cluster that the node already belongs to, if any.
+    pub(crate) cluster: Option<ClusterId>,
+    /// The node that forwarded the request and will relay the response.
+    pub(crate) via: Option<DiskId>,
+    /// The directory's boot history. A node sends it only after starts that it has not seen
+    /// registered, because its boot number alone would then hide a rollback (rule C5).
+    pub(crate) history: BootHistory,
 }
 
 impl JoinAttempt {
-    pub(super) fn into_message(self) -> ControlMessage {
-        if self.history.runs().is_empty() {
-            ControlMessage::Join { said: self.registration, cluster: self.cluster, via: self.via }
-        } else {
-            ControlMessage::Rejoin(Box::new(self))
-        }
+    /// Creates the request of a node that belongs to no cluster yet.
+    #[must_use]
+    pub fn first(registration: Registration) -> Self {
+        Self { registration, cluster: None, via: None, history: BootHistory::default() }
+    }
+
+    /// Returns the message that carries the request.
+    #[must_use]
+    pub fn into_message(self) -> ControlMessage {
+        ControlMessage::Join(Box::new(self))
     }
 }
 
 impl Versioned for ControlMessage {
     fn level(&self) -> u32 {
         match self {
+            Self::Join(attempt) if !attempt.history.runs().is_empty() => REJOIN_LEVEL,
             Self::Heartbeat(..)
-            | Self::HeartbeatAnswer(..)
-            | Self::Join { .. }
-            | Self::AskLogEnds(..)
+            | Self::HeartbeatResponse(..)
+            | Self::Join(..)
+            | Self::LogEndsQuery(..)
             | Self::LogEnds(..)
-            | Self::Complaint(..)
-            | Self::JoinAnswer { .. }
-            | Self::AskBegun(..)
-            | Self::Begun(..)
-            | Self::Farewell
+            | Self::ReplicaReport(..)
+            | Self::JoinResponse { .. }
+            | Self::StartsQuery(..)
+            | Self::StartsCommitted(..)
+            | Self::Shutdown
             | Self::Rebalance => BASE_LEVEL,
-            Self::Rejoin(_) => REJOIN_LEVEL,
         }
     }
 }
@@ -118,7 +119,6 @@ pub const START_QUERY_PARTITIONS_MAX: usize = 1_000;
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// The send time on the sender's monotonic clock, in microseconds. Echoed in the response.
-    /// The top bit is set while no voter answers the sender.
     pub sent: u64,
     /// The sender's wall clock.
     pub wall: WallTime,
@@ -126,10 +126,9 @@ pub struct Heartbeat {
     pub applied: ChangeIndex,
     /// Whether the sender's disk is full.
     pub is_full: bool,
+    /// Whether no voter answers the sender.
+    pub is_unreachable: bool,
 }
-
-/// The bit of [`Heartbeat::sent`] that marks an unreachable sender. Older releases only echo it.
-pub(super) const UNREACHABLE_BIT: u64 = 1 << 63;
 
 /// A problem that a replica reports to the controller.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -167,10 +166,10 @@ pub struct HeartbeatResponse {
     /// disk.
     pub reached: u64,
     /// The registration status of the heartbeat's sender, according to the voter's metadata.
-    pub known: RegistrationStatus,
+    pub registration: RegistrationStatus,
     /// Whether the voter is the active controller: the Raft leader, recently acknowledged by a
     /// quorum.
-    pub acts: bool,
+    pub is_controller: bool,
 }
 
 /// A node's registration according to a voter's metadata.
@@ -179,7 +178,7 @@ pub enum RegistrationStatus {
     /// The node is not registered.
     Unknown,
     /// This boot of the node is registered.
-    Run(Boot),
+    Registered(Boot),
     /// The node was retired.
     Retired,
 }
@@ -205,6 +204,8 @@ pub struct LogEnds {
     /// The echo of [`LogEndsQuery::number`].
     pub number: u64,
     /// The log ends of the requested partitions that the node has a replica of.
+    /// They are compact, so that a thousand of them fit in a control message.
+    #[serde(with = "crate::wire::tagged::compact")]
     pub ends: Vec<(PartitionId, LogEnd)>,
 }
 
@@ -249,7 +250,7 @@ pub enum JoinResponse {
     Refused(JoinError),
     /// The contacted node is not the Raft leader and does not know the leader, or cannot decide
     /// yet. The joining node retries.
-    Elsewhere,
+    Retry,
 }
 
 /// The details of a successful registration.
@@ -263,7 +264,9 @@ pub struct Joined {
     pub index: ChangeIndex,
     /// Cluster time in microseconds; `None` if the responding node does not know it yet.
     pub time: Option<u64>,
-    /// The nodes of the cluster, at most `NODES_MAX`.
+    /// The nodes of the cluster, at most `NODES_MAX`. They are compact, so that all of them fit in
+    /// a control message.
+    #[serde(with = "crate::wire::tagged::compact")]
     pub members: Vec<MemberAddress>,
 }
 

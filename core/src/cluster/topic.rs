@@ -175,6 +175,8 @@ impl Default for TopicConfig {
 }
 
 /// A change to a topic's configuration. Fields that are `None` keep their value.
+///
+/// The nested options are compact, because a tagged frame would read `Some(None)` as `None`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ConfigPatch {
     /// See [`TopicConfig::partitions`]. Only a [`Resize`] changes it later.
@@ -182,23 +184,30 @@ pub struct ConfigPatch {
     /// See [`TopicConfig::replication`].
     pub replication: Option<u32>,
     /// See [`TopicConfig::min_in_sync`].
+    #[serde(with = "crate::wire::tagged::compact")]
     pub min_in_sync: Option<Option<u32>>,
     /// See [`TopicConfig::durability`]. A higher level applies to messages published after the
     /// partition leaders learn of it.
     pub durability: Option<Durability>,
     /// See [`TopicConfig::retention`].
+    #[serde(with = "crate::wire::tagged::compact")]
     pub retention: Option<Option<Duration>>,
     /// See [`TopicConfig::retention_bytes`].
+    #[serde(with = "crate::wire::tagged::compact")]
     pub retention_bytes: Option<Option<u64>>,
     /// See [`TopicConfig::ttl`].
+    #[serde(with = "crate::wire::tagged::compact")]
     pub ttl: Option<Option<Duration>>,
     /// See [`TopicConfig::message_bytes_max`].
+    #[serde(with = "crate::wire::tagged::compact")]
     pub message_bytes_max: Option<Option<u32>>,
     /// See [`TopicConfig::dead_letter_topic`].
+    #[serde(with = "crate::wire::tagged::compact")]
     pub dead_letter_topic: Option<Option<TopicName>>,
     /// See [`TopicConfig::compaction`].
     pub compaction: Option<bool>,
     /// See [`TopicConfig::pinned`].
+    #[serde(with = "crate::wire::tagged::compact")]
     pub pinned: Option<Option<Tier>>,
 }
 

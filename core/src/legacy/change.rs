@@ -1,13 +1,19 @@
 //! The positional form of a [`Change`], which feature levels up to 10 store and send.
+//!
+//! Raft's entries and requests stay positional. From level 11 they hold a last variant of this
+//! form, which wraps the tagged frame of the change.
 
+use bytes::Bytes;
+use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::cluster::access::AccessChange;
 use crate::cluster::group::GroupConfig;
 use crate::cluster::layout::Transfer;
 use crate::cluster::metadata::{
-    CatalogChange, Change, ClusterRestore, IsrChange, Leaving, MirroredChange, PartitionChange,
-    Registration, Requester, RestoredTopic, SettingKey, SettingUpdate, SettingValue,
+    CatalogChange, Change, ClusterRestore, IsrChange, Leaving, LoggedChange, MirroredChange,
+    PartitionChange, Registration, Requester, RestoredTopic, SettingKey, SettingUpdate,
+    SettingValue,
 };
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::remote::{Origin, StoreMark};
@@ -18,6 +24,7 @@ use crate::ids::{
     TopicName,
 };
 use crate::time::WallTime;
+use crate::wire::{BadFrame, tagged};
 
 impl Serialize for Change {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
@@ -35,8 +42,27 @@ impl<'de> Deserialize<'de> for Change {
         if from.is_human_readable() {
             Change::deserialize(from)
         } else {
-            Positional::deserialize(from).map(Change::from)
+            LoggedChange::deserialize(from).map(|logged| logged.change)
         }
+    }
+}
+
+impl Serialize for LoggedChange {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        if self.is_tagged {
+            Positional::Tagged(tagged::encode(&self.change).into()).serialize(to)
+        } else {
+            Positional::from(self.change.clone()).serialize(to)
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for LoggedChange {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let form = Positional::deserialize(from)?;
+        let is_tagged = matches!(form, Positional::Tagged(_));
+        let change = Change::try_from(form).map_err(D::Error::custom)?;
+        Ok(Self { change, is_tagged })
     }
 }
 
@@ -80,6 +106,7 @@ enum Positional {
     ReserveOffsets(PartitionId, Epoch, Offset),
     RestoreCluster(Box<ClusterRestore>),
     Mirrored(MirroredChange),
+    Tagged(Bytes),
 }
 
 /// The first fields of the three variants that create a subscription.
@@ -197,10 +224,13 @@ impl From<Change> for Positional {
     }
 }
 
-impl From<Positional> for Change {
-    fn from(old: Positional) -> Self {
+impl TryFrom<Positional> for Change {
+    type Error = BadFrame;
+
+    fn try_from(old: Positional) -> Result<Self, BadFrame> {
         use Positional as Old;
-        match old {
+        Ok(match old {
+            Old::Tagged(frame) => tagged::decode(&frame)?,
             Old::Bootstrap(cluster) => Self::Bootstrap { cluster },
             Old::Register(registration) => Self::Register(registration),
             Old::Replace(disk, boot, by) => Self::Replace { disk, boot, by },
@@ -256,6 +286,6 @@ impl From<Positional> for Change {
             }
             Old::ConfigureGroup(update) => update.into_change(None),
             Old::ConfigureGroupCreating(update, creatable) => update.into_change(Some(creatable)),
-        }
+        })
     }
 }

@@ -550,7 +550,7 @@ proptest! {
 #[test]
 fn controlled_shutdown_marks_node_down_without_timeout() {
     let mut cluster = ControlCluster::formed(3, 12, 0);
-    cluster.request(1, ControlRequest::Farewell);
+    cluster.request(1, ControlRequest::Shutdown);
     cluster.advance_millis(150);
     assert_eq!((cluster.down(), cluster.fail_changes()), (vec![2], 1));
     assert_eq!(cluster.nodes[1].replies, [ControlResponse::Done]);
@@ -571,7 +571,7 @@ fn controller_commits_own_shutdown_and_transfers_leadership() {
     let mut cluster = ControlCluster::formed(3, 13, 0);
     let leader = cluster.env.leader.expect("has a leader");
     let disk = cluster.nodes[leader].registration.disk.0;
-    cluster.request(leader, ControlRequest::Farewell);
+    cluster.request(leader, ControlRequest::Shutdown);
     cluster.advance_millis(600);
     assert_eq!((cluster.down(), cluster.fail_changes()), (vec![disk], 1));
     assert_ne!(cluster.env.leader, Some(leader));
@@ -582,7 +582,7 @@ fn controller_commits_own_shutdown_and_transfers_leadership() {
 fn shutdown_of_sole_voter_waits_for_peer_and_times_out_without_quorum() {
     let mut cluster = ControlCluster::formed(2, 14, 0);
     cluster.kill(1);
-    cluster.request(0, ControlRequest::Farewell);
+    cluster.request(0, ControlRequest::Shutdown);
     cluster.advance_millis(300);
     assert_eq!(
         (cluster.down(), cluster.nodes[0].replies.len()),
@@ -595,7 +595,7 @@ fn shutdown_of_sole_voter_waits_for_peer_and_times_out_without_quorum() {
 
     let mut cluster = ControlCluster::formed(3, 15, 0);
     (0..3).filter(|at| *at != 2).for_each(|at| cluster.kill(at));
-    cluster.request(2, ControlRequest::Farewell);
+    cluster.request(2, ControlRequest::Shutdown);
     cluster.advance_millis(1_900);
     assert_eq!(cluster.nodes[2].replies, []);
     cluster.advance_millis(400);
@@ -611,7 +611,7 @@ fn node_catches_up_with_cluster_time_after_a_delayed_join_response() {
     for _ in 0..300 {
         let stale_time = (cluster.now_on(0).wall.0 - 800) * 1_000;
         for packet in &mut cluster.packets {
-            if let ControlMessage::JoinAnswer { answer: JoinResponse::Joined(joined), .. } =
+            if let ControlMessage::JoinResponse { response: JoinResponse::Joined(joined), .. } =
                 &mut packet.message
             {
                 joined.time = Some(stale_time);

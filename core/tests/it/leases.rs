@@ -122,7 +122,7 @@ fn shutdown_keeps_acks_leases_and_retry_delays() {
         vec![leased[1]],
         Settlement::Nack { delay: Some(20 * SECOND), dead_letter: false },
     );
-    let stop = node.request_control(ControlRequest::Farewell);
+    let stop = node.request_control(ControlRequest::Shutdown);
     assert!(!node.control_responses.contains_key(&stop), "the delivery state is not durable yet");
     node.sync();
     node.advance(SECOND / 10);

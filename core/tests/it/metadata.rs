@@ -10,7 +10,7 @@ use sprawl_core::cluster::metadata::{
 };
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::remote::{Origin, RemotePartition};
-use sprawl_core::cluster::subscription::{Delivery, StartFrom};
+use sprawl_core::cluster::subscription::StartFrom;
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::*;
 use sprawl_core::testing::placement_checker::PlacementChecker;

@@ -8,8 +8,8 @@ use sprawl_core::cluster::event::{
     ControlEffect, ControlInput, ControlRequest, ControlResponse, Halt, Report,
 };
 use sprawl_core::cluster::liveness::LivenessMap;
-use sprawl_core::cluster::message::{ControlMessage, LogEndsQuery};
-use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::message::{ControlMessage, JoinAttempt, LogEndsQuery};
+use sprawl_core::cluster::metadata::{Change, LoggedChange, View};
 use sprawl_core::cluster::{ClusterClock, Control};
 use sprawl_core::ids::{Boot, ChangeIndex, DiskId, ShardId};
 use sprawl_core::small_limits::Limit;
@@ -175,8 +175,8 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
         let effects = std::mem::take(&mut self.runner.effects);
         for effect in effects {
             match effect {
-                ControlEffect::Propose(change) => self.raft.propose(change, false),
-                ControlEffect::Decide(change) => self.raft.propose(change, true),
+                ControlEffect::Propose(change) => self.propose(change, false),
+                ControlEffect::Decide(change) => self.propose(change, true),
                 ControlEffect::Send { to, run: boot, message } => self.send(to, boot, &message),
                 ControlEffect::AskShards { asker, ask } => {
                     self.broadcast_to_shards(&ControlUpdate::LogEndsRequest { by: asker, ask });
@@ -209,6 +209,11 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
         }
     }
 
+    fn propose(&self, change: Change, leader_only: bool) {
+        let level = self.runner.machine.feature_level();
+        self.raft.propose(LoggedChange::new(change, level), leader_only);
+    }
+
     /// Turns a join request into an input, and keeps its responder for the reply.
     fn on_join_request(&mut self, join: PendingJoin) -> ControlInput {
         let PendingJoin { registration, responder: answer } = join;
@@ -218,18 +223,18 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
             self.pending_joins.pop_first();
         }
         self.pending_joins.insert(registration.disk, answer);
-        let message = ControlMessage::Join { said: registration, cluster: None, via: None };
+        let message = JoinAttempt::first(registration).into_message();
         ControlInput::Heard { from, message }
     }
 
     /// Sends a message to another node's control state machine, or responds to its pending join
     /// request.
     fn send(&mut self, to: DiskId, boot: Option<Boot>, message: &ControlMessage) {
-        if let ControlMessage::JoinAnswer { disk, answer, .. } = message
+        if let ControlMessage::JoinResponse { disk, response, .. } = message
             && *disk == to
             && let Some(join) = self.pending_joins.remove(&to)
         {
-            return join.answer(wire::encode(answer).into());
+            return join.answer(wire::encode(response).into());
         }
         let view = self.outputs.view.read().unwrap_or_else(PoisonError::into_inner).clone();
         let known = view.nodes.get(&to);
@@ -240,9 +245,13 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
         let unregistered = boot.and_then(|boot| self.unregistered_peers.remove(&(to, boot)));
         match known.or(unregistered) {
             Some(address) => {
-                let message = wire::encode(message).into();
+                // An unregistered boot may run an older release, and has to read its rejection.
+                let frame = match known {
+                    Some(_) => wire::encode_at(view.level, message),
+                    None => wire::encode(message),
+                };
                 let peer = Peer { address, disk: Some(to), moves: boot.is_none() };
-                self.network.tell(peer, Lane::Control, message);
+                self.network.tell(peer, Lane::Control, frame.into());
             }
             None => tracing::debug!(%to, "dropped a control message to an unknown node"),
         }
@@ -261,7 +270,7 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
             }
             self.unregistered_peers.insert(from, incoming.from.address);
         }
-        match wire::decode(&incoming.body) {
+        match wire::decode_any(&incoming.body) {
             Ok(message) => Some(ControlInput::Heard { from, message }),
             Err(error) => {
                 tracing::debug!(%error, node = %from.0, "failed to decode a control message");

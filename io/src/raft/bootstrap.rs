@@ -84,7 +84,7 @@ impl<N: Network> Joiner<'_, N> {
                         }
                         self.wait_reason.set(Some(line));
                     }
-                    Some(JoinResponse::Elsewhere) | None => {
+                    Some(JoinResponse::Retry) | None => {
                         bootstrap.turned_away(seed);
                         let line = format!("the cluster of seed {seed} currently has no leader");
                         self.wait_reason.set(Some(line));
@@ -213,7 +213,7 @@ pub(super) async fn wait_for_refusal<N: Network>(
             match request_join(&network, seed, &registration).await {
                 Some(JoinResponse::Refused(why)) if !why.may_pass() => return why,
                 Some(JoinResponse::Joined(_)) => std::future::pending().await,
-                Some(JoinResponse::Refused(_) | JoinResponse::Elsewhere) | None => {}
+                Some(JoinResponse::Refused(_) | JoinResponse::Retry) | None => {}
             }
         }
         tokio::time::sleep(QUERY_INTERVAL).await;
@@ -221,14 +221,14 @@ pub(super) async fn wait_for_refusal<N: Network>(
 }
 
 /// Answers a join-lane request while this node has no cluster: a seed query gets this node's seed
-/// set, and a join request gets `Elsewhere`.
+/// set, and a join request gets `Retry`.
 fn respond_without_cluster(answer: &SeedResponse, incoming: Incoming) {
     match (wire::decode(&incoming.body), incoming.answer) {
         (Ok(JoinRequest::Seed(_)), Some(responder)) => {
             responder.answer(Bytes::from(wire::encode(answer)));
         }
         (Ok(JoinRequest::Join(_)), Some(responder)) => {
-            responder.answer(Bytes::from(wire::encode(&JoinResponse::Elsewhere)));
+            responder.answer(Bytes::from(wire::encode(&JoinResponse::Retry)));
         }
         (Ok(JoinRequest::Locate), Some(_)) => {}
         (Ok(_), None) | (Err(_), _) => {

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft::EntryPayload;
-use sprawl_core::cluster::metadata::{Change, Fingerprint, View};
+use sprawl_core::cluster::metadata::{Change, Fingerprint, LoggedChange, View};
 use sprawl_core::digest::Digest;
 use sprawl_core::ids::{DiskId, NodeId, PartitionId};
 use sprawl_core::testing::raft_model;
@@ -18,7 +18,7 @@ use sprawl_core::wire;
 
 use super::stored;
 use super::stored::{StoredSnapshot, StoredState};
-use super::type_config::{Command, Entry, LogId, SnapshotMeta, Vote};
+use super::type_config::{Entry, LogId, SnapshotMeta, Vote};
 use crate::storage::{Cell, MetadataWrite};
 use crate::trace::Observer;
 
@@ -126,7 +126,7 @@ pub struct PendingEffects {
 pub fn pending(step: &MetadataWrite) -> Option<(raft_model::LogId, PendingEffects)> {
     let MetadataWrite::Entry(index, bytes) = step else { return None };
     let entry = stored::read_entry(*index, bytes).ok()?;
-    let EntryPayload::Normal(Command(change)) = &entry.payload else { return None };
+    let EntryPayload::Normal(LoggedChange { change, .. }) = &entry.payload else { return None };
     let mut excluded = Vec::new();
     let mut exclude = |id, disks: &[DiskId]| excluded.extend(disks.iter().map(|disk| (id, *disk)));
     if let Change::Fail { changes, .. } | Change::ChangePartitions { changes } = change {

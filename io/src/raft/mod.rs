@@ -30,7 +30,7 @@ mod type_config;
 mod watch;
 
 use sprawl_core::cluster::consensus::{RaftChange, RaftStatus};
-use sprawl_core::cluster::metadata::{Change, Registration};
+use sprawl_core::cluster::metadata::{LoggedChange, Registration};
 use sprawl_core::ids::ClusterId;
 use tokio::sync::mpsc;
 
@@ -74,7 +74,7 @@ pub(crate) struct BootstrapConfig {
 /// A metadata change proposed by the control loop.
 #[derive(Clone, Debug)]
 struct Proposal {
-    change: Change,
+    change: LoggedChange,
     /// If set, the proposal is valid only while this node is the Raft leader, and is never
     /// forwarded to another leader.
     leader_only: bool,
@@ -102,7 +102,7 @@ pub(crate) struct RaftHandle {
 
 impl RaftHandle {
     /// Proposes a change. It either appears in `decisions` or is silently lost.
-    pub(crate) fn propose(&self, change: Change, leader_only: bool) {
+    pub(crate) fn propose(&self, change: LoggedChange, leader_only: bool) {
         if self.proposals.try_send(Proposal { change, leader_only }).is_err() {
             tracing::warn!("dropped a metadata change: too many are waiting for a Raft leader");
         }

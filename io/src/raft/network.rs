@@ -19,6 +19,7 @@ use openraft::raft::{
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use sprawl_core::cluster::metadata::LoggedChange;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::wire;
 use sprawl_core::zoo::is_planted;
@@ -27,7 +28,7 @@ use tokio::time::Instant;
 use super::heartbeats::{HEARTBEAT_TIMEOUT, Heartbeats};
 use super::tie_breaker::{TieBreaker, rank};
 use super::type_config::{
-    Command, Entry, LogId, RPC_TIMEOUT, RaftNode, Snapshot, SnapshotMeta, TypeConfig, Vote,
+    Entry, LogId, RPC_TIMEOUT, RaftNode, Snapshot, SnapshotMeta, TypeConfig, Vote,
 };
 use crate::peer::{CallError, Lane, Network, Peer};
 
@@ -49,7 +50,7 @@ pub(super) enum RaftRequest {
     PreVote(VoteRequest<TypeConfig>),
     Lead(TransferLeaderRequest<TypeConfig>),
     /// A proposal forwarded to the leader.
-    Propose(Command),
+    Propose(LoggedChange),
     Piece(SnapshotChunk),
 }
 

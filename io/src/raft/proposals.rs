@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use openraft::errors::{ClientWriteError, Fatal};
+use sprawl_core::cluster::metadata::LoggedChange;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::wire;
 use sprawl_core::zoo::is_planted;
@@ -14,7 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::network::{ProposalOutcome, RaftRequest, RaftResponse};
-use super::type_config::{Command, RaftNode, TypeConfig};
+use super::type_config::{RaftNode, TypeConfig};
 use super::{PROPOSALS_MAX, Proposal, Raft};
 use crate::peer::{CallError, Lane, Network};
 
@@ -76,7 +77,7 @@ impl Proposals {
         let retry_sender = self.retry_sender.clone();
         let raft = raft.clone();
         let network = network.clone();
-        let command = Command(pending.proposal.change.clone());
+        let change = pending.proposal.change.clone();
         // Local proposals keep their order. If the ISR changes of a failover overtook the failure
         // itself, leaders would add the failed node again, and wait for it.
         let (turn, next) = oneshot::channel();
@@ -86,13 +87,13 @@ impl Proposals {
                 let _closed = previous.await;
             }
             let outcome = match leader {
-                None => propose_then(&raft, command, || drop(turn)).await,
+                None => propose_then(&raft, change, || drop(turn)).await,
                 // A leader-only proposal must not be forwarded.
                 Some(_) if pending.proposal.leader_only => return,
                 Some(_) if is_planted("proposal-not-handed-on") => return,
                 // Boxed, so that thousands of local proposals do not each reserve space for this
                 // future.
-                Some(leader_node) => Box::pin(forward(&network, leader_node, command)).await,
+                Some(leader_node) => Box::pin(forward(&network, leader_node, change)).await,
             };
             if outcome == ProposalOutcome::NotLeader && !pending.proposal.leader_only {
                 tokio::time::sleep(RETRY_BACKOFF).await;
@@ -104,14 +105,18 @@ impl Proposals {
 }
 
 /// Proposes a change to the local Raft instance, and waits for the outcome.
-pub(super) async fn propose(raft: &Raft, command: Command) -> ProposalOutcome {
-    propose_then(raft, command, || {}).await
+pub(super) async fn propose(raft: &Raft, change: LoggedChange) -> ProposalOutcome {
+    propose_then(raft, change, || {}).await
 }
 
-async fn propose_then(raft: &Raft, command: Command, on_queued: impl FnOnce()) -> ProposalOutcome {
+async fn propose_then(
+    raft: &Raft,
+    change: LoggedChange,
+    on_queued: impl FnOnce(),
+) -> ProposalOutcome {
     // Boxed: this future takes kilobytes, which thousands of waiting proposals must not all keep
     // allocated.
-    let queued = Box::pin(raft.client_write_many([command])).await;
+    let queued = Box::pin(raft.client_write_many([change])).await;
     on_queued();
     let answer = match queued {
         Ok(mut answers) => answers.next().await.unwrap_or(Err(Fatal::Stopped)),
@@ -135,9 +140,9 @@ async fn propose_then(raft: &Raft, command: Command, on_queued: impl FnOnce()) -
 async fn forward<N: Network>(
     network: &N,
     leader_node: RaftNode,
-    command: Command,
+    change: LoggedChange,
 ) -> ProposalOutcome {
-    let request = wire::encode(&RaftRequest::Propose(command)).into();
+    let request = wire::encode(&RaftRequest::Propose(change)).into();
     match network.call(leader_node.peer(), Lane::Raft, request, FORWARD_TIMEOUT).await {
         Ok(response) => match wire::decode::<RaftResponse<ProposalOutcome>>(&response) {
             Ok(Ok(outcome)) => outcome,

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry as _;
-use sprawl_core::cluster::metadata::{Change, View};
+use sprawl_core::cluster::metadata::{Change, LoggedChange, View};
 use sprawl_core::ids::{ClusterId, DiskId, NodeId, TopicName};
 
 use super::stored::{BadMetadata, Membership, StoredState, write_cell, write_entry};
-use super::type_config::{Command, Entry, LogId, RaftNode, TypeConfig, Vote};
+use super::type_config::{Entry, LogId, RaftNode, TypeConfig, Vote};
 use crate::storage::{Batch, Cell, CommitError, Disk, MetadataWrite, OpenError, Storage as _};
 
 /// The effect of recovering a cluster from one node's disk.
@@ -189,7 +189,8 @@ fn recovery_writes(
     let group = group.expect("the only voter is among the members");
     let mut writes = vec![entry(EntryPayload::Membership(group))];
     let lost = view.nodes.keys().copied().filter(|disk| !survivors.contains(disk)).collect();
-    writes.push(entry(EntryPayload::Normal(Command(Change::ForceRecovery { lost }))));
+    let change = LoggedChange::new(Change::ForceRecovery { lost }, view.level);
+    writes.push(entry(EntryPayload::Normal(change)));
     writes.push(write_cell(Cell::Vote, &Vote::new(term, me)));
     writes
 }

@@ -153,11 +153,11 @@ impl RaftStateMachine<TypeConfig> for MetadataStateMachine {
         while let Some((entry, responder)) = entries.try_next().await? {
             let decision = {
                 let mut applied = self.applied();
-                let command = applied.apply(&entry);
+                let logged = applied.apply(&entry);
                 self.events.on_applied(entry.log_id, &applied.view);
-                command.map(|command| Decision::Change {
+                logged.map(|logged| Decision::Change {
                     index: applied.view.version,
-                    change: Box::new(command.0.clone()),
+                    change: Box::new(logged.change.clone()),
                     view: Arc::new(applied.view.clone()),
                 })
             };

@@ -9,7 +9,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sprawl_core::checksum::{crc32c, crc32c_append};
-use sprawl_core::cluster::metadata::{View, snapshot_level};
+use sprawl_core::cluster::metadata::{LoggedChange, View, snapshot_level};
 use sprawl_core::ids::{ChangeIndex, ClusterId};
 use sprawl_core::level::{BASE_LEVEL, Versioned};
 use sprawl_core::small_limits::Limit;
@@ -18,7 +18,7 @@ use sprawl_core::zoo::is_planted;
 
 use openraft::EntryPayload;
 
-use super::type_config::{Command, Entry, LogId, Members, SnapshotMeta, Vote};
+use super::type_config::{Entry, LogId, Members, SnapshotMeta, Vote};
 use crate::storage::{Cell, MetadataWrite, ReadError, Storage};
 
 /// Approximate number of log bytes read at a time.
@@ -201,13 +201,13 @@ impl AppliedState {
     }
 
     /// Applies the next entry. Returns its change, if it has one.
-    pub(super) fn apply<'a>(&mut self, entry: &'a Entry) -> Option<&'a Command> {
+    pub(super) fn apply<'a>(&mut self, entry: &'a Entry) -> Option<&'a LoggedChange> {
         self.last = Some(entry.log_id);
         match &entry.payload {
             EntryPayload::Blank => None,
-            EntryPayload::Normal(command) => {
-                self.view.apply(self.view.change_index(entry.log_id.index), &command.0);
-                Some(command)
+            EntryPayload::Normal(logged) => {
+                self.view.apply(self.view.change_index(entry.log_id.index), &logged.change);
+                Some(logged)
             }
             EntryPayload::Membership(members) => {
                 self.members = Members::new(Some(entry.log_id), members.clone());
@@ -331,7 +331,7 @@ impl Versioned for MetadataWrite {
     fn level(&self) -> u32 {
         match self {
             Self::Entry(index, bytes) => match read_entry(*index, bytes) {
-                Ok(Entry { payload: EntryPayload::Normal(Command(change)), .. }) => change.level(),
+                Ok(Entry { payload: EntryPayload::Normal(logged), .. }) => logged.level(),
                 Ok(_) | Err(_) => BASE_LEVEL,
             },
             Self::Cell(Cell::Snapshot, bytes) => {
@@ -362,6 +362,7 @@ async fn log<S: Storage>(storage: &S) -> Result<BTreeMap<u64, Entry>, BadMetadat
 #[cfg(test)]
 mod tests {
     use openraft::entry::RaftEntry as _;
+    use sprawl_core::cluster::metadata::Change;
 
     use crate::raft::type_config::TypeConfig;
 
@@ -403,6 +404,18 @@ mod tests {
             ("no membership", no_member),
         ] {
             assert!(matches!(damaged.check(), Err(BadMetadata::Damaged { .. })), "{what}");
+        }
+    }
+
+    #[test]
+    fn entry_keeps_its_form_and_declares_the_level_of_that_form() {
+        for (level, needed) in [(10, BASE_LEVEL), (11, 11)] {
+            let change = LoggedChange::new(Change::Revive { nodes: Vec::new() }, level);
+            let write = write_entry(&Entry::new(log_id(7), EntryPayload::Normal(change)));
+            assert_eq!(write.level(), needed);
+            let MetadataWrite::Entry(index, bytes) = write else { panic!("not an entry") };
+            let again = write_entry(&read_entry(index, &bytes).expect("a valid entry"));
+            assert!(matches!(again, MetadataWrite::Entry(_, same) if same == bytes));
         }
     }
 

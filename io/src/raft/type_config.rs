@@ -1,13 +1,12 @@
 //! Openraft's type configuration, timeouts and limits.
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use openraft::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
 use openraft::{Config, SnapshotPolicy};
 use serde::{Deserialize, Serialize};
-use sprawl_core::cluster::metadata::Change;
+use sprawl_core::cluster::metadata::LoggedChange;
 use sprawl_core::ids::DiskId;
 use sprawl_core::zoo::is_planted;
 
@@ -63,22 +62,11 @@ impl Default for RaftNode {
     }
 }
 
-/// A metadata change, as the payload of a Raft entry.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Command(pub(crate) Change);
-
-/// Openraft logs entry payloads with `Display`, so this omits the contents.
-impl fmt::Display for Command {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a change")
-    }
-}
-
 openraft::declare_raft_types!(
     /// The openraft types of the metadata group. Entries are changes, and their responses are
     /// empty.
     pub(crate) TypeConfig:
-        D = Command,
+        D = LoggedChange,
         R = (),
         NodeId = u64,
         Node = RaftNode,

@@ -102,7 +102,7 @@ impl Control {
     /// the level back (rule U3).
     fn may_serve(&self, request: &ControlRequest) -> bool {
         self.is_serving()
-            || matches!(request, ControlRequest::Status | ControlRequest::Farewell)
+            || matches!(request, ControlRequest::Status | ControlRequest::Shutdown)
             || self.registered() && matches!(request, ControlRequest::Decommission { .. })
     }
 
@@ -111,7 +111,8 @@ impl Control {
         if let Some(refused) = mirror.and_then(|token| self.view.mirror_error(token)) {
             return reject(id, refused, effects);
         }
-        let fence = |change: Change| change.fenced_by(mirror);
+        let level = self.view.level;
+        let fence = |change: Change| change.fenced_by(mirror, level);
         let refused = match request {
             ControlRequest::Mirrored(token, request) => {
                 let mirror = Some(token);
@@ -182,7 +183,7 @@ impl Control {
             ControlRequest::Rebalance => self.rebalance(id, now, effects),
             ControlRequest::ReportLoad(report) => self.report_load(id, &report, now, effects),
             ControlRequest::ReportClients(report) => self.report_clients(id, &report, now, effects),
-            ControlRequest::Farewell => return self.start_shutdown(id, now, effects),
+            ControlRequest::Shutdown => return self.start_shutdown(id, now, effects),
             ControlRequest::Status => return self.reply_with_status(id, now, effects),
             ControlRequest::Decommission { disk, how } => {
                 let change =
@@ -222,7 +223,8 @@ impl Control {
             request
         {
             let change = self.group_change(group, topics, delivery, config, now);
-            let change = change.map(|change| change.creating_only(creatable).fenced_by(mirror));
+            let change = change
+                .map(|change| change.creating_only(creatable).fenced_by(mirror, self.view.level));
             self.propose_valid(id, change, since, effects)
         } else {
             self.serve(ReceivedRequest { id, request, received_at: since, mirror }, now, effects);

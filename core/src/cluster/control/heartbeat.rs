@@ -5,9 +5,7 @@ use std::time::Duration;
 use super::Control;
 use crate::cluster::controller::TICK;
 use crate::cluster::event::{ControlEffect, Halt};
-use crate::cluster::message::{
-    ControlMessage, Heartbeat, HeartbeatResponse, RegistrationStatus, UNREACHABLE_BIT,
-};
+use crate::cluster::message::{ControlMessage, Heartbeat, HeartbeatResponse, RegistrationStatus};
 use crate::ids::{Boot, DiskId};
 use crate::state_machine::DiskSpace;
 use crate::time::{Now, Time};
@@ -60,12 +58,12 @@ impl Control {
         voters.retain(|voter| *voter != self.registration.disk);
         let reachability = self.controller.reachability();
         reachability.on_round(voters.len());
-        let mark = if reachability.is_unreachable() { UNREACHABLE_BIT } else { 0 };
-        let sent = now.since_start.0 | mark;
+        let is_unreachable = reachability.is_unreachable();
+        let sent = now.since_start.0;
         let applied = self.view.version;
         let is_full = self.space == DiskSpace::Full;
         for to in voters {
-            let heartbeat = Heartbeat { sent, wall: now.wall, applied, is_full };
+            let heartbeat = Heartbeat { sent, wall: now.wall, applied, is_full, is_unreachable };
             let message = ControlMessage::Heartbeat(heartbeat);
             effects.push(ControlEffect::Send { to, run: None, message });
         }
@@ -84,8 +82,8 @@ impl Control {
         if !self.controller.on_heartbeat(from, boot, heartbeat, now) {
             self.ignored += 1;
         }
-        let known = match self.view.nodes.get(&from) {
-            Some(node) => RegistrationStatus::Run(node.boot),
+        let registration = match self.view.nodes.get(&from) {
+            Some(node) => RegistrationStatus::Registered(node.boot),
             None if self.view.retired.contains_key(&from) => RegistrationStatus::Retired,
             None => RegistrationStatus::Unknown,
         };
@@ -94,8 +92,8 @@ impl Control {
         let sent = heartbeat.sent;
         let reached = self.clocks.reached(now.since_start);
         let response =
-            HeartbeatResponse { sent, wall: now.wall, time, reached, known, acts: is_controller };
-        let message = ControlMessage::HeartbeatAnswer(response);
+            HeartbeatResponse { sent, wall: now.wall, time, reached, registration, is_controller };
+        let message = ControlMessage::HeartbeatResponse(response);
         effects.push(ControlEffect::Send { to: from, run: Some(boot), message });
     }
 
@@ -108,18 +106,18 @@ impl Control {
         effects: &mut Vec<ControlEffect>,
     ) {
         let mine = self.registration.boot;
-        match response.known {
-            RegistrationStatus::Run(known) if known > mine => {
+        match response.registration {
+            RegistrationStatus::Registered(known) if known > mine => {
                 return self.halt(Halt::Outdated { mine, known }, effects);
             }
             RegistrationStatus::Retired => return self.halt(Halt::Retired, effects),
             RegistrationStatus::Unknown if is_planted("unknown-taken-for-retired") => {
                 return self.halt(Halt::Retired, effects);
             }
-            RegistrationStatus::Run(_) | RegistrationStatus::Unknown => {}
+            RegistrationStatus::Registered(_) | RegistrationStatus::Unknown => {}
         }
         self.controller.reachability().on_answer();
-        let sent = Time(response.sent & !UNREACHABLE_BIT);
+        let sent = Time(response.sent);
         let is_invalid = sent > now.since_start || now.since_start.since(sent) > RESPONSE_AGE_MAX;
         if is_invalid || !self.voters().contains(&from) {
             self.ignored += 1;
@@ -127,7 +125,7 @@ impl Control {
         }
         self.clocks.answered(from, (sent, now.since_start), response.wall, response.time);
         self.clocks.reaches(now.since_start, response.reached);
-        if response.acts {
+        if response.is_controller {
             self.controller_seen_at = self.controller_seen_at.max(Some(sent));
             if let Some(serving_since) = self.joining.serving_since()
                 && let Some(time) = response.time

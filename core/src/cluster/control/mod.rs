@@ -30,7 +30,7 @@ use super::controller::{Controller, is_registered};
 use super::creation::CreationPolicy;
 use super::event::{ControlEffect, ControlInput, ControlResponse};
 use super::liveness::LivenessMap;
-use super::message::{ControlMessage, JoinAttempt};
+use super::message::ControlMessage;
 use super::metadata::{Change, Registration, View};
 use super::time::{ClusterClock, VoterClocks};
 use crate::digest::Digest;
@@ -273,30 +273,31 @@ impl Control {
             ControlMessage::Heartbeat(heartbeat) => {
                 self.on_heartbeat(from, boot, &heartbeat, now, effects)
             }
-            ControlMessage::HeartbeatAnswer(answer) => {
+            ControlMessage::HeartbeatResponse(answer) => {
                 self.on_heartbeat_response(from, &answer, now, effects);
             }
-            ControlMessage::Join { said: registration, cluster, via } => {
-                let history = BootHistory::default();
-                let attempt = JoinAttempt { registration, cluster, via, history };
-                self.on_join_request(from, boot, attempt, now, effects);
-            }
-            ControlMessage::Rejoin(attempt) => {
+            ControlMessage::Join(attempt) => {
                 self.on_join_request(from, boot, *attempt, now, effects);
             }
-            ControlMessage::JoinAnswer { disk, boot, answer } => {
-                self.on_join_response(disk, boot, answer, now, effects);
+            ControlMessage::JoinResponse { disk, boot, response } => {
+                self.on_join_response(disk, boot, response, now, effects);
             }
-            ControlMessage::AskBegun(request) => {
+            ControlMessage::StartsQuery(request) => {
                 self.on_starts_request(from, request, now, effects)
             }
-            ControlMessage::Begun(begun) => self.on_starts_response(begun, now, effects),
-            ControlMessage::AskLogEnds(ask) => self.on_log_ends_request(from, ask, effects),
+            ControlMessage::StartsCommitted(begun) => self.on_starts_response(begun, now, effects),
+            ControlMessage::LogEndsQuery(ask) => self.on_log_ends_request(from, ask, effects),
             ControlMessage::LogEnds(ends) => self.on_log_ends_response(from, ends, now, effects),
-            ControlMessage::Complaint(report) => self.on_replica_report(from, &report),
-            ControlMessage::Farewell => self.controller.on_shutdown_announced(from, boot, now),
+            ControlMessage::ReplicaReport(report) => self.on_replica_report(from, &report),
+            ControlMessage::Shutdown => self.controller.on_shutdown_announced(from, boot, now),
             ControlMessage::Rebalance => self.controller.failover().rebalance(),
         }
+    }
+
+    /// Returns the cluster's feature level, as far as this node knows it.
+    #[must_use]
+    pub fn feature_level(&self) -> u32 {
+        self.view.level
     }
 
     /// Runs the periodic work. Messages that arrived earlier have been handled by now.

@@ -261,9 +261,9 @@ impl Control {
         let response = match outcome {
             JoinOutcome::Joined(joined) => JoinResponse::Joined(joined),
             JoinOutcome::Refused(error) => JoinResponse::Refused(error),
-            JoinOutcome::Retry => JoinResponse::Elsewhere,
+            JoinOutcome::Retry => JoinResponse::Retry,
         };
-        let message = ControlMessage::JoinAnswer { disk, boot, answer: response };
+        let message = ControlMessage::JoinResponse { disk, boot, response };
         effects.push(ControlEffect::Send { to, run, message });
     }
 
@@ -277,7 +277,7 @@ impl Control {
         effects: &mut Vec<ControlEffect>,
     ) {
         if disk != self.registration.disk {
-            let message = ControlMessage::JoinAnswer { disk, boot, answer: response };
+            let message = ControlMessage::JoinResponse { disk, boot, response };
             let run = Some(boot);
             return effects.push(ControlEffect::Send { to: disk, run, message });
         }
@@ -291,7 +291,7 @@ impl Control {
             JoinResponse::Refused(reason) => {
                 self.on_join_outcome(JoinOutcome::Refused(reason), now, effects)
             }
-            JoinResponse::Elsewhere => {}
+            JoinResponse::Retry => {}
         }
     }
 

@@ -166,7 +166,7 @@ impl Control {
         match self.controller_node() {
             Some(me) if me == self.registration.disk => self.on_replica_report(me, &report),
             Some(to) => {
-                let message = ControlMessage::Complaint(report);
+                let message = ControlMessage::ReplicaReport(report);
                 effects.push(ControlEffect::Send { to, run: None, message });
             }
             // The report is repeated later.

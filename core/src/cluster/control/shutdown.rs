@@ -3,7 +3,7 @@
 //! The controller treats the node as failed without waiting for its session to time out. Before
 //! that, the shards commit their delivery state (rule S9).
 //!
-//! The request that starts it and the message that announces it are both named `Farewell`.
+//! The request that starts it and the message that announces it are both named `Shutdown`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -127,7 +127,7 @@ impl Control {
         let me = self.registration.disk;
         self.controller.on_shutdown_announced(me, self.registration.boot, now);
         for to in self.voters().into_iter().filter(|voter| *voter != me) {
-            let message = ControlMessage::Farewell;
+            let message = ControlMessage::Shutdown;
             effects.push(ControlEffect::Send { to, run: None, message });
         }
         if self.is_down() && self.leads_others() {

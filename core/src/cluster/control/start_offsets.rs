@@ -127,7 +127,7 @@ impl Control {
                     created: found.created,
                     partitions,
                 };
-                let message = ControlMessage::AskBegun(request);
+                let message = ControlMessage::StartsQuery(request);
                 effects.push(ControlEffect::Send { to, run: None, message });
             }
         }
@@ -229,7 +229,10 @@ fn send_starts(
     effects: &mut Vec<ControlEffect>,
 ) {
     let SubscriptionPartitions { subscription, created, .. } = request.clone();
-    let message =
-        ControlMessage::Begun(SubscriptionPartitions { subscription, created, partitions });
+    let message = ControlMessage::StartsCommitted(SubscriptionPartitions {
+        subscription,
+        created,
+        partitions,
+    });
     effects.push(ControlEffect::Send { to, run: None, message });
 }

@@ -145,7 +145,7 @@ impl Control {
             self.create_dead_letter_topics(&topics, creatable.as_deref(), effects);
             let group = requested.group.clone();
             let change = Change::Subscribe { id, topics, from, delivery, at, group, creatable };
-            let change = change.fenced_by(requested.mirror);
+            let change = change.fenced_by(requested.mirror, self.view.level);
             effects.push(ControlEffect::Propose(change));
         }
         self.deadlines.insert((requested.deadline, id));

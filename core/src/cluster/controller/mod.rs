@@ -336,9 +336,11 @@ impl Controller {
             FailoverAction::Ask { to, ask: request } if to == requester => {
                 ControlEffect::AskShards { asker: requester, ask: request }
             }
-            FailoverAction::Ask { to, ask: request } => {
-                ControlEffect::Send { to, run: None, message: ControlMessage::AskLogEnds(request) }
-            }
+            FailoverAction::Ask { to, ask: request } => ControlEffect::Send {
+                to,
+                run: None,
+                message: ControlMessage::LogEndsQuery(request),
+            },
         }));
     }
 

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::cluster::message::{Heartbeat, UNREACHABLE_BIT};
+use crate::cluster::message::Heartbeat;
 use crate::cluster::metadata::View;
 use crate::ids::{Boot, ChangeIndex, DiskId};
 use crate::time::{Now, Time, WallTime};
@@ -128,7 +128,7 @@ impl Sessions {
         if session.since.is_none() || silence >= SILENCE_MAX {
             session.since = Some(at);
         }
-        if heartbeat.sent & UNREACHABLE_BIT == 0 {
+        if !heartbeat.is_unreachable {
             session.unreachable_since = None;
         } else if session.unreachable_since.is_none() || silence >= FRESH_MAX {
             session.unreachable_since = Some(at);

@@ -15,7 +15,7 @@ use crate::ids::{ChangeIndex, SettingName, TopicName};
 /// The setting that holds the index of the catalog's newest change.
 const REVISION: &str = "catalog.revision";
 
-/// An atomic change of the catalog. This is a stored form: add no fields.
+/// An atomic change of the catalog.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct CatalogChange {
     /// The writes, applied in order.

@@ -1,6 +1,7 @@
 //! Metadata changes, as they are stored in the Raft log.
 
 use core::net::SocketAddr;
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +21,7 @@ use crate::ids::{
     Boot, ChangeIndex, ClusterId, DiskId, Epoch, Offset, PartitionId, RequestId, SettingName,
     SubscriptionId, TopicName,
 };
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::time::WallTime;
 
 /// Identifies the client request that waits for a metadata change, by node, boot and request id.
@@ -442,5 +444,31 @@ impl Change {
             *creatable = topics;
         }
         self
+    }
+}
+
+/// A change as the payload of a Raft entry or of a forwarded proposal.
+///
+/// It keeps the form that its proposer chose, so every node can read what any node stores or
+/// passes on, however far the views of the two lag (rule U1).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LoggedChange {
+    /// The change.
+    pub change: Change,
+    pub(crate) is_tagged: bool,
+}
+
+impl LoggedChange {
+    /// Gives a change the form of the feature level at which it is proposed.
+    #[must_use]
+    pub fn new(change: Change, level: u32) -> Self {
+        Self { change, is_tagged: level >= SAFE_DEFAULTS_LEVEL }
+    }
+}
+
+/// Raft logs the payloads of its entries with `Display`, so this omits the contents.
+impl fmt::Display for LoggedChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a change")
     }
 }

@@ -1,10 +1,10 @@
 //! The feature level that each metadata change needs.
 
-use super::{Change, RestoredSubscription, settings};
+use super::{Change, LoggedChange, RestoredSubscription, settings};
 use crate::ids::TopicName;
 use crate::level::{
     BACKUPS_LEVEL, BASE_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, MIRROR_CURSORS_LEVEL,
-    OWNERS_LEVEL, SETTINGS_LEVEL, STREAMS_LEVEL, TOPIC_NAMES_LEVEL, Versioned,
+    OWNERS_LEVEL, SAFE_DEFAULTS_LEVEL, SETTINGS_LEVEL, STREAMS_LEVEL, TOPIC_NAMES_LEVEL, Versioned,
 };
 
 impl Versioned for RestoredSubscription {
@@ -16,6 +16,13 @@ impl Versioned for RestoredSubscription {
 impl Versioned for TopicName {
     fn level(&self) -> u32 {
         if self.has_empty_level() { TOPIC_NAMES_LEVEL } else { BASE_LEVEL }
+    }
+}
+
+impl Versioned for LoggedChange {
+    fn level(&self) -> u32 {
+        let of_form = if self.is_tagged { SAFE_DEFAULTS_LEVEL } else { BASE_LEVEL };
+        of_form.max(self.change.level())
     }
 }
 
@@ -68,7 +75,9 @@ impl Versioned for Change {
             Self::RestoreCluster(_) => BACKUPS_LEVEL,
             Self::ReserveOffsets { .. } => KAFKA_4_LEVEL,
             Self::Mirrored(mirrored) => {
-                MIRROR_CURSORS_LEVEL.max(mirrored.open().map_or(BASE_LEVEL, |it| it.level()))
+                let of_form =
+                    if mirrored.is_tagged() { SAFE_DEFAULTS_LEVEL } else { MIRROR_CURSORS_LEVEL };
+                of_form.max(mirrored.open().map_or(BASE_LEVEL, |it| it.level()))
             }
         }
     }

@@ -30,7 +30,7 @@ const SCHEDULES: &str = "backup.schedule.";
 /// The topics that a cluster creates by itself, besides the internal ones.
 const OWN_TOPICS: [&str; 2] = ["_audit", "_events"];
 
-/// The restore of a whole cluster. This is a stored form: add no fields.
+/// The restore of a whole cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ClusterRestore {
@@ -39,6 +39,7 @@ pub struct ClusterRestore {
     /// The value of [`RESTORED`] afterwards.
     mark: String,
     /// Overrides the retention of the topics of clients; `Some(None)` is forever.
+    #[serde(with = "crate::wire::tagged::compact")]
     retention: Option<Option<Duration>>,
     /// Writes that follow the restore, in the same change.
     updates: Vec<SettingUpdate>,

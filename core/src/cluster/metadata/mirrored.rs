@@ -18,16 +18,20 @@ pub struct MirroredChange {
 impl MirroredChange {
     /// Returns the wrapped change; `None` if it is malformed, or is itself wrapped.
     pub(in crate::cluster) fn open(&self) -> Option<Change> {
-        let change: Change = wire::decode(&self.frame).ok()?;
+        let change: Change = wire::decode_any(&self.frame).ok()?;
         if matches!(change, Change::Mirrored(_)) { None } else { Some(change) }
+    }
+
+    pub(super) fn is_tagged(&self) -> bool {
+        wire::tagged::is_tagged(&self.frame)
     }
 }
 
 impl Change {
     /// Makes this change conditional on a mirror's token, if there is one.
-    pub(in crate::cluster) fn fenced_by(self, mirror: Option<u64>) -> Self {
+    pub(in crate::cluster) fn fenced_by(self, mirror: Option<u64>, level: u32) -> Self {
         let Some(token) = mirror else { return self };
-        Self::Mirrored(MirroredChange { token, frame: wire::encode(&self).into() })
+        Self::Mirrored(MirroredChange { token, frame: wire::encode_at(level, &self).into() })
     }
 }
 
@@ -51,18 +55,29 @@ impl View {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::level::Versioned as _;
 
     #[test]
     fn mirrored_change_has_its_bytes() {
-        let change = Change::Set { updates: Vec::new() }.fenced_by(Some(7));
+        let change = Change::Set { updates: Vec::new() }.fenced_by(Some(7), 10);
         let frame: [u8; 7] = [1, 36, 7, 3, 1, 21, 0];
         assert_eq!(wire::encode(&change), frame);
         assert_eq!(wire::decode::<Change>(&frame), Ok(change));
     }
 
     #[test]
+    fn wrapped_change_is_tagged_from_level_11() {
+        let inner = Change::Set { updates: Vec::new() };
+        let change = inner.clone().fenced_by(Some(7), 11);
+        assert_eq!(change.level(), 11);
+        let read = wire::tagged::decode(&wire::tagged::encode(&change));
+        let Ok(Change::Mirrored(mirrored)) = read else { panic!("{read:?}") };
+        assert_eq!(mirrored.open(), Some(inner));
+    }
+
+    #[test]
     fn nested_change_is_not_opened() {
-        let inner = Change::Set { updates: Vec::new() }.fenced_by(Some(7));
+        let inner = Change::Set { updates: Vec::new() }.fenced_by(Some(7), 10);
         let nested = MirroredChange { token: 7, frame: wire::encode(&inner).into() };
         assert_eq!(nested.open(), None);
     }

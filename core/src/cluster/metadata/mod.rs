@@ -24,7 +24,6 @@ mod first_leader;
 mod groups;
 mod inheritance;
 mod kafka_groups;
-mod legacy_digest;
 mod local_consumers;
 mod migration;
 mod mirrored;
@@ -55,8 +54,8 @@ use imbl::{OrdMap, OrdSet};
 pub use catalog::CatalogChange;
 pub use change::{
     CAPACITY_NORMAL, Change, FEATURE_LEVEL, ISR_CHANGES_MAX, IsrAddition, IsrChange, Leaving,
-    PARTITION_CHANGES_MAX, PartitionChange, Registration, Requester, RestoredSubscription,
-    RestoredTopic,
+    LoggedChange, PARTITION_CHANGES_MAX, PartitionChange, Registration, Requester,
+    RestoredSubscription, RestoredTopic,
 };
 pub use cluster_restore::{ClusterRestore, is_own_topic};
 pub use defaults::{ClusterDefault, ClusterDefaults};

@@ -2,9 +2,11 @@
 //! it is too far behind to catch up from the log.
 //!
 //! A snapshot is a sequence of chunks, each a length and a codec frame, so that no frame exceeds
-//! the size limit however large the metadata is. Derived indexes are not written. From feature
-//! level 3 on, the last chunk is a CRC32C of all bytes before it. Below that level it is the
-//! [`legacy_digest`] of the view.
+//! the size limit however large the metadata is. Derived indexes are not written. The last chunk
+//! is a CRC32C of all bytes before it, or in the oldest snapshots a digest of the view.
+//!
+//! From feature level 11 the frames are tagged. Every item then repeats the names of its fields,
+//! so a chunk is the byte [`COMPRESSED`], the frame's length, and the frame as an LZ4 block.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,14 +14,15 @@ use std::sync::Arc;
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 
-use super::{IsrMember, Node, Partition, Retired, SettingKey, SettingValue, View, legacy_digest};
+use super::{IsrMember, Node, Partition, Retired, SettingKey, SettingValue, View};
 use crate::checksum::crc32c;
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::remote::{Origin, StoreMark};
 use crate::cluster::subscription::{Delivery, StartFrom, Subscription};
 use crate::cluster::topic::Topic;
 use crate::ids::{ChangeIndex, ClusterId, DiskId, Epoch, PartitionId, SubscriptionId};
-use crate::level::{BASE_LEVEL, SETTINGS_LEVEL, Versioned};
+use crate::legacy::snapshot_digest;
+use crate::level::{BASE_LEVEL, SAFE_DEFAULTS_LEVEL, Versioned};
 use crate::small_limits::Limit;
 use crate::time::WallTime;
 use crate::wire;
@@ -34,6 +37,8 @@ const CHUNK_SUBSCRIPTIONS_MAX: usize = 64;
 const CHUNK_SETTINGS_MAX: usize = 256;
 /// The size of a chunk's length prefix.
 const LENGTH_BYTES: usize = 4;
+/// The first byte of a chunk that holds a compressed tagged frame. No frame begins with it.
+const COMPRESSED: u8 = 0x81;
 
 /// One chunk of a snapshot.
 #[derive(Serialize, Deserialize)]
@@ -69,7 +74,8 @@ impl Versioned for Chunk {
             | Self::Retired(..)
             | Self::Topics(..)
             | Self::Partitions(..)
-            | Self::End { .. } => BASE_LEVEL,
+            | Self::End { .. }
+            | Self::Checksum { .. } => BASE_LEVEL,
             Self::Subscriptions(all) => {
                 all.iter().map(|one| one.delivery.filter.level()).max().unwrap_or(BASE_LEVEL)
             }
@@ -77,7 +83,6 @@ impl Versioned for Chunk {
                 entries.iter().map(|(key, _)| &key.scope),
                 entries.iter().map(|(_, value)| value),
             ),
-            Self::Checksum { .. } => SETTINGS_LEVEL,
         }
     }
 }
@@ -138,8 +143,9 @@ impl View {
     /// Encodes the view as a snapshot.
     #[must_use]
     pub fn snapshot(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
         let View { version, cluster, level, store, last_partition, .. } = *self;
+        let is_tagged = level >= SAFE_DEFAULTS_LEVEL || is_planted("snapshot-ahead-of-level");
+        let mut writer = ChunkWriter { bytes: Vec::new(), is_tagged };
         let head = Chunk::Head {
             version,
             cluster,
@@ -149,27 +155,22 @@ impl View {
             skipped_ids: self.skipped_ids.to_vec(),
             replacements: self.replacements.to_vec(),
         };
-        push(&mut bytes, &head);
+        writer.push(&head);
         let nodes = self.nodes.iter().map(|(disk, node)| (*disk, Node::clone(node)));
-        push_all(&mut bytes, nodes, CHUNK_ITEMS_MAX, Chunk::Nodes);
+        writer.push_all(nodes, CHUNK_ITEMS_MAX, Chunk::Nodes);
         let retired = self.retired.iter().map(|(disk, retired)| (*disk, Retired::clone(retired)));
-        push_all(&mut bytes, retired, CHUNK_ITEMS_MAX, Chunk::Retired);
+        writer.push_all(retired, CHUNK_ITEMS_MAX, Chunk::Retired);
         let topics = self.topics.values().map(|topic| Topic::clone(topic));
-        push_all(&mut bytes, topics, CHUNK_ITEMS_MAX, Chunk::Topics);
+        writer.push_all(topics, CHUNK_ITEMS_MAX, Chunk::Topics);
         let partitions = self.partitions.values().map(|partition| StoredPartition::of(partition));
-        push_all(&mut bytes, partitions, CHUNK_ITEMS_MAX, Chunk::Partitions);
+        writer.push_all(partitions, CHUNK_ITEMS_MAX, Chunk::Partitions);
         let stored =
             self.subscriptions.values().map(|subscription| StoredSubscription::of(subscription));
-        push_all(&mut bytes, stored, CHUNK_SUBSCRIPTIONS_MAX, Chunk::Subscriptions);
+        writer.push_all(stored, CHUNK_SUBSCRIPTIONS_MAX, Chunk::Subscriptions);
         let settings = self.settings.iter().map(|(key, value)| (key.clone(), (**value).clone()));
-        push_all(&mut bytes, settings, CHUNK_SETTINGS_MAX, Chunk::Settings);
-        let last = if level >= SETTINGS_LEVEL || is_planted("snapshot-ahead-of-level") {
-            Chunk::Checksum { crc: crc32c(&bytes) }
-        } else {
-            Chunk::End { digest: legacy_digest::of(self) }
-        };
-        push(&mut bytes, &last);
-        bytes
+        writer.push_all(settings, CHUNK_SETTINGS_MAX, Chunk::Settings);
+        writer.push(&Chunk::Checksum { crc: crc32c(&writer.bytes) });
+        writer.bytes
     }
 
     /// Decodes a snapshot.
@@ -190,7 +191,8 @@ impl View {
                 Some(Trailer::Crc(_)) => return Err(BadSnapshot::Checksum),
                 Some(Trailer::LegacyDigest(digest)) => {
                     let view = builder.finish(left)?;
-                    let is_intact = view.settings.is_empty() && legacy_digest::of(&view) == digest;
+                    let actual = snapshot_digest::of(&view, &view.skipped_ids, &view.replacements);
+                    let is_intact = view.settings.is_empty() && actual == digest;
                     return if is_intact { Ok(view) } else { Err(BadSnapshot::Checksum) };
                 }
             }
@@ -202,7 +204,13 @@ impl View {
 /// decoded are considered.
 #[must_use]
 pub fn snapshot_level(mut snapshot: &[u8]) -> u32 {
-    let chunks = std::iter::from_fn(|| next_chunk(&mut snapshot).ok());
+    let is_tagged = snapshot.get(LENGTH_BYTES) == Some(&COMPRESSED);
+    let mut chunks = std::iter::from_fn(|| next_chunk(&mut snapshot).ok());
+    if is_tagged {
+        // Nothing in a view is above the view's level, so the other chunks need no decoding.
+        let Some(Chunk::Head { level, .. }) = chunks.next() else { return SAFE_DEFAULTS_LEVEL };
+        return level.max(SAFE_DEFAULTS_LEVEL);
+    }
     chunks.map(|chunk| chunk.level()).max().unwrap_or(BASE_LEVEL)
 }
 
@@ -211,28 +219,56 @@ fn next_chunk(bytes: &mut &[u8]) -> Result<Chunk, BadSnapshot> {
     let length = u32::from_le_bytes(*length) as usize;
     let (frame, rest) = rest.split_at_checked(length).ok_or(BadSnapshot::CutOff)?;
     *bytes = rest;
-    Ok(wire::decode(frame)?)
+    match frame.split_first() {
+        Some((&COMPRESSED, block)) => Ok(wire::tagged::decode(&decompress(block)?)?),
+        Some(_) | None => Ok(wire::decode(frame)?),
+    }
 }
 
-fn push(bytes: &mut Vec<u8>, chunk: &Chunk) {
-    let frame = wire::encode(chunk);
-    let length = u32::try_from(frame.len()).expect("the frame size limit is far below 4 GiB");
-    bytes.extend_from_slice(&length.to_le_bytes());
-    bytes.extend_from_slice(&frame);
+fn decompress(block: &[u8]) -> Result<Vec<u8>, BadSnapshot> {
+    let (length, block) = block.split_first_chunk::<LENGTH_BYTES>().ok_or(BadSnapshot::CutOff)?;
+    let length = u32::from_le_bytes(*length) as usize;
+    if length > wire::FRAME_BYTES_MAX {
+        return Err(BadFrame::TooLong.into());
+    }
+    match lz4_flex::block::decompress(block, length) {
+        Ok(frame) if frame.len() == length => Ok(frame),
+        Ok(_) | Err(_) => Err(BadFrame::Malformed("invalid LZ4 block".to_owned()).into()),
+    }
 }
 
-fn push_all<T>(
-    bytes: &mut Vec<u8>,
-    mut items: impl Iterator<Item = T>,
-    count_max: usize,
-    chunk: impl Fn(Vec<T>) -> Chunk,
-) {
-    loop {
-        let part: Vec<T> = items.by_ref().take(Limit::MetadataChunk.get(count_max)).collect();
-        if part.is_empty() {
-            return;
+/// A snapshot that is being encoded.
+struct ChunkWriter {
+    bytes: Vec<u8>,
+    is_tagged: bool,
+}
+
+impl ChunkWriter {
+    fn push(&mut self, chunk: &Chunk) {
+        let frame = if self.is_tagged {
+            let block = lz4_flex::block::compress_prepend_size(&wire::tagged::encode(chunk));
+            [&[COMPRESSED], block.as_slice()].concat()
+        } else {
+            wire::encode(chunk)
+        };
+        let length = u32::try_from(frame.len()).expect("the frame size limit is far below 4 GiB");
+        self.bytes.extend_from_slice(&length.to_le_bytes());
+        self.bytes.extend_from_slice(&frame);
+    }
+
+    fn push_all<T>(
+        &mut self,
+        mut items: impl Iterator<Item = T>,
+        count_max: usize,
+        chunk: impl Fn(Vec<T>) -> Chunk,
+    ) {
+        loop {
+            let part: Vec<T> = items.by_ref().take(Limit::MetadataChunk.get(count_max)).collect();
+            if part.is_empty() {
+                return;
+            }
+            self.push(&chunk(part));
         }
-        push(bytes, &chunk(part));
     }
 }
 
@@ -395,6 +431,7 @@ mod tests {
     };
     use crate::cluster::topic::TopicConfig;
     use crate::ids::{Boot, TopicName};
+    use crate::level::SETTINGS_LEVEL;
 
     fn registered(disk: u128, name: &str) -> Change {
         let address = core::net::SocketAddr::from(([127, 0, 0, 1], 7946));
@@ -457,15 +494,43 @@ mod tests {
         view
     }
 
+    /// The same view at the level of tagged snapshots.
+    fn tagged() -> View {
+        let mut view = upgraded();
+        view.apply(view.version.next(), &Change::Raise { level: SAFE_DEFAULTS_LEVEL });
+        view
+    }
+
+    #[test]
+    fn large_snapshot_does_not_grow_with_its_tags() {
+        let mut view = tagged();
+        for number in 0..100 {
+            let name = format!("topic-{number}").parse().expect("a name");
+            let config = TopicConfig { partitions: 30, ..TopicConfig::default() };
+            view.apply(view.version.next(), &Change::create_topic(name, config));
+        }
+        // Real disk ids are random, and take 17 bytes in either form.
+        for partition in view.partitions.keys().copied().collect::<Vec<_>>() {
+            let partition = Arc::make_mut(&mut view.partitions[&partition]);
+            partition.leader = DiskId(u128::MAX / 7);
+            partition.replicas = vec![partition.leader];
+            partition.in_sync = vec![IsrMember::whole(partition.leader)];
+        }
+        let tagged_bytes = view.snapshot().len();
+        view.level = SAFE_DEFAULTS_LEVEL - 1;
+        assert!(tagged_bytes < view.snapshot().len(), "{tagged_bytes}");
+    }
+
     #[test]
     fn snapshot_level_does_not_exceed_the_view_level() {
         assert_eq!(snapshot_level(&view().snapshot()), BASE_LEVEL);
         assert_eq!(snapshot_level(&upgraded().snapshot()), SETTINGS_LEVEL);
+        assert_eq!(snapshot_level(&tagged().snapshot()), SAFE_DEFAULTS_LEVEL);
     }
 
     #[test]
     fn restored_view_is_equal_and_applies_changes_identically() {
-        [view(), upgraded()].into_iter().for_each(round_trip);
+        [view(), upgraded(), tagged()].into_iter().for_each(round_trip);
     }
 
     fn round_trip(mut first: View) {
@@ -486,7 +551,7 @@ mod tests {
 
     #[test]
     fn truncated_or_corrupt_snapshot_is_rejected() {
-        [view(), upgraded()].iter().for_each(corrupt_each_byte);
+        [view(), upgraded(), tagged()].iter().for_each(corrupt_each_byte);
     }
 
     fn corrupt_each_byte(original: &View) {

@@ -6,7 +6,7 @@ use sprawl_core::broker::command::{CursorAction, Handoff};
 use sprawl_core::broker::request::{AckToken, Request, Response, Settlement};
 use sprawl_core::cluster::group::GroupConfig;
 use sprawl_core::cluster::metadata::Change;
-use sprawl_core::cluster::subscription::{Delivery, StartFrom};
+use sprawl_core::cluster::subscription::StartFrom;
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::*;

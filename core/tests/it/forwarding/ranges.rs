@@ -15,7 +15,7 @@ use sprawl_core::broker::request::{Delivered, Request, Response, Routed, Settlem
 use sprawl_core::cluster::event::Report;
 use sprawl_core::cluster::group::GroupConfig;
 use sprawl_core::cluster::metadata::{Change, Partition, PartitionChange};
-use sprawl_core::cluster::subscription::{Delivery, StartFrom};
+use sprawl_core::cluster::subscription::StartFrom;
 use sprawl_core::cluster::topic::{Durability, Resize, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{DiskId, Generation, MemberId, RequestId, Sequence};

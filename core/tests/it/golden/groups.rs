@@ -14,7 +14,7 @@ use sprawl_core::broker::log::{
 use sprawl_core::cluster::group::GroupConfig;
 use sprawl_core::cluster::layout::{PendingMove, Transfer};
 use sprawl_core::cluster::metadata::Change;
-use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
+use sprawl_core::cluster::subscription::StartFrom;
 use sprawl_core::cluster::topic::{RangeMove, Resize};
 use sprawl_core::error::GroupError;
 use sprawl_core::ids::{ChangeIndex, Generation, MemberId, Offset, PartitionId};

@@ -10,7 +10,7 @@ use sprawl_core::broker::event::TaskMessage;
 use sprawl_core::broker::request::{Request, Response, Settlement};
 use sprawl_core::cluster::group::GroupConfig;
 use sprawl_core::cluster::metadata::Change;
-use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, StartFrom};
+use sprawl_core::cluster::subscription::StartFrom;
 use sprawl_core::cluster::topic::Resize;
 use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{Generation, MemberId, ShardId, SubscriptionId};

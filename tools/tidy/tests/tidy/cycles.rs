@@ -49,9 +49,10 @@ fn re_exports(sources: &[Source], folder: &str, child: &str) -> BTreeSet<String>
 
 fn imports(sources: &[Source], folder: &str) -> Graph {
     let parent = module_path(folder);
+    // A `legacy` module converts to the types of the modules that call it.
     let is_inside = |source: &&Source| {
         let rest = source.path.strip_prefix(&format!("{folder}/"));
-        rest.is_some_and(|rest| !rest.starts_with("bin/") && !rest.starts_with("compat"))
+        rest.is_some_and(|rest| !rest.starts_with("bin/") && !rest.starts_with("legacy/"))
     };
     let files: Vec<(&Source, Vec<&str>)> =
         sources.iter().filter(is_inside).map(|file| (file, module_path(&file.path))).collect();

@@ -33,6 +33,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/cluster/boot_history.rs", None),
     ("core/src/cluster/message.rs", None),
     ("core/src/legacy/change.rs", None),
+    ("core/src/legacy/control_message.rs", None),
     ("core/src/cluster/metadata/change.rs", None),
     ("core/src/cluster/metadata/mirrored.rs", None),
     ("core/src/cluster/metadata/nodes.rs", None),

@@ -120,7 +120,7 @@ impl Trace<Control> for NodeTrace {
                 }
                 // Heartbeats, sent every 200 ms, would flood the timeline.
                 ControlEffect::Send {
-                    message: ControlMessage::Heartbeat(_) | ControlMessage::HeartbeatAnswer(_),
+                    message: ControlMessage::Heartbeat(_) | ControlMessage::HeartbeatResponse(_),
                     ..
                 } => {}
                 ControlEffect::Send { to, message, .. } => {

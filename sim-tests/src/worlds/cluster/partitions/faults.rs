@@ -231,7 +231,7 @@ impl World {
 
     fn shut_down(&mut self, machine: usize, down: Duration) -> Option<()> {
         self.nodes[machine].process.as_ref().filter(|process| process.shutdown.is_none())?;
-        let request = self.administer(machine, ControlRequest::Farewell);
+        let request = self.administer(machine, ControlRequest::Shutdown);
         self.process(machine).shutdown = Some((request, down));
         Some(())
     }

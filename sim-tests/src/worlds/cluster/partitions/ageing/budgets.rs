@@ -4,7 +4,8 @@
 use std::fmt::Debug;
 
 use sprawl_core::broker::log::Segment;
-use sprawl_core::cluster::metadata::Partition;
+use sprawl_core::cluster::metadata::{Partition, View};
+use sprawl_core::level::OLDEST_LEVEL;
 
 use super::meter::{Meter, PartitionUsage};
 use super::topics::MESSAGE_BYTES;
@@ -76,7 +77,10 @@ impl AgeingWorld {
         for (subject, value, budget) in machines {
             self.check(day, subject, Cost::State, value, budget);
         }
-        let snapshot_bytes = view.snapshot().len() as u64;
+        // Compression would hide a leak, so this measures the uncompressed form of level 10.
+        let mut positional = View::clone(&view);
+        positional.level = OLDEST_LEVEL;
+        let snapshot_bytes = positional.snapshot().len() as u64;
         self.check(day, "metadata", Cost::Metadata, snapshot_bytes, 128 * (partitions + visitors));
     }
 

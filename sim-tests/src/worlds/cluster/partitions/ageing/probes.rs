@@ -10,7 +10,7 @@ use sprawl_core::broker::command::{Command, PartitionCommand};
 use sprawl_core::broker::log::{MarkerKind, PublishOptions, Record, TransactionMarker};
 use sprawl_core::broker::request::{FetchFrom, Request, Response};
 use sprawl_core::cluster::metadata::Change;
-use sprawl_core::cluster::subscription::{Delivery, StartFrom};
+use sprawl_core::cluster::subscription::StartFrom;
 use sprawl_core::cluster::topic::{Tier, TopicConfig};
 use sprawl_core::ids::{KafkaProducer, Offset};
 use sprawl_core::time::WallTime;

@@ -10,7 +10,7 @@ use sprawl_core::broker::log::{
 };
 use sprawl_core::broker::request::{LocalRequest, ProducerBatch, Request, Response, Settlement};
 use sprawl_core::cluster::metadata::Change;
-use sprawl_core::cluster::subscription::{Delivery, StartFrom};
+use sprawl_core::cluster::subscription::StartFrom;
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::{KafkaProducer, Offset, PartitionId, Source, TopicName};
 use sprawl_core::time::WallTime;

@@ -1,4 +1,4 @@
-//! The digest that ends snapshots below feature level 3. It is a stored format: never change it.
+//! The digest that ends old snapshots below feature level 3. Never change it.
 //!
 //! Release 0.1.0 computed it with `derive(Hash)` on Rust 1.95, on 64-bit little-endian machines.
 //! This file spells that computation out, so that it depends neither on the compiler nor on fields
@@ -8,14 +8,18 @@ use core::net::SocketAddr;
 use std::hash::Hasher as _;
 use std::time::Duration;
 
-use super::{IsrState, Leaving, Node, Partition, Retired, View};
+use crate::cluster::metadata::{IsrState, Leaving, Node, Partition, Retired, View};
 use crate::cluster::subscription::{Condition, Delivery, StartFrom, Subscription};
 use crate::cluster::topic::{Durability, Tier, Topic, TopicConfig};
 use crate::digest::Digest;
 use crate::ids::PartitionId;
 
 /// Computes the digest of a view. Settings are not covered: they do not exist below level 3.
-pub(super) fn of(view: &View) -> u64 {
+pub(crate) fn of(
+    view: &View,
+    skipped_ids: &[(PartitionId, PartitionId)],
+    replacements: &[(PartitionId, PartitionId)],
+) -> u64 {
     let sums = [
         sum(&view.nodes, |out, (disk, node)| out.wide(disk.0).node(node)),
         sum(&view.retired, |out, (disk, retired)| out.wide(disk.0).retired(retired)),
@@ -31,9 +35,9 @@ pub(super) fn of(view: &View) -> u64 {
         .option(view.store, |out, mark| {
             out.wide(mark.disk.0).word(mark.boot.0).word(mark.version.0)
         })
-        .word(view.last_partition.0)
-        .list(&view.skipped_ids, pair)
-        .list(&view.replacements, pair)
+        .word(view.last_partition().0)
+        .list(skipped_ids, pair)
+        .list(replacements, pair)
         .word(sums.len() as u64)
         .bytes(sums.map(u64::to_le_bytes).as_flattened())
         .0
@@ -306,8 +310,6 @@ mod tests {
         partition.frozen = true;
         partition.trusted = 18;
         view.store = Some(StoreMark { disk: DiskId(19), boot: Boot(20), version: ChangeIndex(21) });
-        view.skipped_ids = Arc::new(vec![(PartitionId(22), PartitionId(23))]);
-        view.replacements = Arc::new(vec![(PartitionId(24), PartitionId(25))]);
         view.level = 2;
         // The sample must not follow the build's feature level.
         for disk in view.nodes.keys().copied().collect::<Vec<_>>() {
@@ -319,7 +321,9 @@ mod tests {
     /// The expected values come from the `derive(Hash)` computation of release 0.1.0.
     #[test]
     fn digests_equal_those_of_the_release() {
-        assert_eq!(of(&View::default()), 12_051_622_298_149_138_891);
-        assert_eq!(of(&sample()), 15_429_969_672_568_278_957);
+        assert_eq!(of(&View::default(), &[], &[]), 12_051_622_298_149_138_891);
+        let skipped_ids = [(PartitionId(22), PartitionId(23))];
+        let replacements = [(PartitionId(24), PartitionId(25))];
+        assert_eq!(of(&sample(), &skipped_ids, &replacements), 15_429_969_672_568_278_957);
     }
 }
