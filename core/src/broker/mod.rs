@@ -26,7 +26,6 @@ pub mod status;
 pub mod tombstone_copies;
 
 pub use options::{AdaptiveOptions, ArchiveOptions, ShardOptions};
-pub use origin_headers::REDRIVEN_INTO;
 pub use shard::{DedupUsage, Shard, ShardSeed};
 
 /// The longest time that the data plane takes to respond to a publish. It is the sum of the waits

@@ -6,16 +6,15 @@
 
 use super::log::{Body, ExtendedMessage, Record, recipient_in};
 pub use super::log::{REDRIVEN_ID_PREFIX, REDRIVEN_TO, is_copy_id};
-use super::redrive::PERIOD_HEADER;
 use super::tombstone_copies::is_redundant_copy;
 use crate::ids::{MessageId, NUMBER_MAX, Offset, PartitionId, TopicName};
 use crate::zoo::is_planted;
 
 /// The header with `TOPIC/PARTITION/OFFSET` of the message that was first dead-lettered.
 pub const REDRIVEN_FROM: &str = "Sprawl-Redriven-From";
-/// The request header that limits an expected offset to the message's key. Its value is the number
-/// of the searched partition. The leader does not store it.
-pub const REDRIVEN_INTO: &str = "Sprawl-Redriven-Into";
+/// The headers that carry the conditions of a copy between nodes at feature level 10.
+pub(crate) const REDRIVEN_INTO: &str = "Sprawl-Redriven-Into";
+pub(crate) const REDRIVEN_DURING: &str = "Sprawl-Redriven-During";
 /// The header with the connector that could not write the message.
 pub const REDRIVEN_CONNECTOR: &str = "Sprawl-Redriven-Connector";
 /// The header with the subscription that could not process the message.
@@ -57,7 +56,7 @@ pub fn redriven_from(message: &ExtendedMessage, topic: &TopicName) -> Option<Ori
 /// Removes the headers by which a client's message would pass for the copy of a dead letter.
 pub fn remove_redrive_headers<V>(id: Option<&MessageId>, headers: &mut Vec<(String, V)>) {
     if is_copy_id(id) {
-        let reserved = [REDRIVEN_TO, REDRIVEN_FROM, REDRIVEN_INTO, PERIOD_HEADER];
+        let reserved = [REDRIVEN_TO, REDRIVEN_FROM, REDRIVEN_INTO, REDRIVEN_DURING];
         headers.retain(|(name, _)| !reserved.contains(&name.as_str()));
     }
 }

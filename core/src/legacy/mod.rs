@@ -4,4 +4,7 @@ mod change;
 mod control_message;
 mod plan;
 pub(crate) mod snapshot_digest;
+mod peer_request;
+mod plan;
+mod session_request;
 mod staleness;

@@ -4,12 +4,11 @@ mod readers;
 mod writers;
 
 use bytes::Bytes;
-use sprawl_core::broker::REDRIVEN_INTO;
 use sprawl_core::broker::command::{
     APPEND_BATCH_BYTES_MAX, APPEND_BATCH_MESSAGES_MAX, AppendBatch, Command, CommandResponse,
     PartitionCommand,
 };
-use sprawl_core::broker::log::{ExtendedMessage, WriterSequence};
+use sprawl_core::broker::log::{ExtendedMessage, RedriveConditions, WriterSequence};
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::topic::ConfigPatch;
@@ -62,7 +61,7 @@ pub(crate) fn batch(messages: Vec<ExtendedMessage>) -> AppendBatch {
         messages,
         writer: None,
         expected_offset: None,
-        leader_epoch: None,
+        leader_epoch: None, redrive: None,
     }
 }
 
@@ -207,18 +206,18 @@ fn expected_offset_counts_uncommitted_messages_and_does_not_affect_a_retry() {
 fn redrive_is_refused_only_for_an_unsearched_message_of_its_key() {
     let mut node = started();
     let keyed = |key: &'static str| ExtendedMessage { key: Some(key.into()), ..sized(1) };
-    let redrive = |key: &'static str, partition: &'static str| {
-        let headers = vec![(REDRIVEN_INTO.to_owned(), Some(partition.into()))];
+    let redrive = |key: &'static str, partition: u32| {
+        let redrive = Some(RedriveConditions { period: None, searched_partition: Some(partition) });
         let id = Some(format!("redriven-{key}").parse().expect("valid id"));
-        let message = ExtendedMessage { id, headers, ..keyed(key) };
-        AppendBatch { expected_offset: Some(Offset(1)), ..batch(vec![message]) }
+        let message = ExtendedMessage { id, ..keyed(key) };
+        AppendBatch { expected_offset: Some(Offset(1)), redrive, ..batch(vec![message]) }
     };
     send(&mut node, batch(vec![keyed("a"), keyed("b"), keyed("c")]));
     let moved = Refused::OffsetMoved { expected: Offset(1), end: Offset(3) };
-    assert_eq!(append(&mut node, redrive("b", "0")), Err(moved));
+    assert_eq!(append(&mut node, redrive("b", 0)), Err(moved));
     // It has searched another partition, so it must not take offset 3.
-    send(&mut node, redrive("d", "1"));
-    assert_eq!(append(&mut node, redrive("a", "0")), Ok((3, false)));
+    send(&mut node, redrive("d", 1));
+    assert_eq!(append(&mut node, redrive("a", 0)), Ok((3, false)));
 }
 
 #[test]

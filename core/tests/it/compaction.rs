@@ -54,7 +54,7 @@ pub(crate) fn value(key: &str, bytes: Option<usize>) -> Command {
         messages,
         writer: None,
         expected_offset: None,
-        leader_epoch: None,
+        leader_epoch: None, redrive: None,
     })
 }
 

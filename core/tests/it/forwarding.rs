@@ -527,7 +527,8 @@ proptest! {
         head in 0_u8..64,
     ) {
         let framed = [&[head, 0, 0, 0, 1][..], &bytes].concat();
-        for bytes in [bytes, framed] {
+        let tagged = [&[head, 0, 0, 0, sprawl_core::wire::tagged::FORMAT][..], &bytes].concat();
+        for bytes in [bytes, framed, tagged] {
             let _ = wire::decode_request(bytes.clone().into());
             let _ = wire::decode_response(bytes.into());
         }

@@ -1,9 +1,8 @@
 //! The conditions and recipients of the copies that a redrive stores.
 
 use sprawl_core::broker::command::CursorAction;
-use sprawl_core::broker::log::{CommitStamp, CommittedOffset, Isolation, PublishOptions};
+use sprawl_core::broker::log::{CommitStamp, CommittedOffset, Isolation, Period, PublishOptions, RedriveConditions};
 use sprawl_core::broker::origin_headers::{REDRIVEN_TO, remove_redrive_headers};
-use sprawl_core::broker::redrive::Period;
 use sprawl_core::broker::request::{LocalRequest, LogRead, Request, Response};
 use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::subscription::DeliveryPatch;
@@ -64,18 +63,20 @@ fn copy_is_stored_only_within_its_period() {
         ("redriven-early", u64::MAX, u64::MAX),
         ("redriven-due", 0, u64::MAX),
     ] {
-        let period = Period { from: WallTime(from), until: WallTime(until) };
-        publish(&mut node, id, period.to_header());
+        let period = Some(Period { from: WallTime(from), until: WallTime(until) });
+        let redrive = Some(RedriveConditions { period, searched_partition: None });
+        node.publish_draft(draft(id), PublishOptions { redrive, ..PublishOptions::default() });
+        node.sync();
     }
     assert_eq!(read_topic(&mut node, "orders"), [("redriven-due".to_owned(), Vec::new())]);
 }
 
 #[test]
-fn header_of_a_period_means_nothing_on_another_message() {
+fn leader_takes_no_header_for_a_condition() {
     let mut node = subscribed(DeliveryPatch::default());
-    let header = Period { from: WallTime(0), until: WallTime(1) }.to_header();
-    publish(&mut node, "plain", header.clone());
-    assert_eq!(read_topic(&mut node, "orders"), [("plain".to_owned(), vec![header])]);
+    let header = ("Sprawl-Redriven-During".to_owned(), "0 1".to_owned());
+    publish(&mut node, "redriven-0", header.clone());
+    assert_eq!(read_topic(&mut node, "orders"), [("redriven-0".to_owned(), vec![header])]);
 }
 
 #[test]

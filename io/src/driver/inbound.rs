@@ -102,7 +102,7 @@ impl InboundLoop {
         if let Err(mpsc::error::TrySendError::Full(PeerCall { responder, .. })) = sent {
             let refused = Refused::Overloaded("too many requests are waiting");
             let refused = PeerResponse::from(Response::Refused(refused));
-            responder.answer(wire::encode_response(&refused));
+            responder.answer(wire::encode_response(view.level, &refused));
         }
     }
 

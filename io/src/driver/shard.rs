@@ -434,7 +434,8 @@ where
                 }
                 ShardEffect::Reply { id, response } => self.reply(id, response),
                 ShardEffect::Answer { id, answer: reply } => {
-                    self.peer_responders.take(id).answer(wire::encode_response(&reply));
+                    let reply = wire::encode_response(self.runner.machine.feature_level(), &reply);
+                    self.peer_responders.take(id).answer(reply);
                 }
                 ShardEffect::Call { call, to, address, ask, wait } => {
                     self.call(call, (address, to), &ask, wait);
@@ -510,8 +511,9 @@ where
     fn call(&self, call: RequestId, to: Destination, ask: &PeerRequest, wait: Duration) {
         let traffic = self.links.traffic.clone();
         let completions = self.outbox.completions.clone();
+        let body = wire::encode_request(self.runner.machine.feature_level(), ask);
         // Enqueue the request here to preserve order: spawned tasks run in any order.
-        let pending = self.links.network.call(to, Lane::Data, wire::encode_request(ask), wait);
+        let pending = self.links.network.call(to, Lane::Data, body, wait);
         tokio::spawn(async move {
             let result = match pending.await {
                 Ok(reply) => wire::decode_response(reply).map_err(|error| {

@@ -101,7 +101,7 @@ mod tests {
             delay: Duration::from_millis(20),
             ttl: Some(Duration::from_millis(50)),
             priority: Priority::MAX,
-            expected: None,
+            ..Default::default()
         };
         PublishRequest {
             source: Source(1),

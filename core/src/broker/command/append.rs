@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::broker::log::{
-    ExtendedMessage, PACK_MESSAGE_BYTES_MAX, PAYLOAD_BYTES_MAX, WriterSequence,
+    ExtendedMessage, PACK_MESSAGE_BYTES_MAX, PAYLOAD_BYTES_MAX, RedriveConditions, WriterSequence,
 };
 use crate::error::AppendError;
 use crate::ids::{Epoch, NUMBER_MAX, Offset, Source};
+use crate::wire::tagged;
 
 /// The maximum size of an atomic batch in bytes, with payloads, keys and headers.
 pub const APPEND_BATCH_BYTES_MAX: usize = PACK_MESSAGE_BYTES_MAX;
@@ -25,6 +26,7 @@ pub struct AppendBatch {
     #[serde(deserialize_with = "decode_source")]
     pub source: Source,
     /// The messages; at least one.
+    #[serde(with = "tagged::compact")]
     pub messages: Vec<ExtendedMessage>,
     /// The writer and the sequence number of the first message. It makes the append idempotent.
     pub writer: Option<WriterSequence>,
@@ -32,6 +34,9 @@ pub struct AppendBatch {
     pub expected_offset: Option<Offset>,
     /// If set, the batch is stored only in this leader epoch of the partition.
     pub leader_epoch: Option<Epoch>,
+    /// Set if the only message is the copy of a dead letter. No client can set it.
+    #[serde(default, with = "tagged::only")]
+    pub redrive: Option<RedriveConditions>,
 }
 
 /// The position of a stored batch.

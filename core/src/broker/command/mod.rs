@@ -2,7 +2,7 @@
 //!
 //! All commands share one route through the shards and one wire form. Each submodule defines one
 //! kind of command, with its response and its errors. These types are sent between nodes: append
-//! new variants at the end, and never add a field.
+//! new variants at the end, and mark a new field with [`only`](crate::wire::tagged::only).
 
 mod append;
 mod backup;

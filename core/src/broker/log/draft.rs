@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::entry::{ENVELOPE_BYTES, HEADER_BYTES};
 use super::message::ExtendedMessage;
 use crate::ids::{MessageId, Offset, Priority, Sequence, Source, TopicName};
+use crate::time::WallTime;
 
 /// A message as published by a client, before it is appended.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -52,6 +53,27 @@ pub struct PublishOptions {
     pub priority: Priority,
     /// If set, the message is stored only if it would get this offset.
     pub expected: Option<Offset>,
+    /// Set if the message is the copy of a dead letter. No client can set it.
+    pub redrive: Option<RedriveConditions>,
+}
+
+/// The conditions on which a leader stores the copy of a dead letter.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct RedriveConditions {
+    /// The period of the redrive's claim (rule S7a).
+    pub period: Option<Period>,
+    /// The partition that the redrive has searched for the copy's key, up to the expected offset.
+    /// That offset may then pass over messages with other keys (rule F7c).
+    pub searched_partition: Option<u32>,
+}
+
+/// The cluster times at which leaders accept the copies of one redrive. This is a stored form.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Period {
+    /// The first time.
+    pub from: WallTime,
+    /// The last time.
+    pub until: WallTime,
 }
 
 /// A request to publish one message.

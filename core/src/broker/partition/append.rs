@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::Partition;
 use super::partition_log::PartitionLog;
-use super::redrive::{check_period, pass_other_keys, take_target};
+use super::redrive::{check_period, pass_other_keys};
 use super::transfer::check_slot;
 use crate::broker::command::{AppendBatch, Appended, CommandResponse};
 use crate::broker::context::Context;
@@ -23,7 +23,6 @@ use crate::broker::log::{
     DedupStatus, ExtendedMessage, Pack, Packing, PublishOptions, WriterBatch,
 };
 use crate::broker::origin_headers::is_copy_id;
-use crate::broker::redrive::Period;
 use crate::broker::request::{ReplyTo, Response};
 use crate::error::{AppendError, Refused};
 use crate::ids::{IdHash, MessageId, Offset, Source};
@@ -70,7 +69,7 @@ impl Partition {
     ) -> Result<(), Refused> {
         let BatchOptions { awaits_commit, is_size_checked, resumes, rejection, pack } = options;
         self.log.check_leading()?;
-        let AppendBatch { source, mut messages, writer, mut expected_offset, leader_epoch } = batch;
+        let AppendBatch { source, messages, writer, mut expected_offset, leader_epoch, redrive } = batch;
         if leader_epoch.is_some_and(|epoch| epoch != self.log.replica.epoch()) {
             return Err(Refused::Append(AppendError::LeaderEpochChanged));
         }
@@ -107,28 +106,26 @@ impl Partition {
         }
         original?;
 
-        let is_copy = matches!(&messages[..], [message] if is_copy_id(message.id.as_ref()));
-        if is_copy
+        let conditions = redrive.unwrap_or_default();
+        if let Some(partition) = conditions.searched_partition
             && let Some(expected) = &mut expected_offset
-            && let [ExtendedMessage { key: Some(key), headers, .. }] = &mut messages[..]
-            && let Some(target) = take_target(headers)
+            && let [ExtendedMessage { key: Some(key), .. }] = &messages[..]
         {
-            pass_other_keys(&target.unwrap_or_default(), key, expected, &self.log)?;
+            pass_other_keys(partition, key, expected, &self.log)?;
         }
         let sizes = messages.iter().map(|one| one.payload.as_ref().map_or(0, Bytes::len));
         let options = PublishOptions { expected: expected_offset, ..PublishOptions::default() };
         let largest = if is_size_checked { 0 } else { sizes.clone().max().unwrap_or(0) };
         self.validate_publish(source, largest, &options, ctx)?;
         let bytes = pack.as_ref().map_or_else(|| sizes.sum(), Pack::payload_bytes);
-        if is_copy
-            && let [message] = &mut messages[..]
-            && let Some(period) = Period::take_header(&mut message.headers)
+        if let Some(period) = conditions.period
         {
-            check_period(&period.unwrap_or_default(), ctx)?;
+            check_period(period, ctx)?;
             ctx.resources.queue_counters.redriven += 1;
         }
 
         // The messages of a pack expire together, and the state tracks a copy by its entry.
+        let is_copy = matches!(&messages[..], [message] if is_copy_id(message.id.as_ref()));
         let may_pack = !is_copy && messages.iter().all(|one| one.ttl(writer.as_ref()).is_none());
         let mut messages = messages.into_iter().zip(ids).collect();
         let ttl = self.log.view.config.ttl;

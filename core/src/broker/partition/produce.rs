@@ -165,7 +165,7 @@ impl Partition {
             }),
         };
         let batch =
-            AppendBatch { source, messages, writer, expected_offset: None, leader_epoch: None };
+            AppendBatch { source, messages, writer, expected_offset: None, leader_epoch: None, redrive: None };
         self.append_batch(reply, batch, options, ctx);
     }
 

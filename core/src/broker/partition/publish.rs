@@ -17,7 +17,7 @@ use std::time::Duration;
 use super::Partition;
 use super::origin_sequences::origin_of;
 use super::partition_log::PartitionLog;
-use super::redrive::{check_period, pass_other_keys, take_target};
+use super::redrive::{check_period, pass_other_keys};
 use super::transfer::{SlotFilter, check_slot, find_moved};
 use crate::broker::command::{Appended, CommandResponse};
 use crate::broker::context::Context;
@@ -25,8 +25,6 @@ use crate::broker::log::{
     DELAYED_MAX, DedupStatus, Draft, Header, Original, Packing, PublishOptions, PublishRequest,
     Record, Run,
 };
-use crate::broker::origin_headers::is_copy_id;
-use crate::broker::redrive::Period;
 use crate::broker::replication::message::EntryId;
 use crate::broker::request::{ReplyTo, Response, slot};
 use crate::cluster::metadata::WriteMode;
@@ -166,7 +164,7 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) -> Result<(), Refused> {
         self.log.check_leading()?;
-        let PublishRequest { source, mut draft, mut options, .. } = submission;
+        let PublishRequest { source, draft, mut options, .. } = submission;
 
         // If key ranges have moved, the key may belong elsewhere, or the original of a retry may be
         // in the partition that had the key before.
@@ -213,21 +211,20 @@ impl Partition {
             }
             DedupStatus::New => {
                 let Accepted { packing, run, records, replies, payload_bytes } = accepted;
-                let is_copy = is_copy_id(Some(&draft.envelope.id));
+                let conditions = options.redrive.unwrap_or_default();
                 // A redriven dead letter conflicts only with later messages of its own key, so its
                 // expected offset may pass over those of other keys.
-                if is_copy
+                if let Some(partition) = conditions.searched_partition
                     && let Some(expected) = &mut options.expected
                     && let Some(key) = &draft.envelope.key
-                    && let Some(target) = take_target(&mut draft.envelope.headers)
                 {
                     // Staged messages are not in the cache yet.
                     self.log.replica.append_run(run, *packing, ctx.cluster_time, records);
-                    pass_other_keys(target.as_bytes(), key.as_bytes(), expected, &self.log)?;
+                    pass_other_keys(partition, key.as_bytes(), expected, &self.log)?;
                 }
                 self.validate_publish(source, draft.payload.len(), &options, ctx)?;
-                if is_copy && let Some(period) = Period::take_header(&mut draft.envelope.headers) {
-                    check_period(period.as_bytes(), ctx)?;
+                if let Some(period) = conditions.period {
+                    check_period(period, ctx)?;
                     ctx.resources.queue_counters.redriven += 1;
                 }
 

@@ -21,9 +21,9 @@
 
 use super::partition_log::PartitionLog;
 use crate::broker::context::Context;
-use crate::broker::log::{CacheRead, Record};
-use crate::broker::origin_headers::{REDRIVEN_INTO, is_for_other, recipient, without_recipient};
-use crate::broker::redrive::{Marks, Period};
+use crate::broker::log::{CacheRead, Period, Record};
+use crate::broker::origin_headers::{is_for_other, recipient, without_recipient};
+use crate::broker::redrive::Marks;
 use crate::broker::tombstone_copies::is_redundant_copy;
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, EntryIndex, Offset, SubscriptionId};
@@ -34,17 +34,12 @@ use crate::zoo::is_planted;
 const SEARCH_MESSAGES_MAX: usize = 4_096;
 const SEARCH_BYTES_MAX: usize = 4 << 20;
 
-/// Removes [`REDRIVEN_INTO`], which is the last header, and returns its value.
-pub(super) fn take_target<V>(headers: &mut Vec<(String, V)>) -> Option<V> {
-    headers.pop_if(|(name, _)| name.as_str() == REDRIVEN_INTO).map(|(_, value)| value)
-}
-
 /// Checks that a copy arrives within the period that a later redrive would search (rule S7a).
-pub(super) fn check_period(header: &[u8], ctx: &Context<'_>) -> Result<(), Refused> {
-    match Period::parse(header) {
-        Some(period) if (period.from..=period.until).contains(&ctx.cluster_time) => Ok(()),
-        Some(_) | None => Err(Refused::Overloaded("the redrive has taken too long; repeat it")),
+pub(super) fn check_period(period: Period, ctx: &Context<'_>) -> Result<(), Refused> {
+    if !(period.from..=period.until).contains(&ctx.cluster_time) {
+        return Err(Refused::Overloaded("the redrive has taken too long; repeat it"));
     }
+    Ok(())
 }
 
 /// The marks of a partition, decoded once per version of the metadata.
@@ -120,12 +115,12 @@ fn is_read_by_kafka(name: &str, log: &PartitionLog) -> bool {
 
 /// Moves `expected` to the end of the log if no message from there on has `key`.
 pub(super) fn pass_other_keys(
-    target: &[u8],
+    searched_partition: u32,
     key: &[u8],
     expected: &mut Offset,
     log: &PartitionLog,
 ) -> Result<(), Refused> {
-    if target != log.view.number.to_string().as_bytes() {
+    if searched_partition != log.view.number {
         // The key has moved, and the offset belongs to another log.
         return Err(Refused::NotReady);
     }

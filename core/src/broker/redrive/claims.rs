@@ -4,41 +4,13 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use crate::broker::log::Period;
 use crate::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
 use crate::ids::{ChangeIndex, Offset, TopicName};
-use crate::time::WallTime;
 use crate::wire;
 
 /// The most claims of a partition. Beyond it, the two oldest become one that covers both.
 const CLAIMS_MAX: usize = 8;
-/// The request header with the period of a copy. The leader does not store it.
-pub(in crate::broker) const PERIOD_HEADER: &str = "Sprawl-Redriven-During";
-
-/// The cluster times at which leaders accept the copies of one redrive. This is a stored form.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Period {
-    /// The first time.
-    pub from: WallTime,
-    /// The last time.
-    pub until: WallTime,
-}
-
-impl Period {
-    /// Returns the header that limits a copy to this period. It must follow the stored headers.
-    pub fn to_header(self) -> (String, String) {
-        (PERIOD_HEADER.to_owned(), format!("{} {}", self.from.0, self.until.0))
-    }
-
-    /// Removes that header, and returns its value.
-    pub(crate) fn take_header<V>(headers: &mut Vec<(String, V)>) -> Option<V> {
-        headers.pop_if(|(name, _)| name.as_str() == PERIOD_HEADER).map(|(_, value)| value)
-    }
-
-    pub(crate) fn parse(value: &[u8]) -> Option<Self> {
-        let (from, until) = std::str::from_utf8(value).ok()?.split_once(' ')?;
-        Some(Self { from: WallTime(from.parse().ok()?), until: WallTime(until.parse().ok()?) })
-    }
-}
 
 /// One unfinished redrive. This is a stored form.
 #[derive(Clone, Debug, Serialize, Deserialize)]

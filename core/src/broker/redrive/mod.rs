@@ -19,11 +19,11 @@ mod marks;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use super::log::Period;
 use crate::ids::{ChangeIndex, Offset};
 use crate::time::WallTime;
 use crate::zoo::is_planted;
-pub(super) use claims::PERIOD_HEADER;
-pub use claims::{Claims, Period};
+pub use claims::Claims;
 pub use marks::{Marks, RUNS_MAX};
 
 /// The time for which a claim lets a redrive store copies. It is half of the dedup window, which

@@ -199,7 +199,7 @@ impl FetchFrom {
 }
 
 /// A consumer's decision about a delivered message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Settlement {
     /// The message was processed, and is not redelivered.
     Ack,

@@ -6,6 +6,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
+
 use crate::broker::log::Record;
 use crate::cluster::metadata::View;
 use crate::ids::{Epoch, IdHash, Offset, PartitionId, SubscriptionId, TopicName};
@@ -24,7 +26,7 @@ const SUSPECT_FLAG: u32 = 1 << 14;
 const ATTEMPT_MAX: u32 = SUSPECT_FLAG - 1;
 
 /// Identifies one delivery of one message. Clients treat it as opaque text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AckToken {
     /// The partition that holds the message.
     pub partition: PartitionId,

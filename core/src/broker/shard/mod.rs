@@ -194,6 +194,12 @@ impl Shard {
         self.placement.shard
     }
 
+    /// The cluster's feature level in the shard's view.
+    #[must_use]
+    pub fn feature_level(&self) -> u32 {
+        self.view.level
+    }
+
     /// Returns this shard's estimate of cluster time.
     #[must_use]
     pub fn cluster_time(&self, now: Now) -> WallTime {

@@ -201,10 +201,10 @@ impl SessionCoordinator {
                 let paused = sessions.find(&client).and_then(|one| one.will_pause.as_ref());
                 Ok(SessionReply::WillPaused(paused.map(ToString::to_string)))
             }
-            SessionRequest::Update(update) if update.is_barrier() => {
-                let session = sessions.find(&update.client);
+            SessionRequest::Barrier { client, epoch } => {
+                let session = sessions.find(&client);
                 let inherited =
-                    if update.epoch.0 <= *inherited_epoch { inherited.as_ref() } else { None };
+                    if epoch.0 <= *inherited_epoch { inherited.as_ref() } else { None };
                 let is_forwarded = session.is_none_or(|one| one.emitted.is_forwarded(ctx))
                     && inherited.is_none_or(|mark| ctx.has_delivered(mark));
                 if is_forwarded { Ok(SessionReply::Done) } else { Err(SessionError::Lagging) }
@@ -319,6 +319,7 @@ fn admit(
     sessions: &Sessions,
     ctx: &TaskContext<'_>,
 ) -> Result<SessionRequest, Refused> {
+    let request = request.upgrade();
     match &request {
         // One of the two nodes has yet to learn of feature level 9.
         SessionRequest::Open { .. } | SessionRequest::AdmitRetained(..)
@@ -331,8 +332,6 @@ fn admit(
         {
             return Err(Refused::NotReady);
         }
-        // It writes nothing.
-        SessionRequest::Update(update) if update.is_barrier() => {}
         // The connection would count as broken at once.
         SessionRequest::Connect(connect)
         | SessionRequest::ConnectAs(connect, _)
@@ -356,6 +355,7 @@ fn admit(
         | SessionRequest::ReadBacklog(..)
         | SessionRequest::FindShare(..)
         | SessionRequest::AdmitRetained(..)
+        | SessionRequest::Barrier { .. }
         | SessionRequest::Statistics(_) => {}
     }
     Ok(request)

@@ -86,6 +86,14 @@ pub enum SessionRequest {
     FindShare(u32, TopicFilter),
     /// Asks which writes keep the retained messages within this size in bytes.
     AdmitRetained(u64, Vec<RetainedWrite>),
+    /// Changes nothing, and is refused as lagging while the session has messages in the outbox
+    /// (rule H15). Send it through [`Self::at_level`].
+    Barrier {
+        /// The client id.
+        client: String,
+        /// The connection's epoch.
+        epoch: SessionEpoch,
+    },
 }
 
 /// A part of a partition in which a session may have missed messages.
@@ -191,20 +199,6 @@ pub struct Update {
     pub receive_from: u64,
     /// The maximum number of deliveries in the reply, which is capped at [`PAGE_ITEMS_MAX`].
     pub receive_max: u32,
-}
-
-impl Update {
-    /// Returns an update that changes nothing, and that is refused as lagging while the session
-    /// has messages in the outbox (rule H15). It has the number 0, so a task of release 0.2.0
-    /// refuses it as superseded.
-    #[must_use]
-    pub fn barrier(client: String, epoch: SessionEpoch) -> Self {
-        Self { client, epoch, sequence: 0, operations: Vec::new(), receive_from: 0, receive_max: 0 }
-    }
-
-    pub(super) fn is_barrier(&self) -> bool {
-        self.sequence == 0
-    }
 }
 
 /// A change to a session. An operation on an unknown packet id or filter does nothing.
@@ -332,6 +326,7 @@ impl SessionRequest {
             }
             Self::Update(Update { client, .. })
             | Self::Disconnect(Disconnect { client, .. })
+            | Self::Barrier { client, .. }
             | Self::DescribeSession(client)
             | Self::ExplainWill(client)
             | Self::ReadBacklog(client, _)

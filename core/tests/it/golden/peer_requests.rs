@@ -4,22 +4,130 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sprawl_core::broker::log::{Body, PublishOptions, PublishRequest, Record};
+use bytes::Bytes;
+use sprawl_core::broker::command::{AppendBatch, Command, PartitionCommand};
+use sprawl_core::broker::log::{
+    Body, Period, PublishOptions, PublishRequest, Record, RedriveConditions,
+};
 use sprawl_core::broker::request::{
-    AckToken, Delivered, FetchFrom, Request, Response, Routed, Settlement,
+    AckToken, Delivered, FetchFrom, FetchOptions, PrefetchOptions, Request, Response, Routed, Settlement,
 };
 use sprawl_core::broker::routing::wire;
 use sprawl_core::broker::rpc::{Hops, PeerRequest, PeerResponse};
+use sprawl_core::cluster::subscription::Filter;
 use sprawl_core::error::{ReadFailure, Refused};
 use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId, Priority, Source};
 use sprawl_core::time::WallTime;
 
 use super::{Encodings, draft, header, name};
+use crate::appends::batch;
 
 const DURATION: Duration = Duration::from_millis(1_500);
 
 fn token() -> AckToken {
     "1-4-2".parse().expect("valid token")
+}
+
+fn encode(level: u32, request: &Request) -> Bytes {
+    let call = PeerRequest {
+        hops: Hops::NONE,
+        lasts: DURATION,
+        leader_epochs: vec![(PartitionId(1), Epoch(2))],
+        request: Arc::new(request.clone()),
+    };
+    wire::encode_request(level, &call)
+}
+
+/// Returns the bytes of a request, which must decode to the same request.
+#[track_caller]
+fn round_trip(level: u32, request: &Request) -> Bytes {
+    let bytes = encode(level, request);
+    let decoded = wire::decode_request(bytes.clone()).expect("the request decodes");
+    assert_eq!(format!("{:?}", decoded.request), format!("{request:?}"));
+    bytes
+}
+
+/// The bytes of a request at level 10, after those of the call that carries it.
+fn head(request: &Request) -> Vec<u8> {
+    round_trip(11, request);
+    round_trip(10, request)[16..].to_vec()
+}
+
+fn fetch_with(options: FetchOptions) -> Request {
+    let from = FetchFrom::Offset(Offset(3), options);
+    Request::Fetch { topic: name("t"), partition: 1, from, count_max: 9, wait: Duration::ZERO }
+}
+
+#[test]
+fn options_select_the_variants_of_level_10() {
+    let pull = |prefetch| Request::Pull {
+        subscription: name("s"),
+        count_max: 6,
+        wait: Duration::ZERO,
+        received: vec![token()],
+        prefetch,
+    };
+    assert_eq!(head(&pull(None)), [8, 1, b's', 6, 1, 1, 4, 2]);
+    assert_eq!(head(&pull(Some(PrefetchOptions::default()))), [9, 1, b's', 6, 1, 1, 4, 2, 0, 0]);
+
+    let packs = FetchOptions { keeps_packs: true, ..FetchOptions::default() };
+    let filters = Some(vec![Filter::default()].into());
+    for (options, start) in [
+        (packs.clone(), &[3, 3][..]),
+        (FetchOptions { filters, ..FetchOptions::default() }, &[4, 3, 1, 0, 0]),
+        (FetchOptions { donors: Some(7), ..packs }, &[5, 3, 7, 1, 0]),
+    ] {
+        assert_eq!(head(&fetch_with(options)), [&[2, 1, b't', 1][..], start, &[9, 0, 0]].concat());
+    }
+}
+
+#[test]
+fn node_with_an_older_view_passes_on_a_request_of_level_11() {
+    let request = fetch_with(FetchOptions { includes_carried: true, ..FetchOptions::default() });
+    assert_eq!(round_trip(10, &request), round_trip(11, &request));
+}
+
+#[test]
+fn conditions_of_a_redrive_are_headers_only_at_level_10() {
+    let period = Some(Period { from: WallTime(5), until: WallTime(6) });
+    let conditions = RedriveConditions { period, searched_partition: Some(7) };
+    let headers = [("Sprawl-Redriven-During", "5 6"), ("Sprawl-Redriven-Into", "7")];
+    let requests = |redrive, headers: &[(&str, &str)]| {
+        let mut draft = draft(b"body");
+        draft.envelope.id = name("redriven-1");
+        draft.envelope.key = Some("key".to_owned());
+        draft.envelope.headers.extend(headers.iter().map(|&(a, b)| (a.to_owned(), b.to_owned())));
+        let expected = Some(Offset(3));
+        let messages = vec![draft.clone().into()];
+        let append = AppendBatch { expected_offset: expected, redrive, ..batch(messages) };
+        let command = Command::Append(append);
+        let options = PublishOptions { expected, redrive, ..PublishOptions::default() };
+        let copy = PublishRequest { source: Source(9), topic: name("t"), draft, options };
+        let mut other = PublishRequest { options: PublishOptions::default(), ..copy.clone() };
+        other.draft.envelope.headers.clear();
+        [
+            Request::Publish(copy.clone()),
+            Request::PublishBatch(vec![other, copy], Routed::default()),
+            Request::Command(PartitionCommand { topic: name("t"), partition: 7, command }.into()),
+        ]
+    };
+    let with_fields = requests(Some(conditions), &[]);
+    for (with_fields, with_headers) in with_fields.iter().zip(&requests(None, &headers)) {
+        assert_eq!(round_trip(10, with_fields), encode(10, with_headers));
+        assert_ne!(round_trip(11, with_fields), round_trip(11, with_headers));
+    }
+}
+
+#[test]
+fn request_of_level_11_has_named_fields() {
+    let bytes = round_trip(11, &Request::pull(name("s"), 6, Duration::ZERO));
+    let words = bytes.split(|byte| !byte.is_ascii_alphabetic() && *byte != b'_');
+    let names: Vec<_> = words.filter(|word| word.len() > 3).map(String::from_utf8_lossy).collect();
+    assert_eq!(
+        names.join(" "),
+        "hops_left hops_taken timeout secs nanos leader_epochs request Pull subscription count_max \
+         received prefetch"
+    );
 }
 
 #[test]
@@ -29,6 +137,7 @@ fn requests_have_their_bytes() {
         delay: DURATION,
         priority: Priority::MAX,
         expected: Some(Offset(3)),
+        redrive: None,
     };
     let message =
         PublishRequest { source: Source(9), topic: name("t"), draft: draft(b"body"), options };
@@ -63,19 +172,8 @@ fn requests_have_their_bytes() {
             Request::Await { subscription: name("s"), lasts: DURATION, waited: DURATION },
         ),
     ] {
-        let leader_epochs = vec![(PartitionId(1), Epoch(2))];
-        let request = Arc::new(request);
-        let bytes = wire::encode_request(&PeerRequest {
-            hops: Hops::NONE,
-            lasts: DURATION,
-            leader_epochs,
-            request,
-        });
-        forms.add(label, &bytes);
-        assert_eq!(
-            wire::decode_request(bytes.clone()).map(|ask| wire::encode_request(&ask)),
-            Ok(bytes)
-        );
+        forms.add(label, &round_trip(10, &request));
+        round_trip(11, &request);
     }
     insta::assert_snapshot!(forms.0);
 }
@@ -130,11 +228,13 @@ fn responses_have_their_bytes() {
         ("refused", Response::Refused(Refused::Frozen)),
         ("unknown", Response::Unknown),
     ] {
-        let bytes = wire::encode_response(&PeerResponse::from(response));
+        let response = PeerResponse::from(response);
+        let bytes = wire::encode_response(10, &response);
         forms.add(label, &bytes);
-        let again =
-            wire::decode_response(bytes.clone()).map(|answer| wire::encode_response(&answer));
-        assert_eq!(again, Ok(bytes));
+        for level in [10, 11] {
+            let decoded = wire::decode_response(wire::encode_response(level, &response));
+            assert_eq!(decoded.map(|it| wire::encode_response(10, &it)), Ok(bytes.clone()));
+        }
     }
     insta::assert_snapshot!(forms.0);
 }

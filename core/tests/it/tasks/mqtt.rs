@@ -315,7 +315,7 @@ fn expired_session_leaves_no_rows_and_publishes_its_will() {
 fn barrier_waits_for_the_outbox_across_failover() {
     let mut fixture = Fixture::new();
     fixture.connect(None);
-    let barrier = SessionRequest::Update(Update::barrier(CLIENT.to_owned(), fixture.epoch));
+    let barrier = SessionRequest::Barrier { client: CLIENT.to_owned(), epoch: fixture.epoch };
     fixture.update(vec![publish(1, "a")]);
     assert_eq!(fixture.stored(), ["a"]);
     assert_eq!(fixture.ask(barrier.clone()), SessionReply::Done);
@@ -325,6 +325,9 @@ fn barrier_waits_for_the_outbox_across_failover() {
     fixture.update(vec![stuck, publish(3, "c")]);
     assert_eq!(fixture.stored(), ["a", "c"]);
     assert_eq!(fixture.ask(barrier.clone()), SessionReply::Refused(SessionError::Lagging));
+    let old_form = barrier.clone().at_level(10);
+    assert!(matches!(old_form, SessionRequest::Update(Update { sequence: 0, .. })));
+    assert_eq!(fixture.ask(old_form), SessionReply::Refused(SessionError::Lagging));
     fixture.fail_over();
     assert_eq!(fixture.ask(barrier.clone()), SessionReply::Refused(SessionError::Lagging));
 

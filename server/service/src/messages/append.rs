@@ -60,7 +60,7 @@ impl Messages<'_> {
 
         let source = caller.share_key();
         let mut batch =
-            AppendBatch { source, messages, writer, expected_offset, leader_epoch: None };
+            AppendBatch { source, messages, writer, expected_offset, leader_epoch: None, redrive: None };
         batch.validate_new().map_err(Refused::Append)?;
 
         let checks = self.service.schemas().schema_checks(Incoming::batch(&topic, &batch.messages));

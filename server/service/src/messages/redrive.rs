@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::broker::REDRIVEN_INTO;
 use sprawl_core::broker::command::AppendBatch;
-use sprawl_core::broker::log::{
+use sprawl_core::broker::log::{RedriveConditions, 
     Body, Draft, Envelope, ExtendedMessage, PublishOptions, PublishRequest, Record,
 };
 use sprawl_core::broker::origin_headers::{
@@ -463,10 +462,7 @@ impl Redrives<'_> {
             if copy_permit.except.contains(&step.offset) {
                 continue;
             }
-            if let Some(period) = copy_permit.period {
-                let (name, value) = period.to_header();
-                step.request.add_header(name, value);
-            }
+            step.request.conditions().period = copy_permit.period;
             needed.push(step);
             positions.push(position);
         }
@@ -533,17 +529,15 @@ impl Redrives<'_> {
                 Recency::Outdated => return Ok(false),
                 Recency::Unknown => break,
             }
-            let name = REDRIVEN_INTO.to_owned();
-            let value = number.to_string();
-            let result = match original.clone() {
+            let mut copy = original.clone();
+            copy.conditions().searched_partition = Some(number);
+            let result = match copy {
                 RepublishRequest::Published(mut request) => {
                     request.options.expected = searched;
-                    request.draft.envelope.headers.push((name, value));
                     self.republish(vec![request], &mut 0).await
                 }
                 RepublishRequest::Appended(topic, _, mut batch) => {
                     batch.expected_offset = searched;
-                    batch.messages[0].headers.push((name, Some(value.into())));
                     self.service.messages().submit_append(topic, number, batch).await.map(drop)
                 }
             };
@@ -659,6 +653,13 @@ impl RepublishRequest {
         }
     }
 
+    fn conditions(&mut self) -> &mut RedriveConditions {
+        match self {
+            Self::Published(request) => request.options.redrive.get_or_insert_default(),
+            Self::Appended(.., batch) => batch.redrive.get_or_insert_default(),
+        }
+    }
+
     fn add_header(&mut self, name: String, value: String) {
         match self {
             Self::Published(request) => request.draft.envelope.headers.push((name, value)),
@@ -717,7 +718,7 @@ fn restore_original(
             messages,
             writer: None,
             expected_offset: None,
-            leader_epoch: None,
+            leader_epoch: None, redrive: None,
         };
         return Ok(RepublishRequest::Appended(origin, number, batch));
     };

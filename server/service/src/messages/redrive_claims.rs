@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use sprawl_core::broker::log::Record;
-use sprawl_core::broker::redrive::{Claims, Marks, Period, Redrive, RedriveEffect, RedriveInput};
+use sprawl_core::broker::log::{Period, Record};
+use sprawl_core::broker::redrive::{Claims, Marks, Redrive, RedriveEffect, RedriveInput};
 use sprawl_core::broker::request::FetchFrom;
 use sprawl_core::cluster::metadata::{CatalogChange, View};
 use sprawl_core::ids::{IdHash, Offset, PartitionId, TopicName};

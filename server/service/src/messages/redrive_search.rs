@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use sprawl_core::broker::redrive::Period;
+use sprawl_core::broker::log::Period;
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::subscription::Filter;
 use sprawl_core::ids::{IdHash, Offset, TopicName};

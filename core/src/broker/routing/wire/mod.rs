@@ -7,10 +7,14 @@
 //!
 //! The frame holds the length of each payload or record. They bypass the codec, and are sliced out
 //! of the received buffer without a copy.
+//!
+//! From feature level 11 the frame has [tagged fields](crate::wire::tagged), so the names in this
+//! module are the format. Lists with an item per message stay positional within it. At level 10 the
+//! whole frame is positional: a response has the same types, and a request those of `legacy`.
 
 mod error;
-mod level;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,11 +24,10 @@ use serde::{Deserialize, Serialize};
 use super::{BATCH_ITEMS_MAX, Routed};
 use crate::broker::command::{CommandResponse, PartitionCommand};
 use crate::broker::log::{
-    Draft, Envelope, PublishOptions, PublishRequest, RECORD_BYTES_MAX, Record,
+    Draft, Envelope, PublishOptions, PublishRequest, RECORD_BYTES_MAX, Record, RedriveConditions,
 };
 use crate::broker::request::{
     AckToken, Delivered, FetchFrom, FetchOptions, PrefetchOptions, Request, Response, Settlement,
-    StreamId,
 };
 use crate::broker::rpc::{Hops, PeerRequest, PeerResponse, RouteHint};
 use crate::cluster::dht::Route;
@@ -32,9 +35,10 @@ use crate::cluster::subscription::Filter;
 use crate::ids::{
     Epoch, MessageId, Offset, PartitionId, Priority, Source, SubscriptionId, TopicName,
 };
+use crate::level::{BASE_LEVEL, SAFE_DEFAULTS_LEVEL, Versioned};
 use crate::time::WallTime;
-use crate::wire;
-use crate::wire::BadFrame;
+use crate::wire::tagged::{self, compact};
+use crate::wire::{self, BadFrame};
 use crate::zoo::is_planted;
 use error::WireError;
 
@@ -56,106 +60,97 @@ const _: () = {
 };
 
 #[derive(Serialize, Deserialize)]
-struct RequestFrame {
-    left: u8,
-    taken: u8,
-    lasts: Duration,
-    leader_epochs: Vec<(PartitionId, Epoch)>,
-    request: RequestHead,
+pub(crate) struct RequestFrame {
+    pub(crate) hops_left: u8,
+    pub(crate) hops_taken: u8,
+    pub(crate) timeout: Duration,
+    pub(crate) leader_epochs: Vec<(PartitionId, Epoch)>,
+    pub(crate) request: RequestHead,
+    /// The conditions of the published messages that are redriven copies, by their positions.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) redrives: BTreeMap<usize, RedriveConditions>,
 }
 
 #[derive(Serialize, Deserialize)]
-enum RequestHead {
-    Publish(WireMessage),
-    Batch(Vec<WireMessage>),
+pub(crate) enum RequestHead {
+    Publish {
+        #[serde(with = "compact")]
+        message: WireMessage,
+    },
+    Batch {
+        #[serde(with = "compact")]
+        messages: Vec<WireMessage>,
+    },
     Fetch { topic: TopicName, partition: u32, from: WireFetchFrom, count_max: u32, wait: Duration },
     Trim { topic: TopicName, partition: u32, below: Offset },
-    Pull { subscription: SubscriptionId, count_max: u32 },
-    Settle { subscription: SubscriptionId, tokens: Vec<WireToken>, settlement: WireSettlement },
-    Await { subscription: SubscriptionId, lasts: Duration },
+    Pull {
+        subscription: SubscriptionId,
+        count_max: u32,
+        #[serde(with = "compact")]
+        received: Vec<AckToken>,
+        prefetch: Option<PrefetchOptions>,
+    },
+    Settle {
+        subscription: SubscriptionId,
+        #[serde(with = "compact")]
+        tokens: Vec<AckToken>,
+        settlement: Settlement,
+    },
+    Await { subscription: SubscriptionId, wait: Duration, waited: Duration },
     Command(Box<PartitionCommand>),
-    PullAfter { subscription: SubscriptionId, count_max: u32, received: Vec<WireToken> },
-    Prefetch(SubscriptionId, u32, Vec<WireToken>, PrefetchOptions),
-    AwaitTurn { subscription: SubscriptionId, lasts: Duration, waited: Duration },
 }
 
-/// A message without its payload.
+/// A message without its payload. It is positional at every level.
 #[derive(Serialize, Deserialize)]
-struct WireMessage {
+pub(crate) struct WireMessage {
     /// An opaque number that identifies the client's address.
     source: u64,
     topic: TopicName,
-    envelope: Envelope,
+    pub(crate) envelope: Envelope,
     ttl: Option<Duration>,
     delay: Duration,
     priority: u8,
-    expected: Option<Offset>,
+    pub(crate) expected: Option<Offset>,
     payload_bytes: u32,
 }
 
 #[derive(Serialize, Deserialize)]
-enum WireFetchFrom {
-    Offset(Offset),
+pub(crate) enum WireFetchFrom {
+    Offset {
+        offset: Offset,
+        keeps_packs: bool,
+        filters: Option<Vec<Filter>>,
+        donors: Option<u32>,
+        includes_carried: bool,
+    },
     Time(WallTime),
     Id(MessageId),
-    Packs(Offset),
-    Matching(Offset, Vec<Filter>),
-    Ordered(Offset, u32, bool, Option<Vec<Filter>>),
-    Delayed(Offset),
 }
 
 impl WireFetchFrom {
-    fn of(from: &FetchFrom) -> Self {
-        let (offset, options) = match from {
-            FetchFrom::Offset(offset, options) => (*offset, options),
-            FetchFrom::Time(at) => return Self::Time(*at),
-            FetchFrom::Id(id) => return Self::Id(id.clone()),
-        };
-        let filters = options.filters.as_deref().map(Vec::from);
-        match (options.donors, filters) {
-            _ if options.includes_carried => Self::Delayed(offset),
-            (Some(donors), filters) => Self::Ordered(offset, donors, options.keeps_packs, filters),
-            (None, Some(filters)) => Self::Matching(offset, filters),
-            (None, None) if options.keeps_packs => Self::Packs(offset),
-            (None, None) => Self::Offset(offset),
+    fn of(from: FetchFrom) -> Self {
+        match from {
+            FetchFrom::Offset(offset, options) => {
+                let FetchOptions { keeps_packs, filters, donors, includes_carried } = options;
+                let filters = filters.as_deref().map(Vec::from);
+                Self::Offset { offset, keeps_packs, filters, donors, includes_carried }
+            }
+            FetchFrom::Time(at) => Self::Time(at),
+            FetchFrom::Id(id) => Self::Id(id),
         }
     }
 
     fn decode(self) -> FetchFrom {
-        let plain = FetchOptions::default();
         match self {
-            Self::Offset(offset) => FetchFrom::offset(offset),
-            Self::Packs(offset) => FetchFrom::packs(offset),
-            Self::Matching(offset, all) => FetchFrom::matching(offset, all.into()),
-            Self::Time(at) => FetchFrom::Time(at),
-            Self::Delayed(offset) => {
-                FetchFrom::Offset(offset, FetchOptions { includes_carried: true, ..plain })
-            }
-            Self::Id(id) => FetchFrom::Id(id),
-            Self::Ordered(offset, donors, keeps_packs, filters) => {
-                let donors = Some(donors);
+            Self::Offset { offset, keeps_packs, filters, donors, includes_carried } => {
                 let filters = filters.map(Into::into);
-                FetchFrom::Offset(offset, FetchOptions { keeps_packs, filters, donors, ..plain })
+                let options = FetchOptions { keeps_packs, filters, donors, includes_carried };
+                FetchFrom::Offset(offset, options)
             }
+            Self::Time(at) => FetchFrom::Time(at),
+            Self::Id(id) => FetchFrom::Id(id),
         }
     }
-}
-
-#[derive(Serialize, Deserialize)]
-struct WireToken {
-    partition: PartitionId,
-    offset: Offset,
-    attempt: u32,
-}
-
-#[derive(Serialize, Deserialize)]
-enum WireSettlement {
-    Ack,
-    Nack { delay: Option<Duration>, dead_letter: bool },
-    Extend { by: Option<Duration> },
-    Release,
-    Probe(StreamId),
-    Disconnect(StreamId),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -167,11 +162,28 @@ struct ResponseFrame {
 #[derive(Serialize, Deserialize)]
 enum ResponseHead {
     Published { partition: u32, offset: Offset, duplicate: bool },
-    Batch(Vec<WireOutcome>),
-    Fetched { of: PartitionId, number: u32, records: Vec<u32>, place: (Offset, Offset, Offset) },
+    Batch {
+        #[serde(with = "compact")]
+        outcomes: Vec<WireOutcome>,
+    },
+    Fetched {
+        partition_id: PartitionId,
+        partition: u32,
+        record_lengths: Vec<u32>,
+        next: Offset,
+        start: Offset,
+        end: Offset,
+    },
     Trimmed { start: Offset },
-    Pulled(Vec<WireDelivery>),
-    Settled { count: u32, expired: Vec<WireToken> },
+    Pulled {
+        #[serde(with = "compact")]
+        deliveries: Vec<WireDelivery>,
+    },
+    Settled {
+        count: u32,
+        #[serde(with = "compact")]
+        expired: Vec<AckToken>,
+    },
     Available(bool),
     Refused(WireError),
     Unknown,
@@ -190,7 +202,7 @@ enum WireOutcome {
 struct WireDelivery {
     topic: TopicName,
     partition: u32,
-    token: WireToken,
+    token: AckToken,
     record_bytes: u32,
 }
 
@@ -211,205 +223,186 @@ fn malformed(reason: &str) -> BadFrame {
     BadFrame::Malformed(reason.to_owned())
 }
 
-fn encode_frame<T: Serialize>(head: &T, rest: &[&Bytes]) -> Bytes {
-    let mut bytes = vec![0; 4];
-    wire::encode_into(head, &mut bytes);
-    let length = u32::try_from(bytes.len() - 4).expect("a frame is shorter than 4 GiB");
-    bytes[..4].copy_from_slice(&length.to_le_bytes());
-    bytes.reserve_exact(rest.iter().map(|part| part.len()).sum());
+impl Versioned for PeerRequest {
+    fn level(&self) -> u32 {
+        if let Request::Command(request) = &*self.request {
+            return request.command.level();
+        }
+        if let Request::Fetch { from: FetchFrom::Offset(_, options), .. } = &*self.request
+            && options.includes_carried
+        {
+            return SAFE_DEFAULTS_LEVEL;
+        }
+        BASE_LEVEL
+    }
+}
+
+impl Versioned for PeerResponse {
+    fn level(&self) -> u32 {
+        let Response::Command(response) = &self.response else { return BASE_LEVEL };
+        response.level()
+    }
+}
+
+fn join_body(frame: &[u8], rest: &[&Bytes]) -> Bytes {
+    let rest_bytes: usize = rest.iter().map(|part| part.len()).sum();
+    let mut bytes = Vec::with_capacity(4 + frame.len() + rest_bytes);
+    bytes.put_u32_le(u32::try_from(frame.len()).expect("a frame is shorter than 4 GiB"));
+    bytes.put_slice(frame);
     rest.iter().for_each(|part| bytes.put_slice(part));
     bytes.into()
 }
 
-fn decode_frame<T: serde::de::DeserializeOwned>(
-    mut bytes: Bytes,
-) -> Result<(T, Payloads), BadFrame> {
+fn split_body(mut bytes: Bytes) -> Result<(Bytes, Payloads), BadFrame> {
     if bytes.len() < 4 {
         return Err(BadFrame::Empty);
     }
     let mut rest = Payloads(bytes.split_off(4));
-    let head = rest.take(bytes.get_u32_le())?;
-    Ok((wire::decode(&head)?, rest))
+    let frame = rest.take(bytes.get_u32_le())?;
+    Ok((frame, rest))
 }
 
-/// Encodes a request to another node.
+/// Encodes a request to another node, for the feature level in the sender's view.
 ///
 /// # Panics
 ///
 /// Panics on `Request::Describe` and `Request::Local`, which are never forwarded.
 #[must_use]
-pub fn encode_request(peer_request: &PeerRequest) -> Bytes {
+pub fn encode_request(level: u32, peer_request: &PeerRequest) -> Bytes {
     let (head, rest) = split_request(peer_request);
-    encode_frame(&head, &rest)
+    // A node whose view lags may pass on a request of the next level.
+    let frame = if level.max(peer_request.level()) >= SAFE_DEFAULTS_LEVEL {
+        tagged::encode(&head)
+    } else {
+        head.encode_level_10()
+    };
+    join_body(&frame, &rest)
 }
 
 /// Splits a request into its frame and the payloads that follow it.
 fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
     let PeerRequest { hops, lasts, leader_epochs, request } = peer_request;
     let mut rest = Vec::new();
+    let mut redrives = BTreeMap::new();
+    let mut split = |item| split_message(item, &mut rest, &mut redrives);
     let request = match &**request {
-        Request::Publish(submission) => RequestHead::Publish(split_message(submission, &mut rest)),
+        Request::Publish(item) => RequestHead::Publish { message: split(item) },
         Request::PublishBatch(items, _) => {
-            RequestHead::Batch(items.iter().map(|item| split_message(item, &mut rest)).collect())
+            RequestHead::Batch { messages: items.iter().map(split).collect() }
         }
-        Request::Fetch { topic, partition, from, count_max, wait } => {
-            let from = WireFetchFrom::of(from);
-            let topic = topic.clone();
-            let partition = *partition;
-            let wait = *wait;
-            RequestHead::Fetch {
-                topic,
-                partition,
-                from,
-                count_max: saturating_u32(*count_max),
-                wait,
-            }
-        }
+        Request::Fetch { topic, partition, from, count_max, wait } => RequestHead::Fetch {
+            topic: topic.clone(),
+            partition: *partition,
+            from: WireFetchFrom::of(from.clone()),
+            count_max: saturating_u32(*count_max),
+            wait: *wait,
+        },
         Request::Trim { topic, partition, below } => {
             RequestHead::Trim { topic: topic.clone(), partition: *partition, below: *below }
         }
         Request::Pull { subscription, count_max, received, prefetch, wait: _ } => {
-            let subscription = subscription.clone();
-            let count_max = saturating_u32(*count_max);
-            let received: Vec<_> = received.iter().map(WireToken::of).collect();
-            match *prefetch {
-                Some(options) => RequestHead::Prefetch(subscription, count_max, received, options),
-                None if received.is_empty() => RequestHead::Pull { subscription, count_max },
-                None => RequestHead::PullAfter { subscription, count_max, received },
+            RequestHead::Pull {
+                subscription: subscription.clone(),
+                count_max: saturating_u32(*count_max),
+                received: received.clone(),
+                prefetch: *prefetch,
             }
         }
-        Request::Settle { subscription, tokens, settlement } => {
-            let settlement = match *settlement {
-                Settlement::Ack => WireSettlement::Ack,
-                Settlement::Nack { delay, dead_letter } => {
-                    WireSettlement::Nack { delay, dead_letter }
-                }
-                Settlement::Extend { by } => WireSettlement::Extend { by },
-                Settlement::Release => WireSettlement::Release,
-                Settlement::Probe(stream) => WireSettlement::Probe(stream),
-                Settlement::Disconnect(stream) => WireSettlement::Disconnect(stream),
-            };
-            let tokens = tokens.iter().map(WireToken::of).collect();
-            RequestHead::Settle { subscription: subscription.clone(), tokens, settlement }
-        }
-        Request::Await { subscription, lasts, waited: Duration::ZERO } => {
-            RequestHead::Await { subscription: subscription.clone(), lasts: *lasts }
-        }
+        Request::Settle { subscription, tokens, settlement } => RequestHead::Settle {
+            subscription: subscription.clone(),
+            tokens: tokens.clone(),
+            settlement: *settlement,
+        },
         Request::Await { subscription, lasts, waited } => {
-            let subscription = subscription.clone();
-            RequestHead::AwaitTurn { subscription, lasts: *lasts, waited: *waited }
+            RequestHead::Await { subscription: subscription.clone(), wait: *lasts, waited: *waited }
         }
         Request::Command(command) => RequestHead::Command(command.clone()),
         Request::Describe | Request::Local(_) => panic!("this request is never forwarded"),
     };
-    let left = hops.left;
-    let taken = hops.taken;
-    let lasts = *lasts;
-    let leader_epochs = leader_epochs.clone();
-    (RequestFrame { left, taken, lasts, leader_epochs, request }, rest)
+    let frame = RequestFrame {
+        hops_left: hops.left,
+        hops_taken: hops.taken,
+        timeout: *lasts,
+        leader_epochs: leader_epochs.clone(),
+        request,
+        redrives,
+    };
+    (frame, rest)
 }
 
-/// Decodes a request from another node. Never panics, whatever the input.
+/// Decodes a request from another node, at any level. Never panics, whatever the input.
 ///
 /// # Errors
 ///
 /// [`BadFrame`] if the bytes are not a valid request.
 pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
-    let (RequestFrame { left, taken, lasts, leader_epochs, request }, mut rest) =
-        decode_frame(bytes)?;
+    let (frame, mut rest) = split_body(bytes)?;
+    let frame = if tagged::is_tagged(&frame) {
+        tagged::decode(&frame)?
+    } else {
+        RequestFrame::decode_level_10(&frame)?
+    };
+    let RequestFrame { hops_left, hops_taken, timeout, leader_epochs, request, redrives } = frame;
+    let mut join = |(position, message): (usize, WireMessage)| {
+        message.decode(&mut rest, redrives.get(&position).copied())
+    };
     let request = match request {
-        RequestHead::Publish(message) => Request::Publish(message.decode(&mut rest)?),
-        RequestHead::Batch(messages) if messages.len() > BATCH_ITEMS_MAX => {
+        RequestHead::Publish { message } => Request::Publish(join((0, message))?),
+        RequestHead::Batch { messages } if messages.len() > BATCH_ITEMS_MAX => {
             return Err(malformed("the batch has too many messages"));
         }
-        RequestHead::Batch(messages) => {
-            let items = messages.into_iter().map(|message| message.decode(&mut rest));
+        RequestHead::Batch { messages } => {
+            let items = messages.into_iter().enumerate().map(join);
             Request::PublishBatch(items.collect::<Result<_, _>>()?, Routed::default())
         }
-        RequestHead::Fetch { topic, partition, from, count_max, wait } => {
-            let from = from.decode();
-            Request::Fetch {
-                topic,
-                partition,
-                from,
-                count_max: count_max as usize,
-                wait: wait.min(WAIT_MAX),
-            }
-        }
+        RequestHead::Fetch { topic, partition, from, count_max, wait } => Request::Fetch {
+            topic,
+            partition,
+            from: from.decode(),
+            count_max: count_max as usize,
+            wait: cap_wait(wait),
+        },
         RequestHead::Trim { topic, partition, below } => Request::Trim { topic, partition, below },
-        RequestHead::Pull { subscription, count_max } => {
-            Request::pull(subscription, count_max as usize, Duration::ZERO)
-        }
-        RequestHead::PullAfter { subscription, count_max, received } => {
-            let received = received.into_iter().map(WireToken::decode).collect();
-            Request::Pull {
-                subscription,
-                count_max: count_max as usize,
-                wait: Duration::ZERO,
-                received,
-                prefetch: None,
-            }
-        }
-        RequestHead::Prefetch(subscription, count_max, received, options) => {
-            let received = received.into_iter().map(WireToken::decode).collect();
-            Request::Pull {
-                subscription,
-                count_max: count_max as usize,
-                wait: Duration::ZERO,
-                received,
-                prefetch: Some(options),
-            }
+        RequestHead::Pull { subscription, count_max, received, prefetch } => {
+            let count_max = count_max as usize;
+            Request::Pull { subscription, count_max, wait: Duration::ZERO, received, prefetch }
         }
         RequestHead::Settle { subscription, tokens, settlement } => {
-            let settlement = match settlement {
-                WireSettlement::Ack => Settlement::Ack,
-                WireSettlement::Nack { delay, dead_letter } => {
-                    Settlement::Nack { delay: check_settle_duration(delay)?, dead_letter }
-                }
-                WireSettlement::Extend { by } => {
-                    Settlement::Extend { by: check_settle_duration(by)? }
-                }
-                WireSettlement::Release => Settlement::Release,
-                WireSettlement::Probe(stream) => Settlement::Probe(stream),
-                WireSettlement::Disconnect(stream) => Settlement::Disconnect(stream),
-            };
-            let tokens = tokens.into_iter().map(WireToken::decode).collect();
+            if let Settlement::Nack { delay: Some(duration), .. }
+            | Settlement::Extend { by: Some(duration) } = settlement
+                && duration > SETTLE_DURATION_MAX
+            {
+                return Err(malformed("the nack delay or lease extension exceeds 1000 years"));
+            }
             Request::Settle { subscription, tokens, settlement }
         }
         RequestHead::Command(command) => Request::Command(command),
-        RequestHead::Await { subscription, lasts } => {
-            Request::Await { subscription, lasts: cap_wait(lasts), waited: Duration::ZERO }
-        }
-        RequestHead::AwaitTurn { subscription, lasts, waited } => {
-            Request::Await { subscription, lasts: cap_wait(lasts), waited }
+        RequestHead::Await { subscription, wait, waited } => {
+            Request::Await { subscription, lasts: cap_wait(wait), waited }
         }
     };
-    let hops = Hops { left, taken };
+    let hops = Hops { left: hops_left, taken: hops_taken };
     let request = Arc::new(request);
-    Ok(PeerRequest { hops, lasts: cap_wait(lasts), leader_epochs, request })
+    Ok(PeerRequest { hops, lasts: cap_wait(timeout), leader_epochs, request })
 }
 
 fn cap_wait(duration: Duration) -> Duration {
     duration.min(WAIT_MAX)
 }
 
-fn check_settle_duration(duration: Option<Duration>) -> Result<Option<Duration>, BadFrame> {
-    if duration.is_some_and(|duration| duration > SETTLE_DURATION_MAX) {
-        return Err(malformed("the nack delay or lease extension exceeds 1000 years"));
-    }
-    Ok(duration)
-}
-
 fn saturating_u32(count: usize) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-fn split_message<'a>(submission: &'a PublishRequest, rest: &mut Vec<&'a Bytes>) -> WireMessage {
+fn split_message<'a>(submission: &'a PublishRequest, rest: &mut Vec<&'a Bytes>, redrives: &mut BTreeMap<usize, RedriveConditions>) -> WireMessage {
     let PublishRequest { source, topic, draft: Draft { envelope, payload }, options } = submission;
-    let PublishOptions { ttl, delay, priority, expected } = *options;
+    let PublishOptions { ttl, delay, priority, expected, redrive } = *options;
     let ttl = if is_planted("forward-drops-ttl") { None } else { ttl };
     let delay = if is_planted("forward-drops-delay") { Duration::ZERO } else { delay };
     let priority = if is_planted("forward-drops-priority") { Priority::NORMAL } else { priority };
+    if let Some(conditions) = redrive {
+        redrives.insert(rest.len(), conditions);
+    }
     rest.push(payload);
     WireMessage {
         source: source.0,
@@ -424,7 +417,7 @@ fn split_message<'a>(submission: &'a PublishRequest, rest: &mut Vec<&'a Bytes>) 
 }
 
 impl WireMessage {
-    fn decode(self, rest: &mut Payloads) -> Result<PublishRequest, BadFrame> {
+    fn decode(self, rest: &mut Payloads, redrive: Option<RedriveConditions>) -> Result<PublishRequest, BadFrame> {
         let Self { source, topic, envelope, ttl, delay, priority, expected, payload_bytes } = self;
         let draft = Draft { envelope, payload: rest.take(payload_bytes)? };
         if draft.estimated_size() > RECORD_BYTES_MAX {
@@ -437,32 +430,20 @@ impl WireMessage {
             source,
             topic,
             draft,
-            options: PublishOptions { ttl, delay, priority, expected },
+            options: PublishOptions { ttl, delay, priority, expected, redrive },
         })
     }
 }
 
-impl WireToken {
-    fn of(token: &AckToken) -> Self {
-        let AckToken { partition, offset, attempt } = *token;
-        Self { partition, offset, attempt }
-    }
-
-    fn decode(self) -> AckToken {
-        let Self { partition, offset, attempt } = self;
-        AckToken { partition, offset, attempt }
-    }
-}
-
-/// Encodes a response to another node.
+/// Encodes a response to another node, for the feature level in the sender's view.
 ///
 /// # Panics
 ///
 /// Panics on `Response::Described`, which is never forwarded.
 #[must_use]
-pub fn encode_response(peer_response: &PeerResponse) -> Bytes {
+pub fn encode_response(level: u32, peer_response: &PeerResponse) -> Bytes {
     let (head, rest) = split_response(peer_response);
-    encode_frame(&head, &rest)
+    join_body(&wire::encode_at(level, &head), &rest)
 }
 
 /// Splits a response into its frame and the records that follow it.
@@ -472,15 +453,16 @@ fn split_response(peer_response: &PeerResponse) -> (ResponseFrame, Vec<&Bytes>) 
         &Response::Published { partition, offset, duplicate } => {
             ResponseHead::Published { partition, offset, duplicate }
         }
-        Response::Batch(outcomes) => ResponseHead::Batch(outcomes.iter().map(outcome).collect()),
+        Response::Batch(outcomes) => ResponseHead::Batch { outcomes: outcomes.iter().map(outcome).collect() },
         Response::Fetched { of, partition, records, next, start, end } => {
             rest.extend(records.iter().map(Record::bytes));
-            let records = records.iter().map(|record| saturating_u32(record.len())).collect();
             ResponseHead::Fetched {
-                of: *of,
-                number: *partition,
-                records,
-                place: (*next, *start, *end),
+                partition_id: *of,
+                partition: *partition,
+                record_lengths: records.iter().map(|record| saturating_u32(record.len())).collect(),
+                next: *next,
+                start: *start,
+                end: *end,
             }
         }
         Response::Trimmed { start } => ResponseHead::Trimmed { start: *start },
@@ -489,14 +471,13 @@ fn split_response(peer_response: &PeerResponse) -> (ResponseFrame, Vec<&Bytes>) 
             let leased = |message: &Delivered| WireDelivery {
                 topic: message.topic.clone(),
                 partition: message.partition,
-                token: WireToken::of(&message.token),
+                token: message.token,
                 record_bytes: saturating_u32(message.record.len()),
             };
-            ResponseHead::Pulled(messages.iter().map(leased).collect())
+            ResponseHead::Pulled { deliveries: messages.iter().map(leased).collect() }
         }
         Response::Settled { count, expired } => {
-            let expired = expired.iter().map(WireToken::of).collect();
-            ResponseHead::Settled { count: *count, expired }
+            ResponseHead::Settled { count: *count, expired: expired.clone() }
         }
         Response::Available(some) => ResponseHead::Available(*some),
         Response::Refused(refused) => ResponseHead::Refused(WireError::of(refused)),
@@ -515,32 +496,29 @@ fn split_response(peer_response: &PeerResponse) -> (ResponseFrame, Vec<&Bytes>) 
 ///
 /// [`BadFrame`] if the bytes are not a valid response.
 pub fn decode_response(bytes: Bytes) -> Result<PeerResponse, BadFrame> {
-    let (ResponseFrame { routes, response }, mut rest) = decode_frame(bytes)?;
+    let (frame, mut rest) = split_body(bytes)?;
+    let ResponseFrame { routes, response } = wire::decode_any(&frame)?;
     let response = match response {
         ResponseHead::Published { partition, offset, duplicate } => {
             Response::Published { partition, offset, duplicate }
         }
-        ResponseHead::Batch(outcomes) => {
+        ResponseHead::Batch { outcomes } => {
             Response::Batch(outcomes.into_iter().map(WireOutcome::decode).collect())
         }
-        ResponseHead::Fetched { of, number, records, place: (next, start, end) } => {
-            let records = records.into_iter().map(|bytes| decode_entry(of, rest.take(bytes)?));
+        ResponseHead::Fetched { partition_id: of, partition, record_lengths, next, start, end } => {
+            let records = record_lengths.into_iter().map(|bytes| decode_entry(of, rest.take(bytes)?));
             let records = records.collect::<Result<_, _>>()?;
-            Response::Fetched { of, partition: number, records, next, start, end }
+            Response::Fetched { of, partition, records, next, start, end }
         }
         ResponseHead::Trimmed { start } => Response::Trimmed { start },
-        ResponseHead::Pulled(leased) => {
+        ResponseHead::Pulled { deliveries } => {
             let open = |WireDelivery { topic, partition, token, record_bytes }: WireDelivery| {
-                let token = token.decode();
                 let record = decode_record(token.partition, rest.take(record_bytes)?)?;
                 Ok(Delivered { topic, partition, record, token })
             };
-            Response::Pulled(leased.into_iter().map(open).collect::<Result<_, BadFrame>>()?)
+            Response::Pulled(deliveries.into_iter().map(open).collect::<Result<_, BadFrame>>()?)
         }
-        ResponseHead::Settled { count, expired } => Response::Settled {
-            count,
-            expired: expired.into_iter().map(WireToken::decode).collect(),
-        },
+        ResponseHead::Settled { count, expired } => Response::Settled { count, expired },
         ResponseHead::Available(some) => Response::Available(some),
         ResponseHead::Refused(error) => Response::Refused(error.decode()),
         ResponseHead::Unknown => Response::Unknown,

@@ -338,8 +338,9 @@ impl BrokerCluster {
                 let broker = self.broker_mut(disk);
                 let (to, shard, call) = broker.callers.remove(&id).expect("known call");
                 let is_lost = broker.link == Link::ResponseLost;
+                let level = broker.node.view.level;
                 let result =
-                    if is_lost { Err(CallFailed::Unknown) } else { Ok(round_trip(&answer)) };
+                    if is_lost { Err(CallFailed::Unknown) } else { Ok(round_trip(level, &answer)) };
                 self.shard(to, shard, ShardInput::Called { call, result });
             }
             ShardEffect::Call { call, to, ask, .. } => self.call((disk, at, call), to, &ask),
@@ -387,7 +388,8 @@ impl BrokerCluster {
             return self.shard(disk, at, ShardInput::Called { call, result });
         }
         target.callers.insert(id, (disk, at, call));
-        let ask = wire::decode_request(wire::encode_request(ask)).expect("round trip decodes");
+        let bytes = wire::encode_request(target.node.view.level, ask);
+        let ask = wire::decode_request(bytes).expect("round trip decodes");
         let entry = entry_shard(&target.node.view, SHARDS, &ask.request);
         self.shard(to, entry, ShardInput::Asked { id, from: disk, ask });
     }
@@ -444,6 +446,6 @@ pub(crate) fn disks(numbers: &[u128]) -> BTreeSet<DiskId> {
 }
 
 /// Encodes and decodes a response, as the network would.
-fn round_trip(answer: &PeerResponse) -> PeerResponse {
-    wire::decode_response(wire::encode_response(answer)).expect("round trip decodes")
+fn round_trip(level: u32, answer: &PeerResponse) -> PeerResponse {
+    wire::decode_response(wire::encode_response(level, answer)).expect("round trip decodes")
 }

@@ -114,7 +114,8 @@ impl SessionContext {
         if !self.has_used_outbox.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let barrier = SessionRequest::Update(Update::barrier(self.client.clone(), self.epoch));
+        let barrier = SessionRequest::Barrier { client: self.client.clone(), epoch: self.epoch };
+        let barrier = barrier.at_level(self.mqtt.service.view().level);
         let mut retries = Retries::starting_with(BARRIER_PAUSE);
         loop {
             let reply = self.call(barrier.clone()).await?;

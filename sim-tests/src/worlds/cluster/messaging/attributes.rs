@@ -161,7 +161,7 @@ pub(crate) fn build_request(
             .priority
             .and_then(|number| Priority::new(number as u8))
             .unwrap_or_default(),
-        expected: None,
+        ..Default::default()
     };
     let payload = Bytes::copy_from_slice(id.as_bytes());
     PublishRequest { source, topic: topic.clone(), draft: Draft { envelope, payload }, options }

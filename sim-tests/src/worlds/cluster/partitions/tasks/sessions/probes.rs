@@ -2,7 +2,7 @@
 
 use sprawl_core::tasks::mqtt::{
     Connect, ConnectionId, OPERATIONS_MAX, Operation, SessionError, SessionReply, SessionRequest,
-    SessionSummary, Update,
+    SessionSummary,
 };
 
 use super::connection::{Connection, Interruption};
@@ -28,7 +28,7 @@ impl Connection<'_> {
         let run = self.run;
         let Some((earlier, name)) = self.last_published.take() else { return Ok(()) };
         let client = &self.connect.client;
-        let barrier = SessionRequest::Update(Update::barrier(client.clone(), self.epoch));
+        let barrier = SessionRequest::Barrier { client: client.clone(), epoch: self.epoch };
         let since = run.cluster.now();
         while self.call(&barrier).await? != SessionReply::Done {
             run.cluster.count("barrier waited");
