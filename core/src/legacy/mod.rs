@@ -2,9 +2,9 @@
 
 mod change;
 mod control_message;
-mod plan;
-pub(crate) mod snapshot_digest;
 mod peer_request;
 mod plan;
+mod plan;
 mod session_request;
+pub(crate) mod snapshot_digest;
 mod staleness;

@@ -79,7 +79,9 @@ impl RequestFrame {
             if is_copy_id(Some(&envelope.id)) {
                 let has_searched = expected.is_some() && envelope.key.is_some();
                 let conditions =
-                    take_conditions(&mut envelope.headers, has_searched, |value: &String| Some(value.as_str()));
+                    take_conditions(&mut envelope.headers, has_searched, |value: &String| {
+                        Some(value.as_str())
+                    });
                 redrives.extend(conditions.map(|conditions| (position, conditions)));
             }
         }

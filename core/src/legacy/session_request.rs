@@ -8,14 +8,16 @@ impl SessionRequest {
     #[must_use]
     pub fn at_level(self, level: u32) -> Self {
         match self {
-            Self::Barrier { client, epoch } if level < SAFE_DEFAULTS_LEVEL => Self::Update(Update {
-                client,
-                epoch,
-                sequence: 0,
-                operations: Vec::new(),
-                receive_from: 0,
-                receive_max: 0,
-            }),
+            Self::Barrier { client, epoch } if level < SAFE_DEFAULTS_LEVEL => {
+                Self::Update(Update {
+                    client,
+                    epoch,
+                    sequence: 0,
+                    operations: Vec::new(),
+                    receive_from: 0,
+                    receive_max: 0,
+                })
+            }
             request => request,
         }
     }

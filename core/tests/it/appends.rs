@@ -61,7 +61,8 @@ pub(crate) fn batch(messages: Vec<ExtendedMessage>) -> AppendBatch {
         messages,
         writer: None,
         expected_offset: None,
-        leader_epoch: None, redrive: None,
+        leader_epoch: None,
+        redrive: None,
     }
 }
 

@@ -54,7 +54,8 @@ pub(crate) fn value(key: &str, bytes: Option<usize>) -> Command {
         messages,
         writer: None,
         expected_offset: None,
-        leader_epoch: None, redrive: None,
+        leader_epoch: None,
+        redrive: None,
     })
 }
 

@@ -1,7 +1,9 @@
 //! The conditions and recipients of the copies that a redrive stores.
 
 use sprawl_core::broker::command::CursorAction;
-use sprawl_core::broker::log::{CommitStamp, CommittedOffset, Isolation, Period, PublishOptions, RedriveConditions};
+use sprawl_core::broker::log::{
+    CommitStamp, CommittedOffset, Isolation, Period, PublishOptions, RedriveConditions,
+};
 use sprawl_core::broker::origin_headers::{REDRIVEN_TO, remove_redrive_headers};
 use sprawl_core::broker::request::{LocalRequest, LogRead, Request, Response};
 use sprawl_core::cluster::metadata::Change;

@@ -91,7 +91,8 @@ impl Mirrors {
             messages,
             writer: None,
             expected_offset: None,
-            leader_epoch: None, redrive: None,
+            leader_epoch: None,
+            redrive: None,
         };
         // Earlier releases store a message of this size only with a publish.
         let draft = match &batch.messages[..] {

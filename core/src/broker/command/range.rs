@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::broker::log::{BarrierList, Cession, Inheritance};
 use crate::cluster::layout::Transfer;
 use crate::ids::{ChangeIndex, NAME_BYTES_MAX, Offset, SubscriptionId};
+use crate::wire::tagged::compact;
 
 /// A step of a key range move. Every step may be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -12,7 +13,7 @@ pub enum RangeCommand {
     /// The donor asks whether the receiver can take the range now.
     Prepare(Transfer),
     /// The donor sends some of the message ids and producer sequences of the range.
-    Inherit(Transfer, Inheritance),
+    Inherit(Transfer, #[serde(with = "compact")] Inheritance),
     /// The donor has sent everything, and the receiver is to commit its barrier.
     Acquire(Transfer, Cession),
     /// The receiver asks which of these subscriptions have consumed the donor's messages up to a
@@ -21,7 +22,7 @@ pub enum RangeCommand {
     /// A switchover reads the barriers of its source. The leader confirms that it still leads.
     ReadBarriers,
     /// The mirror with this token gives its copy the barriers of the source.
-    CopyBarriers(u64, BarrierList),
+    CopyBarriers(u64, #[serde(with = "compact")] BarrierList),
     /// A job has written keys to the donor after their range moved. The receiver is to commit
     /// another barrier before the job continues there.
     Follow(Cession),
@@ -38,7 +39,7 @@ pub enum RangeResponse {
     /// The subscriptions that have passed the cession.
     Passed(Vec<SubscriptionId>),
     /// The committed barriers.
-    Barriers(BarrierList),
+    Barriers(#[serde(with = "compact")] BarrierList),
     /// A summary of the committed messages.
     Contents(PartitionContents),
 }

@@ -105,7 +105,7 @@ pub(crate) use cursor::Cursor;
 pub(crate) use dedup::{DedupWindow, Eviction};
 pub use dedup::{WINDOW_IDS_MAX, WINDOW_MILLIS_MAX};
 pub(crate) use delta::{DeltaKind, StateDelta, ordered_slot};
-pub use draft::{Draft, Envelope, PublishOptions, PublishRequest, Period, RedriveConditions};
+pub use draft::{Draft, Envelope, Period, PublishOptions, PublishRequest, RedriveConditions};
 pub use entry::{
     BadEntry, Body, HEADER_BYTES, Header, PAYLOAD_BYTES_MAX, RECORD_BYTES_MAX, Record, Timing,
     drop_partial_batch, peek_offset,

@@ -41,7 +41,6 @@ pub struct BarrierList {
     /// The highest stamp that the partition has issued or acquired.
     pub(crate) clock: u64,
     /// The first withheld offset of each barrier, in log order.
-    #[serde(with = "crate::wire::tagged::compact")]
     pub(crate) barriers: Vec<(Offset, Cession)>,
 }
 
@@ -72,10 +71,8 @@ pub struct Cession {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Inheritance {
     /// Message ids, oldest first.
-    #[serde(with = "crate::wire::tagged::compact")]
     pub ids: Vec<MovedId>,
     /// The latest message of each producer.
-    #[serde(with = "crate::wire::tagged::compact")]
     pub producers: Vec<(ProducerId, MovedSequence)>,
 }
 

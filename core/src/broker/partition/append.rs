@@ -69,7 +69,8 @@ impl Partition {
     ) -> Result<(), Refused> {
         let BatchOptions { awaits_commit, is_size_checked, resumes, rejection, pack } = options;
         self.log.check_leading()?;
-        let AppendBatch { source, messages, writer, mut expected_offset, leader_epoch, redrive } = batch;
+        let AppendBatch { source, messages, writer, mut expected_offset, leader_epoch, redrive } =
+            batch;
         if leader_epoch.is_some_and(|epoch| epoch != self.log.replica.epoch()) {
             return Err(Refused::Append(AppendError::LeaderEpochChanged));
         }
@@ -118,8 +119,7 @@ impl Partition {
         let largest = if is_size_checked { 0 } else { sizes.clone().max().unwrap_or(0) };
         self.validate_publish(source, largest, &options, ctx)?;
         let bytes = pack.as_ref().map_or_else(|| sizes.sum(), Pack::payload_bytes);
-        if let Some(period) = conditions.period
-        {
+        if let Some(period) = conditions.period {
             check_period(period, ctx)?;
             ctx.resources.queue_counters.redriven += 1;
         }

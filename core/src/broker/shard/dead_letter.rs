@@ -70,7 +70,8 @@ impl Shard {
             messages: vec![message],
             writer: None,
             expected_offset: None,
-            leader_epoch: None, redrive: None,
+            leader_epoch: None,
+            redrive: None,
         });
         let command = PartitionCommand { topic: route.topic, partition, command };
         self.serve(reply, Request::Command(command.into()), ctx);

@@ -203,8 +203,7 @@ impl SessionCoordinator {
             }
             SessionRequest::Barrier { client, epoch } => {
                 let session = sessions.find(&client);
-                let inherited =
-                    if epoch.0 <= *inherited_epoch { inherited.as_ref() } else { None };
+                let inherited = if epoch.0 <= *inherited_epoch { inherited.as_ref() } else { None };
                 let is_forwarded = session.is_none_or(|one| one.emitted.is_forwarded(ctx))
                     && inherited.is_none_or(|mark| ctx.has_delivered(mark));
                 if is_forwarded { Ok(SessionReply::Done) } else { Err(SessionError::Lagging) }

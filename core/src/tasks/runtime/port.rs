@@ -79,7 +79,8 @@ impl TopicPartition {
             messages,
             writer: Some(writer),
             expected_offset: None,
-            leader_epoch, redrive: None,
+            leader_epoch,
+            redrive: None,
         };
         let topic = self.topic.clone();
         let command = Command::Append(batch);

@@ -186,8 +186,12 @@ fn forwarding_keeps_every_attribute() {
     nodes.commit(Change::create_topic(name("t"), config));
     let via = 3 - nodes.first_partition("t").leader.0;
     let priority = Priority::new(8).expect("valid priority");
-    let options =
-        PublishOptions { ttl: Some(10 * YEAR), delay: 2 * YEAR, priority, ..PublishOptions::default() };
+    let options = PublishOptions {
+        ttl: Some(10 * YEAR),
+        delay: 2 * YEAR,
+        priority,
+        ..PublishOptions::default()
+    };
     let items = [0, 1].map(|at| {
         let mut item = PublishRequest { options, ..numbered("t", at) };
         item.draft.envelope.content_type = Some("text/plain".to_owned());

@@ -10,7 +10,8 @@ use sprawl_core::broker::log::{
     Body, Period, PublishOptions, PublishRequest, Record, RedriveConditions,
 };
 use sprawl_core::broker::request::{
-    AckToken, Delivered, FetchFrom, FetchOptions, PrefetchOptions, Request, Response, Routed, Settlement,
+    AckToken, Delivered, FetchFrom, FetchOptions, PrefetchOptions, Request, Response, Routed,
+    Settlement,
 };
 use sprawl_core::broker::routing::wire;
 use sprawl_core::broker::rpc::{Hops, PeerRequest, PeerResponse};

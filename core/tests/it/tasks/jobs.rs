@@ -33,7 +33,8 @@ fn start() -> BrokerCluster {
             messages: vec![message; 5],
             writer: None,
             expected_offset: None,
-            leader_epoch: None, redrive: None,
+            leader_epoch: None,
+            redrive: None,
         });
         let append = PartitionCommand { topic: name("in"), partition, command };
         let stored = cluster.request(1, Request::Command(Box::new(append)));

@@ -262,7 +262,8 @@ fn load_is_repeated_if_the_checksum_differs() {
             messages,
             writer: None,
             expected_offset: None,
-            leader_epoch: None, redrive: None,
+            leader_epoch: None,
+            redrive: None,
         }))
     };
     let follower = leader(&cluster) % 3 + 1;
@@ -299,7 +300,8 @@ fn undecodable_position_writer_or_outbox_row_fails_the_task() {
             messages: vec![row],
             writer: None,
             expected_offset: None,
-            leader_epoch: None, redrive: None,
+            leader_epoch: None,
+            redrive: None,
         };
         let follower = leader(&cluster) % 3 + 1;
         let stored = cluster.request(follower, command(Command::Append(batch)));

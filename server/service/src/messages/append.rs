@@ -59,8 +59,14 @@ impl Messages<'_> {
             expected_offset.map_err(|error| ServiceError::invalid("expected_offset", error))?;
 
         let source = caller.share_key();
-        let mut batch =
-            AppendBatch { source, messages, writer, expected_offset, leader_epoch: None, redrive: None };
+        let mut batch = AppendBatch {
+            source,
+            messages,
+            writer,
+            expected_offset,
+            leader_epoch: None,
+            redrive: None,
+        };
         batch.validate_new().map_err(Refused::Append)?;
 
         let checks = self.service.schemas().schema_checks(Incoming::batch(&topic, &batch.messages));

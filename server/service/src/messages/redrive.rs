@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::command::AppendBatch;
-use sprawl_core::broker::log::{RedriveConditions, 
+use sprawl_core::broker::log::{
     Body, Draft, Envelope, ExtendedMessage, PublishOptions, PublishRequest, Record,
+    RedriveConditions,
 };
 use sprawl_core::broker::origin_headers::{
     ORIGIN_PARTITION, ORIGIN_TOPIC, ORIGIN_TTL, Origin, REDRIVEN_CONNECTOR, REDRIVEN_ID_PREFIX,
@@ -718,7 +719,8 @@ fn restore_original(
             messages,
             writer: None,
             expected_offset: None,
-            leader_epoch: None, redrive: None,
+            leader_epoch: None,
+            redrive: None,
         };
         return Ok(RepublishRequest::Appended(origin, number, batch));
     };

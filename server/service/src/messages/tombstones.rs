@@ -178,7 +178,8 @@ impl<'a> Tombstones<'a> {
                     messages,
                     writer: None,
                     expected_offset: None,
-                    leader_epoch: None, redrive: None,
+                    leader_epoch: None,
+                    redrive: None,
                 };
                 self.service.messages().submit_append(topic.clone(), partition, batch).await?;
             }

@@ -305,7 +305,8 @@ fn append(topic: &TopicName, number: u64) -> Request {
         messages: vec![message],
         writer: None,
         expected_offset: None,
-        leader_epoch: None, redrive: None,
+        leader_epoch: None,
+        redrive: None,
     };
     let topic = topic.clone();
     let partition = number as u32 % CHAIN_PARTITIONS;

@@ -81,8 +81,18 @@ pub(crate) enum RequestHead {
         #[serde(with = "compact")]
         messages: Vec<WireMessage>,
     },
-    Fetch { topic: TopicName, partition: u32, from: WireFetchFrom, count_max: u32, wait: Duration },
-    Trim { topic: TopicName, partition: u32, below: Offset },
+    Fetch {
+        topic: TopicName,
+        partition: u32,
+        from: WireFetchFrom,
+        count_max: u32,
+        wait: Duration,
+    },
+    Trim {
+        topic: TopicName,
+        partition: u32,
+        below: Offset,
+    },
     Pull {
         subscription: SubscriptionId,
         count_max: u32,
@@ -96,7 +106,11 @@ pub(crate) enum RequestHead {
         tokens: Vec<AckToken>,
         settlement: Settlement,
     },
-    Await { subscription: SubscriptionId, wait: Duration, waited: Duration },
+    Await {
+        subscription: SubscriptionId,
+        wait: Duration,
+        waited: Duration,
+    },
     Command(Box<PartitionCommand>),
 }
 
@@ -161,7 +175,11 @@ struct ResponseFrame {
 
 #[derive(Serialize, Deserialize)]
 enum ResponseHead {
-    Published { partition: u32, offset: Offset, duplicate: bool },
+    Published {
+        partition: u32,
+        offset: Offset,
+        duplicate: bool,
+    },
     Batch {
         #[serde(with = "compact")]
         outcomes: Vec<WireOutcome>,
@@ -174,7 +192,9 @@ enum ResponseHead {
         start: Offset,
         end: Offset,
     },
-    Trimmed { start: Offset },
+    Trimmed {
+        start: Offset,
+    },
     Pulled {
         #[serde(with = "compact")]
         deliveries: Vec<WireDelivery>,
@@ -394,7 +414,11 @@ fn saturating_u32(count: usize) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-fn split_message<'a>(submission: &'a PublishRequest, rest: &mut Vec<&'a Bytes>, redrives: &mut BTreeMap<usize, RedriveConditions>) -> WireMessage {
+fn split_message<'a>(
+    submission: &'a PublishRequest,
+    rest: &mut Vec<&'a Bytes>,
+    redrives: &mut BTreeMap<usize, RedriveConditions>,
+) -> WireMessage {
     let PublishRequest { source, topic, draft: Draft { envelope, payload }, options } = submission;
     let PublishOptions { ttl, delay, priority, expected, redrive } = *options;
     let ttl = if is_planted("forward-drops-ttl") { None } else { ttl };
@@ -417,7 +441,11 @@ fn split_message<'a>(submission: &'a PublishRequest, rest: &mut Vec<&'a Bytes>, 
 }
 
 impl WireMessage {
-    fn decode(self, rest: &mut Payloads, redrive: Option<RedriveConditions>) -> Result<PublishRequest, BadFrame> {
+    fn decode(
+        self,
+        rest: &mut Payloads,
+        redrive: Option<RedriveConditions>,
+    ) -> Result<PublishRequest, BadFrame> {
         let Self { source, topic, envelope, ttl, delay, priority, expected, payload_bytes } = self;
         let draft = Draft { envelope, payload: rest.take(payload_bytes)? };
         if draft.estimated_size() > RECORD_BYTES_MAX {
@@ -453,7 +481,9 @@ fn split_response(peer_response: &PeerResponse) -> (ResponseFrame, Vec<&Bytes>) 
         &Response::Published { partition, offset, duplicate } => {
             ResponseHead::Published { partition, offset, duplicate }
         }
-        Response::Batch(outcomes) => ResponseHead::Batch { outcomes: outcomes.iter().map(outcome).collect() },
+        Response::Batch(outcomes) => {
+            ResponseHead::Batch { outcomes: outcomes.iter().map(outcome).collect() }
+        }
         Response::Fetched { of, partition, records, next, start, end } => {
             rest.extend(records.iter().map(Record::bytes));
             ResponseHead::Fetched {
@@ -506,7 +536,8 @@ pub fn decode_response(bytes: Bytes) -> Result<PeerResponse, BadFrame> {
             Response::Batch(outcomes.into_iter().map(WireOutcome::decode).collect())
         }
         ResponseHead::Fetched { partition_id: of, partition, record_lengths, next, start, end } => {
-            let records = record_lengths.into_iter().map(|bytes| decode_entry(of, rest.take(bytes)?));
+            let records =
+                record_lengths.into_iter().map(|bytes| decode_entry(of, rest.take(bytes)?));
             let records = records.collect::<Result<_, _>>()?;
             Response::Fetched { of, partition, records, next, start, end }
         }

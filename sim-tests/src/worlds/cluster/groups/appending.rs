@@ -50,7 +50,8 @@ impl Batches {
             messages: (0..tag.count).map(message).collect(),
             writer: (tag.epoch > 0).then_some(writer),
             expected_offset,
-            leader_epoch: None, redrive: None,
+            leader_epoch: None,
+            redrive: None,
         }
     }
 }

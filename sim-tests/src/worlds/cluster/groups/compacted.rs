@@ -66,7 +66,8 @@ impl Client {
             messages: (0..count).map(|_| message(self.sample_row())).collect(),
             writer: None,
             expected_offset: None,
-            leader_epoch: None, redrive: None,
+            leader_epoch: None,
+            redrive: None,
         };
         let (result, _) = self.command(partition, Command::Append(batch)).await;
         self.log(&format!("{count} rows: {result:?}"));

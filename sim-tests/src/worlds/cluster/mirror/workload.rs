@@ -120,7 +120,8 @@ impl Client {
             messages: messages.clone(),
             writer: None,
             expected_offset: None,
-            leader_epoch: None, redrive: None,
+            leader_epoch: None,
+            redrive: None,
         };
         (messages, self.command(side, partition, Command::Append(batch)).await)
     }

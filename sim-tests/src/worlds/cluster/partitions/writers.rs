@@ -45,7 +45,8 @@ impl Append {
             messages: vec![message],
             writer: Some(WriterSequence { id, epoch: 0, sequence: self.sequence }),
             expected_offset: None,
-            leader_epoch: None, redrive: None,
+            leader_epoch: None,
+            redrive: None,
         });
         let topic = self.topic.clone();
         Request::Command(Box::new(PartitionCommand { topic, partition: 0, command }))

@@ -40,7 +40,8 @@ pub(super) async fn append(
         messages: messages.iter().map(|message| message.encode()).collect(),
         writer: Some(WriterSequence { id, epoch: 0, sequence }),
         expected_offset: None,
-        leader_epoch: None, redrive: None,
+        leader_epoch: None,
+        redrive: None,
     });
     let command = PartitionCommand { topic: topic(lane.0.topic()), partition: lane.1, command };
     let first = |response| {
