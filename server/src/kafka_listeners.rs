@@ -4,9 +4,8 @@ use sprawl_server_kafka::Authentication;
 use sprawl_server_service::settings::AdvertisedAddress;
 use tokio::net::TcpListener;
 
-/// The Kafka settings that [`ProtocolListeners`](crate::serve::ProtocolListeners) does not hold.
+/// The named Kafka listeners, and the limits of all listeners.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct KafkaOptions {
     /// The named listeners.
     pub listeners: Vec<KafkaListener>,
@@ -18,7 +17,6 @@ pub struct KafkaOptions {
 
 /// A bound, named listener.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct KafkaListener {
     /// The name: letters, digits, `_` and `-`. It must be unique on its node.
     pub name: String,
@@ -30,7 +28,7 @@ pub struct KafkaListener {
     pub authentication: Authentication,
     /// Its TLS; `None` for plain connections.
     #[cfg(not(madsim))]
-    pub tls: Option<std::sync::Arc<crate::tls::ClientTls>>,
+    pub tls: Option<std::sync::Arc<sprawl_server_service::tls::ClientTls>>,
 }
 
 impl KafkaListener {

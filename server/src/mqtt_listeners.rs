@@ -3,9 +3,8 @@
 use sprawl_server_mqtt::MqttLimits;
 use tokio::net::TcpListener;
 
-/// The MQTT settings that [`ProtocolListeners`](crate::serve::ProtocolListeners) does not hold.
+/// The further MQTT listeners, and the limits of all listeners.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct MqttOptions {
     /// The further listeners. They are served only if the default one is on.
     pub listeners: Vec<MqttListener>,
@@ -15,13 +14,12 @@ pub struct MqttOptions {
 
 /// A bound listener.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct MqttListener {
     /// The socket.
     pub socket: TcpListener,
     /// Its TLS; `None` for plain connections.
     #[cfg(not(madsim))]
-    pub tls: Option<std::sync::Arc<crate::tls::ClientTls>>,
+    pub tls: Option<std::sync::Arc<sprawl_server_service::tls::ClientTls>>,
 }
 
 impl MqttListener {

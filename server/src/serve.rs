@@ -8,7 +8,7 @@ use sprawl_io::handle::NodeHandle;
 use sprawl_server_backups::Backups;
 use sprawl_server_http::api;
 use sprawl_server_http::api::{ApiState, ClientListener, ListenerProtocol, StartOption};
-use sprawl_server_http::net::connection::{ConnectionContext, PING_INTERVAL, Site, serve_site};
+use sprawl_server_http::net::connection::{ConnectionContext, PING_INTERVAL, serve_connection};
 use sprawl_server_jobs::{Connectors, Jobs};
 use sprawl_server_kafka::Kafka;
 use sprawl_server_mirrors::Mirrors;
@@ -18,9 +18,8 @@ use sprawl_server_service::access::quota::ConnectionPermit;
 use sprawl_server_service::clients::{ClientProtocol, TrustedProxies};
 use sprawl_server_service::cluster::kafka_address::DEFAULT_LISTENER;
 use sprawl_server_service::origins::AllowedOrigins;
-pub use sprawl_server_service::settings::Settings;
 use sprawl_server_service::settings::{
-    AdvertisedAddress, Features, MQTT_CONNECTIONS_DEFAULT, SecuritySettings,
+    AdvertisedAddress, Features, MQTT_CONNECTIONS_DEFAULT, SecuritySettings, Settings,
 };
 use sprawl_server_warnings::Warnings;
 use tokio::net::{TcpListener, TcpStream};
@@ -34,7 +33,7 @@ use crate::mqtt_listeners::{MqttListener, MqttOptions};
 /// Maximum number of concurrent connections on the health port.
 const HEALTH_CONNECTIONS_MAX: usize = 64;
 
-/// The sockets on which a node accepts HTTP requests.
+/// The sockets on which a node accepts clients.
 #[derive(Debug)]
 pub struct Listeners {
     /// Serves the full API.
@@ -42,6 +41,19 @@ pub struct Listeners {
     /// Serves only the health endpoints. Its connections do not count towards the client connection
     /// limit, and it keeps serving until the process exits.
     pub health: Option<TcpListener>,
+    /// Serve the other protocols.
+    pub protocols: ProtocolListeners,
+    /// The proxies that may report the address of a client.
+    pub proxies: TrustedProxies,
+}
+
+impl Listeners {
+    /// Creates listeners that serve only the HTTP API, and trust no proxy.
+    #[must_use]
+    pub fn new(api: TcpListener) -> Self {
+        let protocols = ProtocolListeners::default();
+        Self { api, health: None, protocols, proxies: TrustedProxies::default() }
+    }
 }
 
 /// The sockets of the protocols besides HTTP. By default, all are off.
@@ -51,8 +63,12 @@ pub struct ProtocolListeners {
     pub kafka: Option<(TcpListener, AdvertisedAddress)>,
     /// The number of partitions of a topic that a Kafka client creates without giving one.
     pub kafka_default_partitions: Option<u32>,
+    /// The named Kafka listeners, and the limits of all.
+    pub kafka_options: KafkaOptions,
     /// The MQTT listener, and its settings.
     pub mqtt: Option<(TcpListener, MqttSettings)>,
+    /// The further MQTT listeners, and the limits of all.
+    pub mqtt_options: MqttOptions,
     /// Maximum number of MQTT connections; `None` means [`MQTT_CONNECTIONS_DEFAULT`]. They have a
     /// limit of their own, so that many idle devices do not keep other clients out.
     pub mqtt_connections_max: Option<usize>,
@@ -61,7 +77,7 @@ pub struct ProtocolListeners {
     pub grpc: Option<TcpListener>,
 }
 
-/// Serves the HTTP API of `node` until `stop` completes.
+/// Serves the clients of `node` until `stop` completes. `GET /status/config` lists `shown`.
 ///
 /// It then stops accepting connections, ends long polls, and finishes in-flight requests. It
 /// returns when the last connection has closed, or after [`Limits::drain_wait_max`]. The node keeps
@@ -70,82 +86,35 @@ pub async fn serve(
     listeners: Listeners,
     node: NodeHandle,
     settings: Settings,
-    stop: impl Future<Output = ()>,
-) {
-    serve_with_origins(listeners, node, settings, AllowedOrigins::default(), stop).await;
-}
-
-/// Like [`serve`], but also allows browser requests from `origins`.
-pub async fn serve_with_origins(
-    listeners: Listeners,
-    node: NodeHandle,
-    settings: Settings,
-    origins: AllowedOrigins,
-    stop: impl Future<Output = ()>,
-) {
-    let features = Features { origins, ..Features::default() };
-    serve_with_features(listeners, node, settings, features, stop).await;
-}
-
-/// Like [`serve`], with optional features such as the metrics history and prediction.
-pub async fn serve_with_features(
-    listeners: Listeners,
-    node: NodeHandle,
-    settings: Settings,
     features: Features,
+    shown: Vec<StartOption>,
     stop: impl Future<Output = ()>,
 ) {
-    serve_protocols(listeners, ProtocolListeners::default(), node, settings, features, stop).await;
-}
-
-/// Like [`serve_with_features`], with listeners for other protocols.
-pub async fn serve_protocols(
-    listeners: Listeners,
-    protocols: ProtocolListeners,
-    node: NodeHandle,
-    settings: Settings,
-    features: Features,
-    stop: impl Future<Output = ()>,
-) {
-    let options =
-        (KafkaOptions::default(), MqttOptions::default(), TrustedProxies::default(), Vec::new());
-    serve_with_options(listeners, protocols, options, node, settings, features, stop).await;
-}
-
-/// Like [`serve_protocols`], with further listeners and settings for Kafka, MQTT and proxies, and
-/// the options that `GET /status/config` shows.
-pub async fn serve_with_options(
-    listeners: Listeners,
-    protocols: ProtocolListeners,
-    (kafka, mqtt, proxies, shown): (KafkaOptions, MqttOptions, TrustedProxies, Vec<StartOption>),
-    node: NodeHandle,
-    settings: Settings,
-    features: Features,
-    stop: impl Future<Output = ()>,
-) {
+    let protocols = listeners.protocols;
     let security = features.security.clone();
     let limits = settings.limits;
     let origins = features.origins.clone();
     let shutdown = CancellationToken::new();
     let service = Service::new(node, settings, features, shutdown.clone());
-    let ports = describe(&listeners.api, &protocols, &kafka, &mqtt, &security);
+    let ports = describe(&listeners.api, &protocols, &security);
     let state = start_features(&service, ports, shown);
     #[cfg(not(madsim))]
     let metric_export = api::start_metric_export(&state);
-    let proxies = &Arc::new(proxies);
+    let proxies = &Arc::new(listeners.proxies);
     let acceptor =
         Acceptor { service: &service, security: &security, shutdown: &shutdown, proxies };
     if let Some(listener) = listeners.health {
         let router = api::health_router(state.clone(), origins.clone());
         let ctx = ConnectionContext {
             router,
+            short_path: None,
             limits,
             ping_interval: PING_INTERVAL,
             stopping: CancellationToken::new(),
         };
         let slots = ConnectionSlots::new(HEALTH_CONNECTIONS_MAX);
         let accept_loop = acceptor.of(&listener, ClientProtocol::Http, &slots, false);
-        tokio::spawn(accept_loop.run(listener, ctx.into(), spawn_plain));
+        tokio::spawn(accept_loop.run(listener, ctx, spawn_plain));
     }
     let slots = ConnectionSlots::new(limits.connections_max);
     let mqtt_slots =
@@ -158,10 +127,15 @@ pub async fn serve_with_options(
         api::ShortPath::new(state, origins.clone()),
         ClientProtocol::Http,
     );
-    let kafka = acceptor.kafka(protocols.kafka, protocols.kafka_default_partitions, kafka, &slots);
-    let mqtt = protocols
-        .mqtt
-        .map(|(socket, settings)| acceptor.mqtt(socket, settings, mqtt, origins, &mqtt_slots));
+    let kafka = acceptor.kafka(
+        protocols.kafka,
+        protocols.kafka_default_partitions,
+        protocols.kafka_options,
+        &slots,
+    );
+    let mqtt = protocols.mqtt.map(|(socket, settings)| {
+        acceptor.mqtt(socket, settings, protocols.mqtt_options, origins, &mqtt_slots)
+    });
     #[cfg(not(madsim))]
     let grpc = protocols.grpc.map(|listener| {
         let router = sprawl_server_grpc::router(service.clone());
@@ -225,8 +199,6 @@ async fn drain(service: &Service, slots: &ConnectionSlots, mqtt_slots: &Connecti
 fn describe(
     api: &TcpListener,
     protocols: &ProtocolListeners,
-    kafka: &KafkaOptions,
-    mqtt: &MqttOptions,
     security: &SecuritySettings,
 ) -> Vec<ClientListener> {
     #[cfg(not(madsim))]
@@ -246,12 +218,12 @@ fn describe(
     let bound = all.into_iter().filter_map(|(protocol, listener)| {
         Some(ClientListener::new(protocol, listener?.local_addr().ok()?, tls))
     });
-    let named = kafka.listeners.iter().filter_map(|listener| {
+    let named = protocols.kafka_options.listeners.iter().filter_map(|listener| {
         #[cfg(not(madsim))]
         let tls = listener.tls.is_some();
         Some(ClientListener::new(ListenerProtocol::Kafka, listener.socket.local_addr().ok()?, tls))
     });
-    let further = mqtt.listeners.iter().filter_map(|listener| {
+    let further = protocols.mqtt_options.listeners.iter().filter_map(|listener| {
         #[cfg(not(madsim))]
         let tls = listener.tls.is_some();
         Some(ClientListener::new(ListenerProtocol::Mqtt, listener.socket.local_addr().ok()?, tls))
@@ -371,12 +343,13 @@ impl Acceptor<'_> {
         let spawn = spawn_plain;
         let ctx = ConnectionContext {
             router,
+            short_path,
             limits: *self.service.limits(),
             ping_interval,
             stopping: self.shutdown.clone(),
         };
         let accept_loop = self.of(&listener, protocol, slots, self.security.requires_tls());
-        accept_loop.run(listener, Site { ctx, short_path }, spawn).await
+        accept_loop.run(listener, ctx, spawn).await
     }
 
     /// Hands each connection to `front_end`, with TLS if it is configured.
@@ -403,20 +376,20 @@ async fn if_on(accepting: Option<impl Future<Output = Infallible>>) -> Infallibl
     accepting.await
 }
 
-fn spawn_plain(stream: TcpStream, permit: ConnectionPermit, site: Site) {
-    tokio::spawn(serve_site(stream, permit, site));
+fn spawn_plain(stream: TcpStream, permit: ConnectionPermit, ctx: ConnectionContext) {
+    tokio::spawn(serve_connection(stream, permit, ctx));
 }
 
 /// Returns the function that spawns the task of an HTTP connection.
 #[cfg(not(madsim))]
 fn api_connection_server(
     tls: Option<Arc<sprawl_server_service::tls::ClientTls>>,
-) -> impl Fn(TcpStream, ConnectionPermit, Site) + Clone + Send + 'static {
+) -> impl Fn(TcpStream, ConnectionPermit, ConnectionContext) + Clone + Send + 'static {
     use sprawl_server_http::net::https;
-    move |stream, permit: ConnectionPermit, site| {
-        let Some(tls) = tls.clone() else { return spawn_plain(stream, permit, site) };
+    move |stream, permit: ConnectionPermit, ctx| {
+        let Some(tls) = tls.clone() else { return spawn_plain(stream, permit, ctx) };
         let connection = permit.connection.clone();
         let permit = move |verified| front_ends::with_certificate(permit, verified);
-        tokio::spawn(https::serve_site(stream, connection, tls, permit, site));
+        tokio::spawn(https::serve_connection(stream, connection, tls, permit, ctx));
     }
 }

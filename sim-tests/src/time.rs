@@ -59,7 +59,7 @@ mod tests {
         for (nanos, text) in [(0, "0.000s"), (12_045_000_001, "12.046s"), (999_999_999, "1.000s")] {
             let time = Duration::from_nanos(nanos);
             assert_eq!(format_time(time), text);
-            assert!(sprawl_server::duration::parse(text).expect("the time parses") >= time);
+            assert!(sprawl_server_formats::duration::parse(text).expect("the time parses") >= time);
         }
     }
 }

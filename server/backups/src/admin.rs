@@ -91,17 +91,8 @@ impl Backups {
         Ok(Operation::all(&self.service.view()).collect())
     }
 
-    /// Starts a backup, unless its name is taken.
+    /// Starts a backup, unless its name is taken. It may skip archiving the topics of clients.
     pub async fn start_backup(
-        &self,
-        caller: &Caller,
-        new: NewBackup,
-    ) -> Result<Operation, ServiceError> {
-        self.start_backup_with(caller, new, false).await
-    }
-
-    /// Starts a backup that may skip archiving the topics of clients.
-    pub async fn start_backup_with(
         &self,
         caller: &Caller,
         new: NewBackup,
@@ -211,7 +202,7 @@ impl Backups {
             while Operation::running(&view).is_some() {
                 view = self.service.node().view_after(view.version).await;
             }
-            match self.start_backup(caller, NewBackup::default()).await {
+            match self.start_backup(caller, NewBackup::default(), false).await {
                 Err(ServiceError::Conflict(_)) => view = self.service.view(),
                 other => break other?,
             }

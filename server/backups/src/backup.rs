@@ -36,7 +36,7 @@ impl OperationRunner {
             Some(_) if self.skips_archive => {
                 service.archives().archive_topics(is_own_topic).boxed().await?
             }
-            Some(_) => service.archives().archive_everything().boxed().await?,
+            Some(_) => service.archives().archive_topics(|_| true).boxed().await?,
             None => service.control_status().await?.time,
         };
         let previous = if is_full { None } else { self.previous_manifest().await? };

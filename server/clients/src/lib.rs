@@ -1,7 +1,5 @@
 //! The clients of a node: their connections, their addresses behind proxies, and the log of those
 //! that were refused (`docs/operating/clients.md`).
-//!
-//! This crate is internal. The stable paths are those of `sprawl-server`.
 
 mod connection;
 mod origin;

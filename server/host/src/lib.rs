@@ -1,6 +1,4 @@
 //! Statistics of the host and of this process (CPU, memory, disk, network); absent in simulation.
-//!
-//! This crate is internal. The stable paths are those of `sprawl-server`.
 
 use std::fmt;
 

@@ -195,12 +195,6 @@ impl Problem {
         Self { status: StatusCode::PRECONDITION_FAILED, ..Self::new(Kind::Conflict, detail) }
     }
 
-    /// Creates the problem for a request that may or may not have taken effect.
-    #[must_use]
-    pub fn outcome_unknown() -> Self {
-        ServiceError::timed_out().into()
-    }
-
     /// Adds the message id and the `stored` state of a failed publish.
     #[must_use]
     pub fn of_publish(self, id: Option<String>, stored: Stored) -> Self {

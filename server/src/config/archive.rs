@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use sprawl_core::broker::ArchiveOptions;
 use sprawl_io::archive::objects::{S3Keys, S3Options};
+use sprawl_server_formats::duration;
 
 use super::options::OptionId;
 use super::s3::endpoint;
 use super::value_error::ValueError;
 use super::{ConfigError, RawOptions, Source, path, rate};
-use crate::duration;
 
 /// Minimum and maximum of `--segment-size`.
 const SEGMENT_BYTES: (u64, u64) = (64 << 10, 256 << 20);

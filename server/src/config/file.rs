@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use sprawl_server_formats::text;
 use toml::{Spanned, Value};
 
 use super::all_options;
 use super::options::{OptionId, OptionSpec};
 use super::{ConfigError, Source, environment};
-use crate::text;
 
 /// Reads a file into options and their values, as text.
 pub(super) fn read(

@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use sprawl_core::insight::history::HISTORY_BYTES_MAX;
 use sprawl_core::insight::thresholds::{Origin, Threshold, Thresholds};
+use sprawl_server_service::settings::{
+    InsightSettings, MonitorSettings, ThresholdSource, WebhookUrl,
+};
 
 use super::options::OptionId;
 use super::value_error::ValueError;
 use super::{ConfigError, RawOptions, Source, boolean, file};
-use crate::settings::{InsightSettings, MonitorSettings, ThresholdSource, WebhookUrl};
 
 /// Minimum of `--metrics-history-size`.
 const HISTORY_BYTES_MIN: u64 = 1 << 20;
@@ -36,8 +38,7 @@ impl Eq for InsightConfig {}
 
 impl InsightConfig {
     /// Returns `--metrics-history-size` in bytes, or 0 if it is not set.
-    #[must_use]
-    pub fn fixed_bytes(&self) -> u64 {
+    pub(super) fn fixed_bytes(&self) -> u64 {
         self.history_bytes_max.unwrap_or(0) as u64
     }
 
@@ -185,8 +186,8 @@ mod tests {
     fn start(flags: &[&str]) -> Result<InsightConfig, String> {
         let variable = |name: &str| name.contains("MSG_RATE_SCALE_UP").then(|| "600".to_owned());
         match read(flags.iter().map(|flag| (*flag).to_owned()).collect(), &variable) {
-            Ok(CliAction::Start(config)) => Ok(config.insight),
-            Ok(CliAction::Print(text)) => Err(text),
+            Ok(CliAction::Start(config, _)) => Ok(config.insight),
+            Ok(CliAction::Check(_, text) | CliAction::Print(text)) => Err(text),
             Err(error) => Err(error.to_string()),
         }
     }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use sprawl_server_kafka::Authentication;
 use sprawl_server_service::cluster::kafka_address::DEFAULT_LISTENER;
+use sprawl_server_service::tls_options::ClientTlsOptions;
 
 use super::listener_text::ListenerError;
 use super::value_error::ValueError;
 use super::{Config, ListenerConfig, addresses, listener_text};
-use crate::tls_options::ClientTlsOptions;
 
 pub(super) const REQUEST_BYTES_MIN: u64 = 1 << 20;
 pub(super) const REQUEST_BYTES_MAX: u64 = 256 << 20;
@@ -17,8 +17,7 @@ const NAME_BYTES_MAX: usize = 32;
 const KEYS: [&str; 7] = ["advertise", "auth", "tls", "cert", "key", "client-ca", "client-auth"];
 
 /// A validated entry of `--kafka-listeners`.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KafkaListenerConfig {
     /// The name, in upper case.
     pub name: String,
@@ -31,7 +30,7 @@ pub struct KafkaListenerConfig {
 }
 
 pub(super) fn transaction_timeout(text: &str) -> Result<Duration, ValueError> {
-    let span = crate::duration::parse(text)?;
+    let span = sprawl_server_formats::duration::parse(text)?;
     let fits = i32::try_from(span.as_millis()).is_ok_and(|millis| millis > 0);
     if fits { Ok(span) } else { Err(ValueError::MillisRange { max: i32::MAX }) }
 }
@@ -83,14 +82,13 @@ fn listener(name: &str, text: &str, config: &Config) -> Result<KafkaListenerConf
 
 #[cfg(test)]
 mod tests {
-    use super::super::read_with_extras;
     use super::*;
+    use crate::config::tests::start;
 
     fn parse(list: &str, others: &[&str]) -> Result<Vec<KafkaListenerConfig>, String> {
-        let mut flags = vec![format!("--kafka-listeners={list}")];
-        flags.extend(others.iter().map(|flag| (*flag).to_owned()));
-        let read = read_with_extras(flags, &|_| None);
-        read.map(|(_, extras)| extras.kafka_listeners).map_err(|error| error.to_string())
+        let listeners = format!("--kafka-listeners={list}");
+        let flags = [&[listeners.as_str()][..], others].concat();
+        start(&flags, &[]).map(|config| config.kafka_listeners)
     }
 
     #[test]

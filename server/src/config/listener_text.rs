@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 
 use sprawl_io::certificates::TlsFiles;
 use sprawl_server_kafka::UnknownMethod;
+use sprawl_server_service::tls_options::ClientTlsOptions;
 
 use super::Config;
-use crate::tls_options::ClientTlsOptions;
 
 /// The keys that [`tls`] reads.
 pub(super) const TLS_KEYS: [&str; 5] = ["tls", "cert", "key", "client-ca", "client-auth"];

@@ -16,11 +16,15 @@ use sprawl_core::cluster::gossip::ZONE_BYTES_MAX;
 use sprawl_core::cluster::metadata::{CAPACITY_MAX, CAPACITY_NORMAL};
 use sprawl_core::ids::{NAME_BYTES_MAX, SHARDS_MAX};
 use sprawl_io::archive::s3_layout::S3Layout;
+use sprawl_io::scrubber::SCRUB_RATE;
+use sprawl_server_formats::{size, text};
+use sprawl_server_http::api::StartOption;
+use sprawl_server_mqtt::MqttLimits;
+use sprawl_server_service::clients::TrustedProxies;
+use sprawl_server_service::host::CpuAllowance;
+use sprawl_server_service::hosts::AllowedHosts;
+use sprawl_server_service::origins::AllowedOrigins;
 use tracing_subscriber::EnvFilter;
-
-use crate::hosts::AllowedHosts;
-use crate::origins::AllowedOrigins;
-use crate::{size, text};
 
 mod adaptive;
 mod addresses;
@@ -110,8 +114,6 @@ pub struct Config {
     pub memory_max_age: Option<Duration>,
     /// Whether the node stores data only in memory, and loses it on exit.
     pub in_memory: bool,
-    /// Size of the read cache in bytes.
-    pub memory_max_bytes: usize,
     /// Rate limit for backfilling new replicas, in bytes per second; `None` means no limit.
     pub copy_rate: Option<NonZeroU64>,
     /// The behaviours that adapt to measured latency and reads.
@@ -132,10 +134,43 @@ pub struct Config {
     pub allowed_hosts: AllowedHosts,
     /// The options of the metrics history, of prediction and of advice.
     pub insight: InsightConfig,
+    /// The options of the listeners besides HTTP.
+    pub protocols: ProtocolConfig,
+    /// The scrubber's rate in bytes per second; `None` if it runs only on request.
+    pub scrub_rate: Option<NonZeroU64>,
+    /// The memory budget of the dedup windows in bytes; `None` for the default.
+    pub dedup_max_bytes: Option<u64>,
+    /// The memory limit in bytes; `None` for that of the cgroup or the machine.
+    pub memory_limit: Option<u64>,
+    /// The size of the read cache in bytes; `None` to follow the memory limit.
+    pub cache_max_bytes: Option<u64>,
+    /// The cores against which CPU use is measured; `None` for all that the node can use.
+    pub cpu_allowance: Option<CpuAllowance>,
+    /// The named Kafka listeners.
+    pub kafka_listeners: Vec<KafkaListenerConfig>,
+    /// The longest timeout of a Kafka transaction; `None` for the default.
+    pub kafka_transaction_timeout_max: Option<Duration>,
+    /// The maximum size of a Kafka request in bytes; `None` for the default.
+    pub kafka_request_bytes_max: Option<usize>,
+    /// The further MQTT listeners.
+    pub mqtt_listeners: Vec<MqttListenerConfig>,
+    /// The limits on what MQTT clients store.
+    pub mqtt_limits: MqttLimits,
+    /// The proxies that may report a client's address.
+    pub proxies: TrustedProxies,
     /// The security options.
     pub security: SecurityConfig,
     /// Settings that have no effect, or probably not the intended one; to be logged at startup.
     pub warnings: Vec<String>,
+}
+
+impl Config {
+    /// Returns the bytes of memory that options have assigned, whatever the memory limit.
+    #[must_use]
+    pub fn fixed_bytes(&self) -> u64 {
+        let history = self.insight.fixed_bytes();
+        self.cache_max_bytes.unwrap_or(0) + self.dedup_max_bytes.unwrap_or(0) + history
+    }
 }
 
 /// A secret whose `Debug` output is redacted.
@@ -158,10 +193,12 @@ pub enum LogFormat {
 }
 
 /// The action that the command line requests.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub enum CliAction {
-    /// Start a node.
-    Start(Box<Config>),
+    /// Start a node. The list has the options that are set, without secrets.
+    Start(Box<Config>, Vec<StartOption>),
+    /// Check the files that the configuration names, and then print this text and exit.
+    Check(Box<Config>, String),
     /// Print this text (such as the help or the version) and exit.
     Print(String),
 }
@@ -223,58 +260,6 @@ impl std::fmt::Display for Source {
 ///
 /// Fails if the command line, the file or a value is invalid.
 pub fn from_process() -> Result<CliAction, ConfigError> {
-    from_process_with_protocols().map(|(action, _)| action)
-}
-
-/// Like [`from_process`], and also returns the options of the listeners besides HTTP.
-///
-/// # Errors
-///
-/// Fails if the command line, the file or a value is invalid.
-pub fn from_process_with_protocols() -> Result<(CliAction, ProtocolConfig), ConfigError> {
-    from_process_with_extras().map(|(action, extras)| (action, extras.protocols))
-}
-
-/// The options that [`Config`] does not hold.
-#[derive(Debug, Default)]
-#[non_exhaustive]
-pub struct ExtraConfig {
-    /// With `--check-config`, the configuration whose files to check before printing the verdict.
-    pub to_check: Option<Box<Config>>,
-    /// The options of the listeners besides HTTP.
-    pub protocols: ProtocolConfig,
-    /// The scrubber's rate in bytes per second; `None` if it runs only on request.
-    pub scrub_rate: Option<NonZeroU64>,
-    /// The memory budget of the dedup windows in bytes; `None` for the default.
-    pub dedup_max_bytes: Option<u64>,
-    /// The memory limit in bytes; `None` for that of the cgroup or the machine.
-    pub memory_limit: Option<u64>,
-    /// The size of the read cache in bytes, if it is set and does not follow the memory limit.
-    pub cache_max_bytes: Option<u64>,
-    /// The cores against which CPU use is measured; `None` for all that the node can use.
-    pub cpu_allowance: Option<crate::host::CpuAllowance>,
-    /// The named Kafka listeners.
-    pub kafka_listeners: Vec<KafkaListenerConfig>,
-    /// The longest timeout of a Kafka transaction; `None` for the default.
-    pub kafka_transaction_timeout_max: Option<Duration>,
-    /// The maximum size of a Kafka request in bytes; `None` for the default.
-    pub kafka_request_bytes_max: Option<usize>,
-    /// The further MQTT listeners.
-    pub mqtt_listeners: Vec<MqttListenerConfig>,
-    /// The limits on what MQTT clients store.
-    pub mqtt_limits: crate::mqtt::MqttLimits,
-    /// The proxies that may report a client's address.
-    pub proxies: crate::proxy::TrustedProxies,
-    /// The options that are set, without secrets.
-    pub shown: Vec<sprawl_server_http::api::StartOption>,
-}
-
-/// Like [`from_process`], and also returns all other options.
-///
-/// # Errors
-///
-/// Fails if the command line, the file or a value is invalid.
-pub fn from_process_with_extras() -> Result<(CliAction, ExtraConfig), ConfigError> {
     let mut arguments = Vec::new();
     for (position, argument) in std::env::args_os().enumerate().skip(1) {
         let invalid = |_| ConfigError::CommandLine(format!("argument {position} is not UTF-8"));
@@ -286,13 +271,13 @@ pub fn from_process_with_extras() -> Result<(CliAction, ExtraConfig), ConfigErro
         return Err(ConfigError::Value(Source::Variable(option.variable), why));
     }
     let variable = |name: &str| std::env::var_os(name).and_then(|value| value.into_string().ok());
-    let (mut action, mut extras) = read_with_extras(arguments, &variable)?;
-    if let (CliAction::Start(config), _) | (_, Some(config)) = (&mut action, &mut extras.to_check) {
+    let mut action = read(arguments, &variable)?;
+    if let CliAction::Start(config, _) | CliAction::Check(config, _) = &mut action {
         config.warnings.extend(std::env::vars_os().filter_map(|(name, value)| {
             environment::unknown_variable(name.to_str()?, &value.to_string_lossy())
         }));
     }
-    Ok((action, extras))
+    Ok(action)
 }
 
 /// Reads a configuration from the given arguments and environment.
@@ -304,17 +289,8 @@ pub fn read(
     arguments: Vec<String>,
     variable: &dyn Fn(&str) -> Option<String>,
 ) -> Result<CliAction, ConfigError> {
-    read_with_extras(arguments, variable).map(|(action, _)| action)
-}
-
-fn read_with_extras(
-    arguments: Vec<String>,
-    variable: &dyn Fn(&str) -> Option<String>,
-) -> Result<(CliAction, ExtraConfig), ConfigError> {
     let flags = match flags::parse(arguments)? {
-        flags::Parsed::Print(text) => {
-            return Ok((CliAction::Print(text), ExtraConfig::default()));
-        }
+        flags::Parsed::Print(text) => return Ok(CliAction::Print(text)),
         flags::Parsed::Flags(flags) => flags,
     };
     let mut raw = RawOptions::default();
@@ -347,21 +323,20 @@ fn read_with_extras(
             raw.expand_home(option.key, &variables, &mut warnings)?;
         }
     }
-    let (config, mut extras) = validate_all(&raw, &from_file, warnings)?;
+    let config = validate_all(&raw, &from_file, warnings)?;
     let shown = flags.contains_key(flags::SHOW).then(|| raw.show());
     if flags.contains_key(flags::CHECK) {
-        extras.to_check = Some(config);
         let text = shown.unwrap_or_else(|| "the configuration is valid\n".to_owned());
-        return Ok((CliAction::Print(text), extras));
+        return Ok(CliAction::Check(config, text));
     }
-    Ok((shown.map_or(CliAction::Start(config), CliAction::Print), extras))
+    Ok(shown.map_or_else(|| CliAction::Start(config, raw.start_options()), CliAction::Print))
 }
 
 fn validate_all(
     raw: &RawOptions,
     from_file: &RawOptions,
     mut warnings: Vec<String>,
-) -> Result<(Box<Config>, ExtraConfig), ConfigError> {
+) -> Result<Box<Config>, ConfigError> {
     let mut config = raw.validate(from_file)?;
     raw.validate_security(&mut config)?;
     warnings.append(&mut config.warnings);
@@ -371,46 +346,16 @@ fn validate_all(
         warnings.extend(raw.plain_s3_endpoint());
     }
     warnings.extend(raw.padded_values());
-    let protocols = raw.protocols(config.http.ip())?;
+    config.protocols = raw.protocols(config.http.ip())?;
     let listeners = raw.parsed(OptionId::KafkaListeners, |text| kafka::listeners(text, &config))?;
-    let timeout = raw.parsed(OptionId::KafkaMaxTransactionTimeout, kafka::transaction_timeout)?;
-    let request_bytes_max = raw.size(
-        OptionId::KafkaMaxRequestSize,
-        kafka::REQUEST_BYTES_MIN,
-        kafka::REQUEST_BYTES_MAX,
-    )?;
-    let mqtt_listeners = raw.mqtt_listeners(&config)?;
-    let mqtt_limits = raw.mqtt_limits()?;
-    let proxies = raw.proxies(&config, &protocols, listeners.as_deref(), &mqtt_listeners)?;
-    let rate = |text: &str| {
-        rate(text).map_err(|why| why.to_string().replace("for no limit", "to turn it off"))
-    };
-    let dedup_max_bytes = raw.size(OptionId::DedupMaxSize, MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)?;
-    let cache_max_bytes = raw.size(OptionId::MemoryMaxSize, MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)?;
-    let fixed_bytes =
-        cache_max_bytes.unwrap_or(0) + dedup_max_bytes.unwrap_or(0) + config.insight.fixed_bytes();
-    let memory_limit = raw.parsed(OptionId::MemoryLimit, |text| memory_limit(text, fixed_bytes))?;
-    let scrub_rate =
-        raw.parsed(OptionId::ScrubRate, rate)?.unwrap_or(Some(sprawl_io::scrubber::SCRUB_RATE));
-    Ok((
-        Box::new(Config { warnings, ..config }),
-        ExtraConfig {
-            to_check: None,
-            shown: raw.start_options(),
-            protocols,
-            scrub_rate,
-            dedup_max_bytes,
-            memory_limit,
-            cache_max_bytes,
-            cpu_allowance: raw.parsed(OptionId::CpuAllowance, str::parse)?,
-            kafka_listeners: listeners.unwrap_or_default(),
-            kafka_transaction_timeout_max: timeout,
-            kafka_request_bytes_max: request_bytes_max.map(|bytes| bytes as usize),
-            mqtt_listeners,
-            mqtt_limits,
-            proxies,
-        },
-    ))
+    config.mqtt_listeners = raw.mqtt_listeners(&config)?;
+    config.proxies =
+        raw.proxies(&config, &config.protocols, listeners.as_deref(), &config.mqtt_listeners)?;
+    config.kafka_listeners = listeners.unwrap_or_default();
+    let fixed_bytes = config.fixed_bytes();
+    config.memory_limit =
+        raw.parsed(OptionId::MemoryLimit, |text| memory_limit(text, fixed_bytes))?;
+    Ok(Box::new(Config { warnings, ..config }))
 }
 
 /// Returns all options.
@@ -480,8 +425,12 @@ impl RawOptions {
         let http_addr = self.address(OptionId::HttpAddr)?.unwrap_or(bind_addr);
         let http = SocketAddr::new(http_addr, self.port(OptionId::HttpPort)?.unwrap_or(9070));
         let disk_max_bytes = self.size(OptionId::DiskMaxSize, DISK_BYTES_MIN, DISK_BYTES_MAX)?;
-        let memory_max_bytes =
-            self.size(OptionId::MemoryMaxSize, MEMORY_BYTES_MIN, MEMORY_BYTES_MAX)?;
+        let memory_size = |key| self.size(key, MEMORY_BYTES_MIN, MEMORY_BYTES_MAX);
+        let kafka_request_bytes_max = self.size(
+            OptionId::KafkaMaxRequestSize,
+            kafka::REQUEST_BYTES_MIN,
+            kafka::REQUEST_BYTES_MAX,
+        )?;
         let body_max_bytes = self.size(OptionId::BodyMaxSize, BODY_BYTES_MIN, BODY_BYTES_MAX)?;
         Ok(Config {
             bind,
@@ -502,8 +451,8 @@ impl RawOptions {
             s3_layout: self.s3_layout()?,
             in_memory: self.in_memory()?,
             disk_max_bytes,
-            memory_max_bytes: memory_max_bytes
-                .map_or_else(crate::host::default_cache_bytes, |bytes| bytes as usize),
+            cache_max_bytes: memory_size(OptionId::MemoryMaxSize)?,
+            dedup_max_bytes: memory_size(OptionId::DedupMaxSize)?,
             memory_max_age: self.parsed(OptionId::MemoryToDiskAge, archive::age)?,
             copy_rate: self
                 .parsed(OptionId::CopyRate, rate)?
@@ -523,6 +472,18 @@ impl RawOptions {
                 .parsed(OptionId::AllowedHosts, AllowedHosts::parse)?
                 .unwrap_or_default(),
             insight: self.insight(file)?,
+            scrub_rate: self.parsed(OptionId::ScrubRate, scrub_rate)?.unwrap_or(Some(SCRUB_RATE)),
+            cpu_allowance: self.parsed(OptionId::CpuAllowance, str::parse)?,
+            kafka_transaction_timeout_max: self
+                .parsed(OptionId::KafkaMaxTransactionTimeout, kafka::transaction_timeout)?,
+            kafka_request_bytes_max: kafka_request_bytes_max.map(|bytes| bytes as usize),
+            mqtt_limits: self.mqtt_limits()?,
+            // These depend on the options above, so `validate_all` sets them.
+            protocols: ProtocolConfig::default(),
+            kafka_listeners: Vec::new(),
+            mqtt_listeners: Vec::new(),
+            proxies: TrustedProxies::default(),
+            memory_limit: None,
             security: SecurityConfig::default(),
             warnings: Vec::new(),
         })
@@ -535,6 +496,10 @@ fn rate(text: &str) -> Result<Option<NonZeroU64>, ValueError> {
         Some(rate) if rate < RATE_MIN => Err(ValueError::RateTooLow { min: RATE_MIN.get() }),
         Some(_) | None => Ok(rate),
     }
+}
+
+fn scrub_rate(text: &str) -> Result<Option<NonZeroU64>, String> {
+    rate(text).map_err(|why| why.to_string().replace("for no limit", "to turn it off"))
 }
 
 /// Parses a memory limit, of which other options have already assigned `fixed_bytes`.

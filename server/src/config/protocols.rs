@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use sprawl_core::cluster::topic::PARTITIONS_MAX;
 use sprawl_core::tasks::mqtt::{LARGE_RETAINED_BYTES_MAX, LARGE_SUBSCRIPTIONS_MAX};
+use sprawl_server_formats::duration;
+use sprawl_server_mqtt::{MqttLimits, MqttRule, MqttSettings};
+use sprawl_server_service::settings::{AdvertisedAddress, MQTT_CONNECTIONS_DEFAULT};
+use sprawl_server_service::tls_options::ClientTlsOptions;
 
 use super::listener_text::ListenerError;
 use super::options::OptionId;
 use super::value_error::ValueError;
 use super::{Config, ConfigError, RawOptions, addresses, listener_text};
-use crate::duration;
-use crate::mqtt::{MqttLimits, MqttRule, MqttSettings};
-use crate::settings::{AdvertisedAddress, MQTT_CONNECTIONS_DEFAULT};
-use crate::tls_options::ClientTlsOptions;
 
 /// Maximum of `--mqtt-max-connections`.
 const MQTT_CONNECTIONS_MAX: u32 = 1_000_000;
@@ -47,8 +47,7 @@ pub struct MqttConfig {
 }
 
 /// A validated entry of `--mqtt-listeners`.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MqttListenerConfig {
     /// The listen address. Port 0 picks a free port.
     pub bind: SocketAddr,
@@ -200,13 +199,11 @@ fn mqtt_rules(text: &str) -> Result<Vec<MqttRule>, ValueError> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::read_with_extras;
     use super::*;
+    use crate::config::tests::start;
 
     fn protocols(flags: &[&str]) -> Result<ProtocolConfig, String> {
-        let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        let read = read_with_extras(flags, &|_| None);
-        read.map(|(_, extras)| extras.protocols).map_err(|error| error.to_string())
+        start(flags, &[]).map(|config| config.protocols)
     }
 
     fn kafka(flags: &[&str]) -> Result<Option<ListenerConfig>, String> {

@@ -1,10 +1,11 @@
 //! Validates the options of trusted proxies.
 
+use sprawl_server_service::clients::TrustedProxies;
+
 use super::options::OptionId;
 use super::{
     Config, ConfigError, KafkaListenerConfig, MqttListenerConfig, ProtocolConfig, RawOptions,
 };
-use crate::proxy::TrustedProxies;
 
 impl RawOptions {
     pub(super) fn proxies(

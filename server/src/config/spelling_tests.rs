@@ -10,8 +10,8 @@ fn start(arguments: &[&str], variables: &[(&str, &str)]) -> Result<Config, Strin
     };
     let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
     match read(arguments, &variable).map_err(|error| error.to_string())? {
-        CliAction::Start(config) => Ok(*config),
-        CliAction::Print(text) => Err(text),
+        CliAction::Start(config, _) => Ok(*config),
+        CliAction::Check(_, text) | CliAction::Print(text) => Err(text),
     }
 }
 
@@ -29,7 +29,7 @@ fn file_accepts_common_syntax_variations() {
          data-dir = \"~/sprawl\"\r\nstorageType = 'DISK'\r\nmemory_to_disk_age = '1h30m'\r\n",
     )
     .expect("all values are valid");
-    assert_eq!(config.memory_max_bytes, 1_610_612_736);
+    assert_eq!(config.cache_max_bytes, Some(1_610_612_736));
     assert_eq!((config.log_level.as_str(), config.log_format), ("info", LogFormat::Json));
     assert_eq!(config.data_dir, Some("/home/me/sprawl".into()));
     assert_eq!(config.memory_max_age.map(|age| age.as_secs()), Some(5_400));

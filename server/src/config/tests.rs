@@ -4,15 +4,15 @@ use std::io::Write as _;
 
 use super::*;
 
-fn start(arguments: &[&str], variables: &[(&str, &str)]) -> Result<Config, String> {
+pub(super) fn start(arguments: &[&str], variables: &[(&str, &str)]) -> Result<Config, String> {
     let variable = |name: &str| {
         let found = variables.iter().find(|(known, _)| *known == name);
         found.map(|(_, value)| (*value).to_owned())
     };
     let arguments = arguments.iter().map(|argument| (*argument).to_owned()).collect();
     match read(arguments, &variable).map_err(|error| error.to_string())? {
-        CliAction::Start(config) => Ok(*config),
-        CliAction::Print(text) => Err(text),
+        CliAction::Start(config, _) => Ok(*config),
+        CliAction::Check(_, text) | CliAction::Print(text) => Err(text),
     }
 }
 

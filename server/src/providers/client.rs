@@ -8,9 +8,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use rustls::ClientConfig;
 use sprawl_core::cluster::access::ClientIdentity;
 use sprawl_io::tls::{reloading_client_config, trusted_roots};
+use sprawl_server_service::auth::external::{ProviderStatus, VerifyError};
 use tokio::task::JoinHandle;
-
-use crate::auth::external::{ProviderStatus, VerifyError};
 
 /// The maximum number of groups that a provider may report for one user.
 pub(super) const GROUPS_MAX: usize = 500;

@@ -8,7 +8,7 @@ use sprawl_core::time::WallTime;
 use sprawl_server::binary_batch::{
     PublishResult, StoredMessage, decode_fetch, decode_pull, decode_results,
 };
-use sprawl_server::duration::rfc3339;
+use sprawl_server_formats::duration::rfc3339;
 
 use crate::http::{Connection, Reply};
 use crate::process::eventually;

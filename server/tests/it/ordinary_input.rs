@@ -57,7 +57,7 @@ fn fields_are_accepted_in_common_spellings() {
     assert_eq!(stored[1]["headers"], json!({"a": "1, 2"}));
     let millis = |field: &str| {
         let text = stored[0][field].as_str().expect("a time");
-        sprawl_server::duration::parse_time(text).expect("RFC 3339").0
+        sprawl_server_formats::duration::parse_time(text).expect("RFC 3339").0
     };
     assert_eq!(millis("expires_at") - millis("timestamp"), 5_400_000);
 

@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use sprawl_server::duration::{parse_time, wall_now};
+use sprawl_server_formats::duration::{parse_time, wall_now};
 
 use crate::bad_input::assert_problem;
 use crate::failover::wait_until_healthy;

@@ -3,8 +3,6 @@
 //! Every node checks its own disk, links and partitions. A few nodes, the *watchers*, also follow
 //! the offsets of all topics and consumers, and collect the warnings of the others. Every node
 //! copies the list of the watcher that has watched longest, so one failure loses nothing learned.
-//!
-//! This crate is internal. The stable paths are those of `sprawl-server`.
 
 use std::sync::Arc;
 

@@ -68,7 +68,7 @@ pub(super) fn load_plan(path: &str) -> anyhow::Result<TestCase> {
 }
 
 fn parse_plan(bytes: &[u8]) -> Result<TestCase, Box<dyn std::error::Error>> {
-    let mut case = TestCase::from_json(sprawl_server::text::utf8(bytes)?)?;
+    let mut case = TestCase::from_json(sprawl_server_formats::text::utf8(bytes)?)?;
     case.sort_faults();
     check_latencies(&case)?;
     Ok(case)

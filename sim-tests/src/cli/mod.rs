@@ -30,7 +30,7 @@ mod zoo;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use sprawl_server::duration::parse as parse_duration;
+use sprawl_server_formats::duration::parse as parse_duration;
 
 /// Exit codes other than success.
 pub(crate) mod exit {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use sprawl_core::ids::{IdHash, Offset};
-use sprawl_server::duration::parse_time;
+use sprawl_server_formats::duration::parse_time;
 
 use super::reader::{fetch, observe_page};
 use super::verifier::read_dead_letters;

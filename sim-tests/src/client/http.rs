@@ -10,7 +10,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
-use sprawl_server::net::lazy_flush::LazyFlush;
+use sprawl_server_service::net::lazy_flush::LazyFlush;
 use tokio::net::TcpStream;
 
 /// The address of the node's HTTP API.

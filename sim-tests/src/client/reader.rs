@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use sprawl_core::ids::Offset;
-use sprawl_server::duration::rfc3339;
+use sprawl_server_formats::duration::rfc3339;
 use tokio::time::Instant;
 
 use super::{ClientContext, HttpClient, HttpResult, RunPhase, topic_name};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use sprawl_server::duration::rfc3339;
+use sprawl_server_formats::duration::rfc3339;
 
 use super::harness::{Nodes, with_cluster};
 use crate::env::clock::wall;

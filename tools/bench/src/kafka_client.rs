@@ -19,7 +19,7 @@ use kafka_protocol::records::{Record, RecordBatchDecoder};
 use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::ids::Offset;
 use sprawl_core::time::WallTime;
-use sprawl_server::kafka::codec::{BatchWriter, Compression, TimestampType};
+use sprawl_server_kafka::codec::{BatchWriter, Compression, TimestampType};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 

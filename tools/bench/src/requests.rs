@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use sprawl_server::kafka::codec::Compression;
+use sprawl_server_kafka::codec::Compression;
 
 use super::connection::{post, post_binary};
 use super::kafka_client::produce_request;

@@ -9,23 +9,12 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
-use sprawl_server::{
-    LONG_VERSION, auth, duration, hosts, mqtt, origins, proxy, settings, size, text, tls_options,
-};
+use sprawl_server::LONG_VERSION;
 use tempfile::TempDir;
 
 #[path = "../../../server/src/config/mod.rs"]
 #[expect(dead_code, unreachable_pub, reason = "only parsing is fuzzed")]
 mod config;
-
-/// Replaces the server's module, which reads cgroup files and is not in the simulated build.
-mod host {
-    pub(crate) use sprawl_server::host::CpuAllowance;
-
-    pub(crate) fn default_cache_bytes() -> usize {
-        sprawl_core::broker::ShardOptions::default().cache_bytes
-    }
-}
 
 /// Replaces the check of LDAP filters, whose library is not in the simulated build.
 mod providers {

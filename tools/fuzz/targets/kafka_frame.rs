@@ -8,7 +8,7 @@ use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use sprawl_core::ids::Offset;
 use sprawl_core::time::WallTime;
-use sprawl_server::kafka::codec::{
+use sprawl_server_kafka::codec::{
     BatchWriter, DecodedBatch, TimestampType, decode_batch, decode_head, decode_request,
     encode_unsupported, peek_producer, sample_requests,
 };

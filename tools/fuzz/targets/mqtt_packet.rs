@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use libfuzzer_sys::fuzz_target;
 use sprawl_core::mqtt_topic::{MqttTopic, TopicFilter};
 use sprawl_core::tasks::mqtt::FilterTrie;
-use sprawl_server::mqtt::codec::{Decoder, Incoming, PacketError};
+use sprawl_server_mqtt::codec::{Decoder, Incoming, PacketError};
 
 /// The smallest limit that a node accepts, so that inputs can exceed it.
 const PACKET_BYTES_MAX: usize = 1 << 10;

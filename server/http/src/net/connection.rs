@@ -39,6 +39,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(40);
 pub struct ConnectionContext {
     /// Answers the requests.
     pub router: Router,
+    /// Answers some requests instead of the router, if the listener serves the full API.
+    pub short_path: Option<ShortPath>,
     /// The limits on requests and connections.
     pub limits: Limits,
     /// The idle time after which an HTTP/2 connection is pinged.
@@ -47,41 +49,21 @@ pub struct ConnectionContext {
     pub stopping: CancellationToken,
 }
 
-/// The context of a listener's connections, with the short path if it serves the full API.
-#[derive(Clone, Debug)]
-pub struct Site {
-    /// The router and the limits.
-    pub ctx: ConnectionContext,
-    /// Answers some requests instead of the router.
-    pub short_path: Option<ShortPath>,
-}
-
-impl From<ConnectionContext> for Site {
-    fn from(ctx: ConnectionContext) -> Self {
-        Self { ctx, short_path: None }
-    }
-}
-
 /// Serves one connection until it closes.
 pub async fn serve_connection(stream: TcpStream, permit: ConnectionPermit, ctx: ConnectionContext) {
-    serve_site(stream, permit, ctx.into()).await;
-}
-
-/// Like [`serve_connection`], with a short path.
-pub async fn serve_site(stream: TcpStream, permit: ConnectionPermit, site: Site) {
     let stream = TrackedStream::new(stream, permit.connection.clone());
-    let stream = LazyFlush::new(WriteTimeout::new(stream, site.ctx.limits.write_wait_max));
-    serve_stream(stream, permit, &site).await;
+    let stream = LazyFlush::new(WriteTimeout::new(stream, ctx.limits.write_wait_max));
+    serve_stream(stream, permit, &ctx).await;
 }
 
 /// Serves HTTP on an open stream until it closes.
 pub(super) async fn serve_stream(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     permit: ConnectionPermit,
-    site: &Site,
+    ctx: &ConnectionContext,
 ) {
     let connection = permit.connection.clone();
-    if let Err(error) = serve_http(stream, permit, site).await {
+    if let Err(error) = serve_http(stream, permit, ctx).await {
         if error.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse) {
             connection.refuse(Refusal::Protocol, &error);
         }
@@ -95,39 +77,37 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     permit: ConnectionPermit,
-    site: &Site,
+    ctx: &ConnectionContext,
 ) -> Result<(), BoxError> {
-    http1(stream, permit, site).await
+    http1(stream, permit, ctx).await
 }
 
 #[cfg(not(madsim))]
 async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     permit: ConnectionPermit,
-    site: &Site,
+    ctx: &ConnectionContext,
 ) -> Result<(), BoxError> {
     use super::preface::{HttpVersion, detect_version};
-    let ctx = &site.ctx;
     let opened = tokio::select! {
         biased;
         opened = detect_version(stream, ctx.limits.head_wait_max) => opened,
         () = ctx.stopping.cancelled() => return Ok(()),
     };
     match opened? {
-        (HttpVersion::Http1, stream) => http1(stream, permit, site).await,
-        (HttpVersion::Http2, stream) => http2(stream, permit, site).await,
+        (HttpVersion::Http1, stream) => http1(stream, permit, ctx).await,
+        (HttpVersion::Http2, stream) => http2(stream, permit, ctx).await,
     }
 }
 
 async fn http1(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     permit: ConnectionPermit,
-    site: &Site,
+    ctx: &ConnectionContext,
 ) -> Result<(), BoxError> {
-    let ctx = &site.ctx;
-    let site = site.clone();
+    let owned = ctx.clone();
     let service = hyper::service::service_fn(move |request: hyper::Request<Incoming>| {
-        handle_request(&site, request.map(Body::new), permit.clone())
+        handle_request(&owned, request.map(Body::new), permit.clone())
     });
     let connection = http1::Builder::new()
         .timer(ClockTimer)
@@ -144,17 +124,16 @@ async fn http1(
 async fn http2(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     permit: ConnectionPermit,
-    site: &Site,
+    ctx: &ConnectionContext,
 ) -> Result<(), BoxError> {
     use super::h2::{StreamExecutor, chunked};
     use super::unread_body::DiscardOnDrop;
-    let ctx = &site.ctx;
-    let site = site.clone();
+    let owned = ctx.clone();
     let (liveness, stream) = sprawl_server_service::net::liveness::Liveness::watch(stream);
     let service = hyper::service::service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(liveness.clone());
         let request = request.map(|body| Body::new(DiscardOnDrop::new(body)));
-        let response = handle_request(&site, request, permit.clone());
+        let response = handle_request(&owned, request, permit.clone());
         async move { chunked(response.await?) }
     });
     let head_bytes_max = u32::try_from(HEAD_BYTES_MAX).unwrap_or(u32::MAX);
@@ -188,16 +167,16 @@ async fn run_until_shutdown<C: Future<Output = hyper::Result<()>>>(
 }
 
 fn handle_request(
-    site: &Site,
+    ctx: &ConnectionContext,
     mut request: hyper::Request<Body>,
     mut permit: ConnectionPermit,
 ) -> impl Future<Output = Result<Response, Infallible>> + use<> {
     permit.on_request(request.headers());
     request.extensions_mut().insert(permit);
-    match site.short_path.as_ref().zip(ShortPath::route_of(&request)) {
+    match ctx.short_path.as_ref().zip(ShortPath::route_of(&request)) {
         // Without the box, each idle connection would keep room for this large future.
         Some((path, route)) => Either::Left(Box::pin(path.clone().serve(route, request)).map(Ok)),
-        None => Either::Right(site.ctx.router.clone().oneshot(request)),
+        None => Either::Right(ctx.router.clone().oneshot(request)),
     }
 }
 

@@ -11,7 +11,7 @@ use sprawl_server_service::net::lazy_flush::LazyFlush;
 use sprawl_server_service::tls::{Accepted, ClientTls};
 use tokio::net::TcpStream;
 
-use super::connection::{ConnectionContext, Site, serve_stream};
+use super::connection::{ConnectionContext, serve_stream};
 use super::write_timeout::WriteTimeout;
 use crate::problem::{Kind, Problem};
 
@@ -34,18 +34,6 @@ pub async fn serve_connection(
     permit: impl FnOnce(Option<CertificateInfo>) -> ConnectionPermit,
     ctx: ConnectionContext,
 ) {
-    serve_site(socket, connection, tls, permit, ctx.into()).await;
-}
-
-/// Like [`serve_connection`], with a short path.
-pub async fn serve_site(
-    socket: TcpStream,
-    connection: Arc<Connection>,
-    tls: Arc<ClientTls>,
-    permit: impl FnOnce(Option<CertificateInfo>) -> ConnectionPermit,
-    site: Site,
-) {
-    let ctx = &site.ctx;
     let wrap = |socket| {
         WriteTimeout::new(TrackedStream::new(socket, connection.clone()), ctx.limits.write_wait_max)
     };
@@ -57,14 +45,14 @@ pub async fn serve_site(
     };
     match accepted {
         Ok(Accepted::Tls(stream, certificate)) => {
-            serve_stream(stream, permit(certificate), &site).await;
+            serve_stream(stream, permit(certificate), &ctx).await;
         }
         Ok(Accepted::Plain(stream)) => {
-            serve_stream(LazyFlush::new(stream), permit(None), &site).await
+            serve_stream(LazyFlush::new(stream), permit(None), &ctx).await
         }
         Ok(Accepted::Rejected(stream)) => {
-            let ctx = ConnectionContext { router: TLS_REQUIRED.clone(), ..site.ctx };
-            serve_stream(LazyFlush::new(stream), permit(None), &ctx.into()).await;
+            let ctx = ConnectionContext { router: TLS_REQUIRED.clone(), short_path: None, ..ctx };
+            serve_stream(LazyFlush::new(stream), permit(None), &ctx).await;
         }
         Err(error) => tracing::debug!(%error, "connection closed before its first request"),
     }

@@ -5,8 +5,7 @@ use super::session::MECHANISMS;
 const CERTIFICATE: &str = "certificate";
 
 /// The authentication methods of a listener: `none`, or names joined by `+`. The default is all.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authentication(Vec<&'static str>);
 
 /// A list of authentication methods is invalid.

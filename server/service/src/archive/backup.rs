@@ -57,14 +57,9 @@ impl Archives<'_> {
         last_backup(&self.service.view()).map(WallTime)
     }
 
-    /// Archives all messages, consumer positions and metadata, and returns once the object store
-    /// has them. Returns the cluster time at the start: all that was acknowledged before it is
-    /// archived. The caller must be authorized.
-    pub async fn archive_everything(self) -> Result<WallTime, ServiceError> {
-        self.archive_topics(|_| true).await
-    }
-
-    /// Archives the chosen topics and all metadata. The caller must be authorized.
+    /// Archives the chosen topics, the consumer positions and the metadata, and returns once the
+    /// object store has them. Returns the cluster time at the start: all that was acknowledged
+    /// before it is archived. The caller must be authorized.
     pub async fn archive_topics(
         self,
         is_chosen: fn(&TopicName) -> bool,

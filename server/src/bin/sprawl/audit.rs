@@ -2,7 +2,7 @@
 
 use anyhow::Context as _;
 use sprawl_server::config::security::SecurityConfig;
-use sprawl_server::settings::AuditSettings;
+use sprawl_server_service::settings::AuditSettings;
 
 /// Returns the destinations of the audit log. Fails if its file cannot be written.
 pub(super) fn settings(security: &SecurityConfig) -> anyhow::Result<AuditSettings> {

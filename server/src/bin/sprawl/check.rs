@@ -4,11 +4,11 @@
 
 use anyhow::{Context as _, ensure};
 use sprawl_io::encryption::KeySource;
-use sprawl_server::config::{Config, ExtraConfig, ObjectStoreConfig};
-use sprawl_server::telemetry::Telemetry;
+use sprawl_server::config::{Config, ObjectStoreConfig};
+use sprawl_server_service::telemetry::Telemetry;
 
 /// Fails with the first problem, and logs the warnings of a start.
-pub(super) fn run(mut config: Config, extras: &ExtraConfig) -> anyhow::Result<()> {
+pub(super) fn run(mut config: Config) -> anyhow::Result<()> {
     crate::logging::init(&config)?;
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     Telemetry::from_env()?;
@@ -28,36 +28,37 @@ pub(super) fn run(mut config: Config, extras: &ExtraConfig) -> anyhow::Result<()
     crate::tls::start(&config, &mut security)?;
     crate::identity_providers::start(&config.security.external, &mut security)?;
     crate::peer_security::load(&config, &mut security)?;
-    for own in &extras.kafka_listeners {
+    for own in &config.kafka_listeners {
         let context = || format!("listener {} of --kafka-listeners", own.name);
         crate::kafka::check_authentication(own, &security).with_context(context)?;
         crate::tls::of_listener(context(), own.tls.as_ref(), &config, &mut security)
             .with_context(context)?;
     }
-    for own in &extras.mqtt_listeners {
+    for own in &config.mqtt_listeners {
         let context = || format!("listener {} of --mqtt-listeners", own.bind);
         crate::tls::of_listener(context(), own.tls.as_ref(), &config, &mut security)
             .with_context(context)?;
     }
     if let Ok(ip) = config.advertise.0.parse() {
         crate::node::check_reachable(&config, std::net::SocketAddr::new(ip, config.advertise.1))?;
-        for own in &extras.kafka_listeners {
+        for own in &config.kafka_listeners {
             let address = crate::kafka::advertised(&own.address, own.address.bind, &config, ip);
             crate::kafka::check_reachable(&address)
                 .with_context(|| format!("listener {} of --kafka-listeners", own.name))?;
         }
     }
     crate::tls::warn_about_exposure(&config, &security);
-    if let Some(limit) = extras.memory_limit.or_else(sprawl_server::host::available_memory) {
+    if let Some(limit) = config.memory_limit.or_else(sprawl_server_service::host::available_memory)
+    {
         sprawl_io::memory::set_limit(limit as usize);
     }
-    crate::kafka::check_request_size(extras, &config)?;
+    crate::kafka::check_request_size(&config)?;
     check_storage(&config)?;
     if !config.in_memory {
         let data = crate::node::data_dir(&config);
         crate::authentication::check_directory(&config.security.authentication, &data)?;
     }
-    check_ports(&config, extras)
+    check_ports(&config)
 }
 
 /// Fails if the data directory cannot be a directory, or the archive's local files are missing.
@@ -80,15 +81,15 @@ fn check_storage(config: &Config) -> anyhow::Result<()> {
 }
 
 /// Fails if two listeners would bind the same port.
-fn check_ports(config: &Config, extras: &ExtraConfig) -> anyhow::Result<()> {
-    let protocols = &extras.protocols;
+fn check_ports(config: &Config) -> anyhow::Result<()> {
+    let protocols = &config.protocols;
     let mut ports = vec![("--bind-port", config.bind), ("--http-port", config.http)];
     ports.extend(config.health.map(|at| ("--health-port", at)));
     ports.extend(protocols.grpc.map(|at| ("--grpc-port", at)));
     ports.extend(protocols.kafka.iter().map(|it| ("--kafka-port", it.bind)));
     ports.extend(protocols.mqtt.iter().map(|it| ("--mqtt-port", it.bind)));
-    ports.extend(extras.kafka_listeners.iter().map(|it| ("--kafka-listeners", it.address.bind)));
-    ports.extend(extras.mqtt_listeners.iter().map(|it| ("--mqtt-listeners", it.bind)));
+    ports.extend(config.kafka_listeners.iter().map(|it| ("--kafka-listeners", it.address.bind)));
+    ports.extend(config.mqtt_listeners.iter().map(|it| ("--mqtt-listeners", it.bind)));
     for (index, (flag, at)) in ports.iter().enumerate().filter(|(_, (_, at))| at.port() != 0) {
         for (earlier, other) in ports[..index].iter().filter(|(_, it)| it.port() == at.port()) {
             let has_wildcard = at.ip().is_unspecified() || other.ip().is_unspecified();

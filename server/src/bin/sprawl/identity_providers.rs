@@ -6,7 +6,7 @@ use anyhow::anyhow;
 use sprawl_server::config::security::ExternalIdentityConfig;
 use sprawl_server::providers::ldap::LdapVerifier;
 use sprawl_server::providers::oidc::OidcVerifier;
-use sprawl_server::settings::SecuritySettings;
+use sprawl_server_service::settings::SecuritySettings;
 
 /// Adds the verifiers of OpenID Connect tokens and LDAP passwords to `settings`.
 pub(super) fn start(

@@ -3,26 +3,27 @@
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context as _, ensure};
-use sprawl_server::config::{Config, ExtraConfig, KafkaListenerConfig, ListenerConfig};
-use sprawl_server::kafka::{KafkaListener, KafkaOptions};
-use sprawl_server::settings::{AdvertisedAddress, Limits, SecuritySettings};
+use sprawl_server::config::{Config, KafkaListenerConfig, ListenerConfig};
+use sprawl_server::kafka_listeners::{KafkaListener, KafkaOptions};
+use sprawl_server_service::settings::{AdvertisedAddress, Limits, SecuritySettings};
 
 /// Binds the named listeners. `resolved` is the IP address of `--advertise-addr`.
 pub(super) fn bind(
-    extras: &ExtraConfig,
     config: &Config,
     resolved: IpAddr,
     security: &mut SecuritySettings,
 ) -> anyhow::Result<KafkaOptions> {
-    check_request_size(extras, config)?;
-    let mut options = KafkaOptions::default();
-    for own in &extras.kafka_listeners {
+    check_request_size(config)?;
+    let mut listeners = Vec::new();
+    for own in &config.kafka_listeners {
         let context = || format!("listener {} of --kafka-listeners", own.name);
-        options.listeners.push(open(own, config, resolved, security).with_context(context)?);
+        listeners.push(open(own, config, resolved, security).with_context(context)?);
     }
-    options.transaction_timeout_max = extras.kafka_transaction_timeout_max;
-    options.request_bytes_max = extras.kafka_request_bytes_max;
-    Ok(options)
+    Ok(KafkaOptions {
+        listeners,
+        transaction_timeout_max: config.kafka_transaction_timeout_max,
+        request_bytes_max: config.kafka_request_bytes_max,
+    })
 }
 
 /// Returns the address for clients. It keeps the name in `--advertise-addr`, which a certificate
@@ -62,10 +63,10 @@ pub(super) fn check_reachable(address: &AdvertisedAddress) -> anyhow::Result<()>
 }
 
 /// Fails if the node's memory has no room for a request of `--kafka-max-request-size`.
-pub(super) fn check_request_size(extras: &ExtraConfig, config: &Config) -> anyhow::Result<()> {
+pub(super) fn check_request_size(config: &Config) -> anyhow::Result<()> {
     let room = crate::memory_limit::request_budget(Limits::default().bodies_bytes_max, config);
     ensure!(
-        extras.kafka_request_bytes_max.is_none_or(|bytes| bytes <= room),
+        config.kafka_request_bytes_max.is_none_or(|bytes| bytes <= room),
         "--kafka-max-request-size: the node's memory has room for {} MiB; lower the size, or raise \
          --memory-limit",
         room >> 20

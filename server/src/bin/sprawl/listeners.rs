@@ -4,11 +4,10 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context as _, anyhow};
-use sprawl_server::config::{Config, ExtraConfig, ListenerConfig, ProtocolConfig};
-use sprawl_server::kafka::KafkaOptions;
-use sprawl_server::mqtt::{MqttListener, MqttOptions};
+use sprawl_server::config::{Config, ListenerConfig, ProtocolConfig};
+use sprawl_server::mqtt_listeners::{MqttListener, MqttOptions};
 use sprawl_server::serve::ProtocolListeners;
-use sprawl_server::settings::{AdvertisedAddress, Limits, SecuritySettings};
+use sprawl_server_service::settings::{AdvertisedAddress, Limits, SecuritySettings};
 use tokio::net::{TcpListener, TcpSocket};
 
 /// Listen backlog. The kernel may cap it at a lower value.
@@ -49,6 +48,7 @@ impl BoundProtocols {
         node: &Config,
         resolved: IpAddr,
         limits: ConnectionLimits,
+        security: &mut SecuritySettings,
     ) -> anyhow::Result<ProtocolListeners> {
         let Self { kafka, mqtt, grpc, config } = self;
         let kafka = kafka
@@ -57,6 +57,8 @@ impl BoundProtocols {
         Ok(ProtocolListeners {
             kafka: kafka.transpose()?,
             kafka_default_partitions: config.kafka_default_partitions,
+            kafka_options: crate::kafka::bind(node, resolved, security)?,
+            mqtt_options: bind_mqtt(node, security)?,
             mqtt: mqtt.zip(config.mqtt.map(|mqtt| mqtt.settings)),
             mqtt_connections_max: limits.mqtt,
             grpc,
@@ -93,13 +95,8 @@ impl ConnectionLimits {
 }
 
 /// Binds the further MQTT listeners.
-pub(super) fn bind_mqtt(
-    extras: &ExtraConfig,
-    config: &Config,
-    security: &mut SecuritySettings,
-) -> anyhow::Result<MqttOptions> {
-    let mut options = MqttOptions::default();
-    options.limits = extras.mqtt_limits;
+fn bind_mqtt(config: &Config, security: &mut SecuritySettings) -> anyhow::Result<MqttOptions> {
+    let mut options = MqttOptions { listeners: Vec::new(), limits: config.mqtt_limits };
     let warn_if_exposed = |address: SocketAddr, tls: bool, authenticates: bool| {
         if !(address.ip().to_canonical().is_loopback() || (tls && authenticates)) {
             tracing::warn!(
@@ -111,11 +108,11 @@ pub(super) fn bind_mqtt(
         }
     };
     let authenticates = security.requires_authentication();
-    if let Some(own) = extras.protocols.mqtt.as_ref().filter(|it| it.bind.ip() != config.http.ip())
+    if let Some(own) = config.protocols.mqtt.as_ref().filter(|it| it.bind.ip() != config.http.ip())
     {
         warn_if_exposed(own.bind, security.tls.is_some(), authenticates);
     }
-    for own in &extras.mqtt_listeners {
+    for own in &config.mqtt_listeners {
         let context = || format!("listener {} of --mqtt-listeners", own.bind);
         let mut listener = MqttListener::new(bind_socket(own.bind).with_context(context)?);
         let label = format!("mqtt:{}", listener.socket.local_addr()?);
@@ -157,11 +154,9 @@ pub(super) fn bind_hint(what: &str, port: u16, error: &io::Error) -> String {
 }
 
 /// Returns the part of the startup line that names the listeners, such as `MQTT on ADDRESS, `.
-pub(super) fn describe(
-    protocols: &ProtocolListeners,
-    named: &KafkaOptions,
-    further: &MqttOptions,
-) -> io::Result<String> {
+pub(super) fn describe(protocols: &ProtocolListeners) -> io::Result<String> {
+    let named = &protocols.kafka_options;
+    let further = &protocols.mqtt_options;
     let kafka = protocols.kafka.as_ref().map(|(listener, _)| listener);
     let mqtt = protocols.mqtt.as_ref().map(|(listener, _)| listener);
     [("Kafka", kafka), ("MQTT", mqtt), ("gRPC", protocols.grpc.as_ref())]

@@ -3,8 +3,8 @@
 use anyhow::Context as _;
 use sprawl_core::broker::ShardOptions;
 use sprawl_io::memory;
-use sprawl_server::config::{Config, ExtraConfig};
-use sprawl_server::host;
+use sprawl_server::config::Config;
+use sprawl_server_service::host;
 
 /// The default budget of one shard's dedup windows, if the limit has room for it.
 const SHARD_DEDUP_BYTES: u64 = 64 << 20;
@@ -14,14 +14,13 @@ const DEDUP_DIVISOR: u64 = 8;
 const BYTES_PER_CONNECTION: usize = 96 << 10;
 
 /// Starts to enforce the limit. Must run before the database is opened, which sizes its buffers.
-pub(super) fn start(config: &mut Config, extras: &mut ExtraConfig) -> anyhow::Result<()> {
+pub(super) fn start(config: &mut Config) -> anyhow::Result<()> {
     let available = host::available_memory();
-    let Some(limit) = extras.memory_limit.or(available) else { return Ok(()) };
+    let Some(limit) = config.memory_limit.or(available) else { return Ok(()) };
     if available.is_some_and(|available| available < limit) {
         tracing::warn!(limit, available, "--memory-limit exceeds the memory of the cgroup or host");
     }
-    let fixed = extras.cache_max_bytes.unwrap_or(0) + extras.dedup_max_bytes.unwrap_or(0);
-    if fixed + config.insight.fixed_bytes() > limit / 2 {
+    if config.fixed_bytes() > limit / 2 {
         tracing::warn!(
             limit,
             "--memory-max-size, --dedup-max-size and --metrics-history-size take more than half \
@@ -36,11 +35,10 @@ pub(super) fn start(config: &mut Config, extras: &mut ExtraConfig) -> anyhow::Re
         );
     }
     memory::set_limit(limit as usize);
-    if extras.cache_max_bytes.is_none() {
-        config.memory_max_bytes = memory::scaled(ShardOptions::default().cache_bytes);
-    }
+    let cache_bytes = memory::scaled(ShardOptions::default().cache_bytes);
+    config.cache_max_bytes.get_or_insert(cache_bytes as u64);
     let dedup_bytes = SHARD_DEDUP_BYTES * u64::from(config.shards);
-    extras.dedup_max_bytes.get_or_insert(dedup_bytes.min(limit / DEDUP_DIVISOR));
+    config.dedup_max_bytes.get_or_insert(dedup_bytes.min(limit / DEDUP_DIVISOR));
     host::watch_memory().context("cannot start the thread that measures memory")
 }
 

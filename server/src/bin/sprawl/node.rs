@@ -28,14 +28,13 @@ use sprawl_io::peer::{ClusterKey, Sockets as _};
 use sprawl_io::seeds::{Resolver, SeedName, SystemResolver};
 use sprawl_io::start::{Cluster, Options, start_here_with};
 use sprawl_io::storage::rocks::RocksOptions;
-use sprawl_server::config::{CliAction, Config, ExtraConfig, ObjectStoreConfig};
-use sprawl_server::host::Machine;
-use sprawl_server::kafka::KafkaOptions;
-use sprawl_server::mqtt::MqttOptions;
-use sprawl_server::serve::{Listeners, ProtocolListeners, serve_with_options};
-use sprawl_server::settings::{Features, Limits, MonitorSettings, Settings};
-use sprawl_server::telemetry::{self, Telemetry};
-use sprawl_server::{VERSION, config};
+use sprawl_server::config::{self, CliAction, Config, ObjectStoreConfig};
+use sprawl_server::serve::{Listeners, serve};
+use sprawl_server_http::api::StartOption;
+use sprawl_server_service::VERSION;
+use sprawl_server_service::host::{Machine, default_cache_bytes};
+use sprawl_server_service::settings::{Features, Limits, MonitorSettings, Settings};
+use sprawl_server_service::telemetry::{self, Telemetry};
 
 use crate::authentication;
 use crate::controller_log::log_controller;
@@ -62,12 +61,12 @@ const FORCED_EXIT_CODE: i32 = 130;
 
 /// Parses the command line and runs a node until it stops.
 pub(super) fn run() -> ExitCode {
-    let ended = match config::from_process_with_extras() {
-        Ok((CliAction::Print(text), mut extras)) => match extras.to_check.take() {
-            Some(config) => crate::check::run(*config, &extras).and_then(|()| print(&text)),
-            None => print(&text),
-        },
-        Ok((CliAction::Start(config), extras)) => start_runtime(*config, extras),
+    let ended = match config::from_process() {
+        Ok(CliAction::Start(config, options)) => start_runtime(*config, options),
+        Ok(CliAction::Check(config, text)) => {
+            crate::check::run(*config).and_then(|()| print(&text))
+        }
+        Ok(CliAction::Print(text)) => print(&text),
         Err(error) => Err(error.into()),
     };
     match ended {
@@ -91,13 +90,13 @@ fn print_error(text: &str) {
     let _ = writeln!(io::stderr(), "sprawl: {text}");
 }
 
-fn start_runtime(mut config: Config, mut extras: ExtraConfig) -> anyhow::Result<()> {
+fn start_runtime(mut config: Config, options: Vec<StartOption>) -> anyhow::Result<()> {
     crate::logging::init(&config)?;
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     // This also covers the files that RocksDB creates.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     raise_descriptor_limit();
-    memory_limit::start(&mut config, &mut extras)?;
+    memory_limit::start(&mut config)?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .max_blocking_threads(READERS_MAX)
         .thread_keep_alive(READER_IDLE_MAX)
@@ -113,7 +112,7 @@ fn start_runtime(mut config: Config, mut extras: ExtraConfig) -> anyhow::Result<
         let prepared = runtime.block_on(crate::self_repair::prepare(&data, options));
         prepared.with_context(|| format!("cannot start from data directory {}", data.display()))?;
     }
-    let ended = runtime.block_on(run_node(config, extras, telemetry));
+    let ended = runtime.block_on(run_node(config, options, telemetry));
     telemetry::flush();
     runtime.shutdown_timeout(EXIT_WAIT_MAX);
     ended
@@ -121,7 +120,7 @@ fn start_runtime(mut config: Config, mut extras: ExtraConfig) -> anyhow::Result<
 
 async fn run_node(
     mut config: Config,
-    extras: ExtraConfig,
+    options: Vec<StartOption>,
     telemetry: Telemetry,
 ) -> anyhow::Result<()> {
     let mut security = crate::security::settings(&config)?;
@@ -129,9 +128,10 @@ async fn run_node(
     crate::identity_providers::start(&config.security.external, &mut security)?;
     let api = listen("http", config.http)?;
     let health = config.health.map(|at| listen("health", at)).transpose()?;
-    let listeners = Listeners { api, health };
-    let connections = ConnectionLimits::of_process(&extras.protocols);
-    let protocols = BoundProtocols::bind(extras.protocols.clone())?;
+    let mut listeners =
+        Listeners { health, proxies: config.proxies.clone(), ..Listeners::new(api) };
+    let connections = ConnectionLimits::of_process(&config.protocols);
+    let protocols = BoundProtocols::bind(config.protocols.clone())?;
     let sockets = crate::peer_security::secure(bind(&mut config).await?, &config, &mut security)?;
     crate::tls::warn_about_exposure(&config, &security);
     let mut signals = StopSignals::listen()?;
@@ -144,11 +144,10 @@ async fn run_node(
         () = signals.recv() => return Ok(()),
     };
     let cluster = cluster_options(&config, address, http)?;
-    let protocols = protocols.into_listeners(&config, address.ip(), connections)?;
-    let kafka = crate::kafka::bind(&extras, &config, address.ip(), &mut security)?;
-    let options = (kafka, crate::listeners::bind_mqtt(&extras, &config, &mut security)?);
+    listeners.protocols =
+        protocols.into_listeners(&config, address.ip(), connections, &mut security)?;
     let node = start_node(&config, &data, sockets, cluster).await?;
-    if let Some(bytes) = extras.dedup_max_bytes {
+    if let Some(bytes) = config.dedup_max_bytes {
         node.set_dedup_budget(bytes as usize).await;
     }
     telemetry.start(&node.identity().name)?;
@@ -157,9 +156,9 @@ async fn run_node(
     await_startup(&node).await;
     authentication::start(&config.security.authentication, &node, &data).await?;
     start_observers(&node, &config);
-    crate::self_repair::start(&node, data.clone(), extras.scrub_rate);
-    announce(&config, &node, &listeners, &protocols, &options, &data)?;
-    let host = Machine::new(&data, config.disk_max_bytes).with_cpu_allowance(extras.cpu_allowance);
+    crate::self_repair::start(&node, data.clone(), config.scrub_rate);
+    announce(&config, &node, &listeners, &data)?;
+    let host = Machine::new(&data, config.disk_max_bytes).with_cpu_allowance(config.cpu_allowance);
     let settings = Settings {
         address: advertised(&config),
         entropy: entropy()?,
@@ -177,9 +176,7 @@ async fn run_node(
         security,
     };
     let stop = wait_for_stop(signals, node.clone(), memory.as_ref().map(|memory| memory.0.clone()));
-    let options = (options.0, options.1, extras.proxies.clone(), extras.shown.clone());
-    let serving =
-        serve_with_options(listeners, protocols, options, node.clone(), settings, features, stop);
+    let serving = serve(listeners, node.clone(), settings, features, options, stop);
     tokio::select! {
         biased;
         // The process exits at once, because a controlled shutdown would go on serving requests.
@@ -413,7 +410,9 @@ async fn start_node(
         cluster,
         shards: config.shards,
         budget: ShardOptions {
-            cache_bytes: config.memory_max_bytes,
+            cache_bytes: config
+                .cache_max_bytes
+                .map_or_else(default_cache_bytes, |bytes| bytes as usize),
             cache_age: config.memory_max_age,
             older_rate: config.copy_rate,
             creation: config.creation,
@@ -483,8 +482,6 @@ fn announce(
     config: &Config,
     node: &NodeHandle,
     listeners: &Listeners,
-    protocols: &ProtocolListeners,
-    options: &(KafkaOptions, MqttOptions),
     data: &Path,
 ) -> anyhow::Result<()> {
     let name = &node.identity().name;
@@ -495,8 +492,7 @@ fn announce(
         Some(listener) => format!("health on http://{}, ", listener.local_addr()?),
         None => String::new(),
     };
-    let (kafka, mqtt) = options;
-    let others = listeners::describe(protocols, kafka, mqtt)?;
+    let others = listeners::describe(&listeners.protocols)?;
     let url = format!("{}://{http}", crate::tls::scheme(config));
     let printed = print(&format!(
         "sprawl {VERSION}: node {name} at {at}, HTTP on {url}, {health}{others}data in {data}\n"
@@ -533,7 +529,7 @@ mod tests {
     #[tokio::test]
     async fn advertised_name_is_awaited_and_matches_the_bound_family() {
         let flags = ["--bind-addr=0.0.0.0", "--advertise-addr=pod"].map(str::to_owned);
-        let Ok(CliAction::Start(config)) = config::read(flags.into(), &|_| None) else {
+        let Ok(CliAction::Start(config, _)) = config::read(flags.into(), &|_| None) else {
             panic!("the flags are valid");
         };
         let address = advertised_address(&config, &LateResolver::default()).await;

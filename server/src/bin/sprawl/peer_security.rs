@@ -8,7 +8,7 @@ use sprawl_io::peer::tcp::TcpSockets;
 use sprawl_io::peer::{self, ClusterKey, KeyRing, PeerSecurity, PeerTls, key_file};
 use sprawl_io::tls::TlsFiles;
 use sprawl_server::config::Config;
-use sprawl_server::settings::SecuritySettings;
+use sprawl_server_service::settings::SecuritySettings;
 
 /// The error for a member of a cluster that authenticates clients, but not the traffic of nodes.
 const NEEDS_PEER_TLS: &str = "authentication in a cluster requires --peer-tls-cert, because other \

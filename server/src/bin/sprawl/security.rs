@@ -4,7 +4,7 @@ use anyhow::{Context as _, ensure};
 use sprawl_connectors::{AllowList, Destination, Environment, Secrets};
 use sprawl_server::config::Config;
 use sprawl_server::config::security::ConnectorAccessConfig;
-use sprawl_server::settings::SecuritySettings;
+use sprawl_server_service::settings::SecuritySettings;
 
 /// Loads the files that the security options name.
 pub(super) fn settings(config: &Config) -> anyhow::Result<SecuritySettings> {

@@ -3,9 +3,9 @@
 use anyhow::Context as _;
 use sprawl_io::tls::read_certificates;
 use sprawl_server::config::Config;
-use sprawl_server::settings::SecuritySettings;
-use sprawl_server::tls::ClientTls;
-use sprawl_server::tls_options::ClientTlsOptions;
+use sprawl_server_service::settings::SecuritySettings;
+use sprawl_server_service::tls::ClientTls;
+use sprawl_server_service::tls_options::ClientTlsOptions;
 
 /// Loads the certificate for clients, if one is configured.
 pub(super) fn start(config: &Config, settings: &mut SecuritySettings) -> anyhow::Result<()> {
@@ -91,7 +91,7 @@ pub(super) fn shares_ca_with_peers(tls: &ClientTlsOptions, config: &Config) -> b
 /// Returns the TLS of a further listener, which shares the node's if its options are the same.
 pub(super) fn of_listener(
     label: String,
-    options: Option<&sprawl_server::tls_options::ClientTlsOptions>,
+    options: Option<&sprawl_server_service::tls_options::ClientTlsOptions>,
     config: &Config,
     security: &mut SecuritySettings,
 ) -> anyhow::Result<Option<std::sync::Arc<ClientTls>>> {

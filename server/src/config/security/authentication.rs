@@ -6,11 +6,11 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use sprawl_core::cluster::access::SecretHash;
+use sprawl_server_formats::{duration, text};
 
 use super::security_option;
 use crate::config::options::{OptionSpec, ValueKind};
 use crate::config::{Config, ConfigError, RawOptions, boolean};
-use crate::{duration, text};
 
 /// The allowed lengths of the admin token.
 const TOKEN_CHARS: RangeInclusive<usize> = 16..=1_024;

@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
+use sprawl_server_service::settings::AdvertisedAddress;
+
 use super::security_option;
 use crate::config::options::{OptionSpec, ValueKind};
 use crate::config::value_error::ValueError;
 use crate::config::{Config, ConfigError, RawOptions, addresses, path};
-use crate::settings::AdvertisedAddress;
 
 /// The maximum number of allowed destinations.
 const DESTINATIONS_MAX: usize = 1_000;
@@ -67,10 +68,10 @@ mod tests {
         let variable =
             |name: &str| variable.filter(|_| name == "SPRAWL_CONNECTOR_ALLOW").map(str::to_owned);
         match read(flags, &variable).map_err(|error| error.to_string())? {
-            CliAction::Start(config) => {
+            CliAction::Start(config, _) => {
                 Ok(config.security.connectors.allowed.iter().map(ToString::to_string).collect())
             }
-            CliAction::Print(text) => Err(text),
+            CliAction::Check(_, text) | CliAction::Print(text) => Err(text),
         }
     }
 

@@ -1,11 +1,11 @@
 //! The options of TLS for clients.
 
 use sprawl_io::certificates::TlsFiles;
+use sprawl_server_service::tls_options::ClientTlsOptions;
 
 use super::security_option;
 use crate::config::options::{OptionSpec, ValueKind};
 use crate::config::{Config, ConfigError, RawOptions, path};
-use crate::tls_options::ClientTlsOptions;
 
 const CERT: OptionSpec = security_option(
     ValueKind::Path,

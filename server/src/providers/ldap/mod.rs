@@ -8,19 +8,21 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use sprawl_core::cluster::access::ClientIdentity;
+use sprawl_server_service::auth::external::{
+    PasswordVerifier, ProviderStatus, Verification, VerifyError,
+};
+use sprawl_server_service::auth::provider_settings::{
+    GroupSearch, LdapOptions, LdapSettings, ServiceAccount, UserLookup,
+};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::client::{OwnedTask, ProviderMonitor, StartError};
-use crate::auth::external::{PasswordVerifier, ProviderStatus, Verification, VerifyError};
 
 mod directory;
 mod names;
 mod servers;
 
-pub use crate::auth::provider_settings::{
-    GroupSearch, LdapOptions, LdapSettings, ServiceAccount, UserLookup,
-};
 use directory::{Directory, DirectoryError};
 pub(crate) use names::check_filter;
 use servers::Servers;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use lru::LruCache;
 use sprawl_core::cluster::access::{ClientIdentity, SecretHash};
 use sprawl_core::time::WallTime;
+use sprawl_server_service::auth::external::{ProviderStatus, VerifyError};
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
@@ -18,7 +19,6 @@ use super::OidcProvider;
 use super::discovery::Discovery;
 use super::keys::{KeySet, SignatureError};
 use super::token::SignedToken;
-use crate::auth::external::{ProviderStatus, VerifyError};
 use crate::providers::client::{OwnedTask, ProviderMonitor, StartError, lock};
 
 /// The interval at which the keys are fetched, and so the time for which a removed key still works.

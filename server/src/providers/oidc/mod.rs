@@ -19,12 +19,14 @@
 use std::sync::Arc;
 
 use sprawl_core::cluster::access::{ClientIdentity, SecretHash};
+use sprawl_server_formats::duration::wall_now;
+use sprawl_server_service::auth::external::{
+    ProviderStatus, TokenVerifier, Verification, VerifyError,
+};
+use sprawl_server_service::auth::provider_settings::{KeySource, OidcProvider, OidcSettings};
 use sprawl_server_service::auth::sign_on::SignOnProvider;
 
 use super::client::{ProviderMonitor, StartError};
-use crate::auth::external::{ProviderStatus, TokenVerifier, Verification, VerifyError};
-pub use crate::auth::provider_settings::{KeySource, OidcProvider, OidcSettings};
-use crate::duration::wall_now;
 
 mod claims;
 mod discovery;

@@ -9,7 +9,9 @@ use reqwest::header::CONTENT_TYPE;
 use reqwest::{RequestBuilder, Url};
 use serde::Deserialize;
 use sprawl_core::cluster::access::ClientIdentity;
+use sprawl_server_formats::duration::wall_now;
 use sprawl_server_http::api::codec::decode;
+use sprawl_server_service::auth::external::{Verification, VerifyError};
 use sprawl_server_service::auth::sign_on::{CodeGrant, OidcClient, SignOnProvider};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
@@ -18,8 +20,6 @@ use super::discovery::{Discovery, describe, read_body, read_file};
 use super::issuer::Issuer;
 use super::token::SignedToken;
 use super::{KeySource, OidcProvider, claims, rejected};
-use crate::auth::external::{Verification, VerifyError};
-use crate::duration::wall_now;
 use crate::providers::client::StartError;
 
 /// The time for which the result of discovery is reused, also a failure. Anyone can ask for it.

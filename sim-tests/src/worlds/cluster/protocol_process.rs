@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use sprawl_io::call::ExitReason;
 use sprawl_io::handle::NodeHandle;
-use sprawl_server::serve::{Listeners, ProtocolListeners, serve_protocols};
-use sprawl_server::settings::{AdvertisedAddress, Features, Limits, Settings};
+use sprawl_server::serve::{self as server, Listeners};
+use sprawl_server_service::settings::{AdvertisedAddress, Features, Limits, Settings};
 use tokio::net::TcpListener;
 
 use super::plan::ClusterPlan;
@@ -48,16 +48,15 @@ pub(super) async fn serve_clients(
     entropy: [u8; 32],
     features: Features,
 ) -> Infallible {
-    let listeners = Listeners { api: bind(HTTP_PORT).await, health: None };
-    let mut protocols = ProtocolListeners::default();
+    let mut listeners = Listeners::new(bind(HTTP_PORT).await);
     if plan.kafka.is_some() {
         let address = AdvertisedAddress { host: host.to_string(), port: KAFKA_PORT };
-        protocols.kafka = Some((bind(KAFKA_PORT).await, address));
+        listeners.protocols.kafka = Some((bind(KAFKA_PORT).await, address));
     }
     if plan.mqtt.is_some() || plan.shares_topics() {
-        let mut settings = sprawl_server::mqtt::MqttSettings::default();
+        let mut settings = sprawl_server_mqtt::MqttSettings::default();
         settings.rules.extend(plan.shares_topics().then(super::kafka::mqtt_rule));
-        protocols.mqtt = Some((bind(MQTT_PORT).await, settings));
+        listeners.protocols.mqtt = Some((bind(MQTT_PORT).await, settings));
     }
     let settings = Settings {
         in_memory: false,
@@ -66,7 +65,7 @@ pub(super) async fn serve_clients(
         host: None,
         limits: Limits::default(),
     };
-    serve_protocols(listeners, protocols, node, settings, features, std::future::pending()).await;
+    server::serve(listeners, node, settings, features, Vec::new(), std::future::pending()).await;
     panic!("the server stopped")
 }
 

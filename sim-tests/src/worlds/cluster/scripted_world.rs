@@ -14,7 +14,7 @@ use sprawl_core::cluster::metadata::DeletionRule;
 use sprawl_core::insight::thresholds::Thresholds;
 use sprawl_io::data_dir::Name;
 use sprawl_io::start::{Cluster, Options};
-use sprawl_server::settings::{Features, InsightSettings, MonitorSettings};
+use sprawl_server_service::settings::{Features, InsightSettings, MonitorSettings};
 
 use super::ClusterPlan;
 use super::endpoints::Endpoints;

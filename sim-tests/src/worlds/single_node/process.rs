@@ -11,7 +11,7 @@ use sprawl_io::data_dir::Name;
 use sprawl_io::encryption::EncryptedDisk;
 use sprawl_io::start::{Cluster, Options, start};
 use sprawl_server::serve::{Listeners, serve};
-use sprawl_server::settings::{Limits, Settings};
+use sprawl_server_service::settings::{Features, Limits, Settings};
 use tokio::net::TcpListener;
 
 use crate::env::clock::{SimClock, WallClockOffset};
@@ -123,8 +123,10 @@ impl Process {
             host: None,
             limits: Limits::default(),
         };
-        let listeners = Listeners { api: listener, health: None };
-        let server = serve(listeners, node.clone(), settings, std::future::pending());
+        let listeners = Listeners::new(listener);
+        let features = Features::default();
+        let server =
+            serve(listeners, node.clone(), settings, features, Vec::new(), std::future::pending());
         tokio::select! {
             biased;
             ended = node.ended() => match ended {

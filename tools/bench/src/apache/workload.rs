@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use sprawl_server::kafka::codec::Compression;
+use sprawl_server_kafka::codec::Compression;
 use tokio::task::JoinSet;
 
 use super::cluster::Cluster;

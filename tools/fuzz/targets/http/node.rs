@@ -11,7 +11,7 @@ use sprawl_io::peer::Sockets as _;
 use sprawl_io::start::{Cluster, Options, start};
 use sprawl_io::trace::Untraced;
 use sprawl_server::serve::{Listeners, serve};
-use sprawl_server::settings::{Limits, Settings};
+use sprawl_server_service::settings::{Features, Limits, Settings};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
@@ -107,8 +107,9 @@ async fn run_node() {
     let limits = Limits { body_bytes_max: 64 << 10, ..Limits::default() };
     let address = "10.0.0.1:7946".to_owned();
     let settings = Settings { address, entropy: [2; 32], host: None, limits, in_memory: false };
-    let listeners = Listeners { api: listener, health: None };
-    serve(listeners, node, settings, std::future::pending()).await;
+    let listeners = Listeners::new(listener);
+    let features = Features::default();
+    serve(listeners, node, settings, features, Vec::new(), std::future::pending()).await;
 }
 
 /// A clock driven by simulated time.

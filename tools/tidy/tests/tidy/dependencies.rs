@@ -89,8 +89,20 @@ pub(super) const MEMBERS: [(&str, &[&str]); 27] = [
         "server/warnings",
         &["core", "io", "server-formats", "server-jobs", "server-mirrors", "server-service"],
     ),
-    ("sim-tests", &["connectors", "core", "io", "server", "sql"]),
-    ("tools/bench", &["core", "io", "launcher", "server"]),
+    (
+        "sim-tests",
+        &[
+            "connectors",
+            "core",
+            "io",
+            "server",
+            "server-formats",
+            "server-mqtt",
+            "server-service",
+            "sql",
+        ],
+    ),
+    ("tools/bench", &["core", "io", "launcher", "server-kafka"]),
     ("tools/launcher", &[]),
     ("tools/tidy", &[]),
 ];

@@ -134,7 +134,7 @@ pub(super) async fn start_backup(
     let BackupRequest { name, location, full, no_archive } = options(&service, request).await?;
     let name = name.map(|name| PathParam(name).parse()).transpose()?;
     let new = NewBackup { name, location, is_full: full };
-    Ok(started(backups.start_backup_with(&caller, new, no_archive).await?))
+    Ok(started(backups.start_backup(&caller, new, no_archive).await?))
 }
 
 /// Returns the contents of a backup.

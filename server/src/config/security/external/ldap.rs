@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use reqwest::Url;
-
-use super::{check_requirement, reject, server_url, text};
-use crate::auth::provider_settings::{
+use sprawl_server_service::auth::provider_settings::{
     GroupSearch, LdapOptions, LdapSettings, ServiceAccount, UserLookup, is_loopback, user_attribute,
 };
+
+use super::{check_requirement, reject, server_url, text};
 use crate::config::options::{OptionSpec, ValueKind};
 use crate::config::security::security_option;
 use crate::config::{ConfigError, RawOptions, boolean, path, secret};
@@ -219,7 +219,7 @@ fn is_logon_name(template: &str) -> bool {
 }
 
 fn timeout(value: &str) -> Result<Duration, &'static str> {
-    let parsed = crate::duration::parse(value).ok();
+    let parsed = sprawl_server_formats::duration::parse(value).ok();
     let valid = parsed.filter(|timeout| !timeout.is_zero() && *timeout <= TIMEOUT_MAX);
     valid.ok_or("must be a duration above 0 and of at most 1m, such as 5s")
 }

@@ -1,8 +1,10 @@
 //! The options of external identity providers.
 
 use reqwest::Url;
+use sprawl_server_service::auth::provider_settings::{
+    LdapOptions, LdapSettings, OidcProvider, OidcSettings,
+};
 
-use crate::auth::provider_settings::{LdapOptions, LdapSettings, OidcProvider, OidcSettings};
 use crate::config::options::{OptionId, OptionSpec};
 use crate::config::{Config, ConfigError, RawOptions};
 

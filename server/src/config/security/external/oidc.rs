@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use reqwest::Url;
+use sprawl_server_service::auth::provider_settings::{
+    KeySource, OidcProvider, OidcSettings, is_loopback,
+};
 use sprawl_server_service::auth::sign_on::OidcClient;
 
 use super::{check_requirement, reject, server_url, text};
-use crate::auth::provider_settings::{KeySource, OidcProvider, OidcSettings, is_loopback};
 use crate::config::options::{OptionSpec, ValueKind};
 use crate::config::security::security_option;
 use crate::config::{ConfigError, RawOptions, Source, boolean, path};

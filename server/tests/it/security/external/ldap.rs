@@ -11,8 +11,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
 use serde_json::json;
-use sprawl_server::auth::external::PasswordVerifier as _;
 use sprawl_server::providers::ldap::LdapVerifier;
+use sprawl_server_service::auth::external::PasswordVerifier as _;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 

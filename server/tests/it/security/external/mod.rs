@@ -2,9 +2,9 @@
 
 use serde_json::{Value, json};
 use sprawl_core::cluster::access::ClientIdentity;
-use sprawl_server::auth::external::VerifyError;
 use sprawl_server::config::security::ExternalIdentityConfig;
 use sprawl_server::config::{self, CliAction, Config};
+use sprawl_server_service::auth::external::VerifyError;
 
 use super::secure_node::{ADMIN_TOKEN, SecureNode};
 
@@ -19,8 +19,8 @@ type Verified = Result<ClientIdentity, VerifyError>;
 /// Parses flags as a node does, without starting anything.
 fn parse(flags: &[&str]) -> Result<Config, String> {
     match config::read(flags.iter().map(|flag| (*flag).to_owned()).collect(), &|_| None) {
-        Ok(CliAction::Start(config)) => Ok(*config),
-        Ok(CliAction::Print(text)) => Err(text),
+        Ok(CliAction::Start(config, _)) => Ok(*config),
+        Ok(CliAction::Check(_, text) | CliAction::Print(text)) => Err(text),
         Err(error) => Err(error.to_string()),
     }
 }

@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use sprawl_server::auth::external::TokenVerifier as _;
 use sprawl_server::providers::oidc::OidcVerifier;
+use sprawl_server_service::auth::external::TokenVerifier as _;
 use tokio::runtime::Runtime;
 
 use super::{

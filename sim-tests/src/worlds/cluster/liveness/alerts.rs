@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{DiskId, SubscriptionId};
-use sprawl_server::VERSION;
+use sprawl_server_service::VERSION;
 
 use crate::invariants::wording;
 

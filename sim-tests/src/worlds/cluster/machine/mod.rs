@@ -13,7 +13,7 @@ use sprawl_core::ids::{Boot, DiskId, EntryIndex, PartitionId};
 use sprawl_io::data_dir::{self, IDENTITY_FILE};
 use sprawl_io::handle::NodeHandle;
 use sprawl_io::start::Options;
-use sprawl_server::settings::Features;
+use sprawl_server_service::settings::Features;
 
 use super::observer::{ClusterObserver, NodeTrace};
 use super::plan::ClusterPlan;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rmqtt_codec::types::QoS;
 use sprawl_core::ids::TopicName;
 use sprawl_core::tasks::mqtt::{SESSIONS_TOPIC, SessionRequest};
-use sprawl_server::mqtt::MqttSettings;
+use sprawl_server_mqtt::MqttSettings;
 use tokio::time::timeout;
 
 use super::connection::{Ack, Connection, Incoming, Message, Outgoing, SessionOptions};

@@ -17,7 +17,7 @@ use sprawl_io::encryption::{EncryptedDisk, EncryptionError};
 use sprawl_io::handle::NodeHandle;
 use sprawl_io::peer::{KeyRing, PeerSecurity, PeerTls, PeerTlsMode};
 use sprawl_io::start::{Options, start};
-use sprawl_server::settings::{AuditSettings, Features, SecuritySettings};
+use sprawl_server_service::settings::{AuditSettings, Features, SecuritySettings};
 
 pub(super) use deployment::{Deployment, PROMOTED, ROTATION_STEPS, Setting};
 use tls::SimTls;
