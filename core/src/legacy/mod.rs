@@ -4,7 +4,6 @@ mod change;
 mod control_message;
 mod peer_request;
 mod plan;
-mod plan;
 mod session_request;
 pub(crate) mod snapshot_digest;
 mod staleness;
