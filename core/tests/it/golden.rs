@@ -320,7 +320,7 @@ fn segment() -> Segment {
         log_bytes: 800,
         object_bytes: 9,
         messages: 1,
-        compaction: 2,
+        compaction: 2.into(),
     }
 }
 

@@ -54,7 +54,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sprawl_core::broker::ArchiveOptions;
 use sprawl_core::broker::event::{ArchiveDone, ArchiveWork};
-use sprawl_core::broker::log::{Compaction, Record, Segment};
+use sprawl_core::broker::log::{Compaction, CompactionId, Record, Segment};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::remote::{Origin, RemotePartition};
 use sprawl_core::error::ReadFailure;
@@ -325,14 +325,23 @@ impl ArchiveClient {
                     Ok(packer) => packer,
                     Err(failure) => return Ok(ArchiveDone::Unread(failure)),
                 };
-                let generation = Generation { epoch, compaction: 0 };
+                let generation = Generation { epoch, compaction: CompactionId::default() };
                 let packed = packer.finish(generation).ok_or(ArchiveError::NothingToArchive)?;
                 let segment = packed.segment;
                 self.upload_segment(home, packed).await?;
                 Ok(ArchiveDone::Put(Box::new(segment)))
             }
-            ArchiveWork::Compact { epoch, segments, sources, options, bytes_max, aborted } => {
-                let generation = Generation { epoch, compaction: number };
+            ArchiveWork::Compact {
+                epoch,
+                segments,
+                sources,
+                aborted,
+                options,
+                moves_horizon,
+                bytes_max,
+            } => {
+                let compaction = CompactionId { number, moves_horizon };
+                let generation = Generation { epoch, compaction };
                 let job = CompactionJob { home, generation, segments, sources, bytes_max };
                 self.compact(job, Compaction::new(options).without(&aborted)).await
             }
@@ -342,7 +351,7 @@ impl ArchiveClient {
                 Ok(ArchiveDone::Done)
             }
             ArchiveWork::Confirm { epoch, begins: start, segments, runs } => {
-                let generation = Generation { epoch, compaction: number };
+                let generation = Generation { epoch, compaction: CompactionId::new(number) };
                 self.verify(storage, start, home, generation, segments, &runs).await
             }
             ArchiveWork::PutSurvivors { blocks, bounds, runs } => {
@@ -369,7 +378,12 @@ impl ArchiveClient {
                 Ok(ArchiveDone::State(state))
             }
             ArchiveWork::Copy { epoch, segments } => {
-                self.copy_segments(home, Generation { epoch, compaction: number }, segments).await
+                self.copy_segments(
+                    home,
+                    Generation { epoch, compaction: CompactionId::new(number) },
+                    segments,
+                )
+                .await
             }
             // Uploads that are still in flight are left to garbage collection.
             ArchiveWork::Abandon => {

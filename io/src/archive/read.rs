@@ -199,7 +199,7 @@ impl ArchiveClient {
         let begin = rows[0].at;
         let last = &rows[rows.len() - 1];
         let all = self.read_range(name, location, begin..last.at + u64::from(last.bytes)).await?;
-        let is_compacted = location.segment.compaction > 0;
+        let is_compacted = location.segment.is_compacted();
         let unpacked = rows.iter().map(|row| {
             let block = &all[(row.at - begin) as usize..][..row.bytes as usize];
             let records = unpack(location.home.partition, row, is_compacted, block);

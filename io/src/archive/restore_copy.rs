@@ -38,7 +38,7 @@ impl ArchiveClient {
     ) -> Result<ArchiveDone, ArchiveError> {
         let mut copies = Vec::new();
         for (source, segment) in segments {
-            let copy = segment.copy(generation.epoch, generation.compaction);
+            let copy = segment.copy(generation.epoch, generation.compaction.number);
             let object_bytes = async {
                 let object = self.download_segment(source, &segment).await?;
                 self.adopt_segment((source.partition, home), &copy, object).await

@@ -19,7 +19,7 @@
 //! KiB before compression. A reader verifies the checksum of each entry as well as the block's.
 
 use bytes::Bytes;
-use sprawl_core::broker::log::{Record, Segment};
+use sprawl_core::broker::log::{CompactionId, Record, Segment};
 use sprawl_core::checksum::crc32c;
 use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::small_limits::Limit;
@@ -74,8 +74,8 @@ impl SegmentBound {
 pub(super) struct Generation {
     /// The epoch of the leader that uploads the segment.
     pub(super) epoch: Epoch,
-    /// The number of the archive operation that rewrote the segment, or 0 for its first upload.
-    pub(super) compaction: u64,
+    /// The archive operation that rewrote the segment; the default for its first upload.
+    pub(super) compaction: CompactionId,
 }
 
 /// Builds a segment from entries.
@@ -366,7 +366,7 @@ mod tests {
         let full = records.iter().filter(|record| packer.add(record)).count();
         assert_eq!(full, 3);
         let packed = packer
-            .finish(Generation { epoch: Epoch(4), compaction: 0 })
+            .finish(Generation { epoch: Epoch(4), compaction: Default::default() })
             .expect("segment is not empty");
         (records, packed.object, packed.segment, packed.tail)
     }

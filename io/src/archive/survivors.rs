@@ -9,7 +9,7 @@
 //! the blocks, which hold the only copy of the oldest keys.
 
 use sprawl_core::broker::event::ArchiveDone;
-use sprawl_core::broker::log::{Record, Segment, read_survivors};
+use sprawl_core::broker::log::{CompactionId, Record, Segment, read_survivors};
 use sprawl_core::cluster::remote::RemotePartition;
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{Boot, DiskId, EntryIndex, Offset, PartitionId};
@@ -50,7 +50,7 @@ impl ArchiveClient {
             tokio::task::yield_now().await;
         }
         packer.end = Some(SegmentBound::last(bounds));
-        let generation = Generation { epoch: bounds.epoch, compaction: number };
+        let generation = Generation { epoch: bounds.epoch, compaction: CompactionId::new(number) };
         let mut uploaded = Vec::new();
         let mut result = self.upload_rewritten(home, generation, packer, &mut uploaded).await;
         if let (Ok(()), Some(&segment)) = (&result, uploaded.first()) {

@@ -190,7 +190,7 @@ impl<'a> Copier<'a> {
         segment: &Segment,
         is_newest: bool,
     ) -> Result<Bytes, AttemptError> {
-        let is_own = home.partition == partition.id && segment.compaction == 0;
+        let is_own = home.partition == partition.id && !segment.is_compacted();
         let is_small = segment.log_bytes < Limit::BackupKeptChunkBytes.get(SMALL_CHUNK_BYTES);
         // The leader has usually just archived this one, so a short read saves a request.
         if is_own
@@ -366,7 +366,7 @@ mod tests {
             log_bytes: 100,
             object_bytes: 150,
             messages: 1,
-            compaction: 0,
+            compaction: Default::default(),
         };
         let rebuilt = Segment { epoch: Epoch::default(), ..archived };
         assert!(is_same_segment(&rebuilt, &archived));

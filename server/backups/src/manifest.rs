@@ -177,7 +177,7 @@ impl PartitionCopy {
     /// Finds a chunk, or else an unchanged segment of this partition, that has an entry.
     pub(crate) fn holder_of(&self, index: EntryIndex) -> Option<(&Segment, &ObjectRef)> {
         let chunks = self.chunks.iter().map(|one| (&one.segment, &one.object));
-        let unchanged = self.segments.iter().filter(|one| one.segment.compaction == 0);
+        let unchanged = self.segments.iter().filter(|one| !one.segment.is_compacted());
         let own = unchanged.filter(|one| one.home.partition == self.id);
         let mut all = chunks.chain(own.map(|one| (&one.segment, &one.object)));
         all.find(|(segment, _)| (segment.first..=segment.last).contains(&index))

@@ -278,7 +278,7 @@ mod tests {
             log_bytes: 100,
             object_bytes: 50,
             messages: 10,
-            compaction: 0,
+            compaction: Default::default(),
         }
     }
 

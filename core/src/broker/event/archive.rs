@@ -44,6 +44,8 @@ pub enum ArchiveWork {
         aborted: Vec<(Offset, Offset)>,
         /// The rules for which messages to keep.
         options: CompactionOptions,
+        /// Goes into the `CompactionId` of the new segments.
+        moves_horizon: bool,
         /// Approximate maximum bytes of entries per new segment.
         bytes_max: u64,
     },

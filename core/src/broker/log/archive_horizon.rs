@@ -6,10 +6,6 @@ use super::Segment;
 use super::state::State;
 use crate::time::WallTime;
 
-/// Set in the id of a compaction that moves the horizon. The id reaches every replica as
-/// [`Segment::compaction`], which earlier releases treat as opaque.
-pub(crate) const MOVES_HORIZON: u64 = 1 << 52;
-
 /// A completed compaction by key that began at the oldest segment.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ArchiveHorizon {
@@ -26,7 +22,7 @@ impl State {
         // If the result was discarded, the archive does not begin with it.
         if let Some(first) = segments.first()
             && let Some(last) = segments.last()
-            && first.compaction & MOVES_HORIZON != 0
+            && first.compaction.moves_horizon
             && self.archive.begins_with(first)
         {
             // The next segment may begin in the same millisecond.

@@ -140,7 +140,7 @@ impl State {
             log_bytes: 0,
             object_bytes: 0,
             messages: 0,
-            compaction: 0,
+            compaction: Default::default(),
         };
         Some((blocks.iter().map(|block| block.index).collect(), segment))
     }

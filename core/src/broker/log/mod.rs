@@ -87,7 +87,6 @@ pub use active_producers::ActiveProducer;
 pub(crate) use addressed::recipient_in;
 pub use addressed::{REDRIVEN_ID_PREFIX, REDRIVEN_TO, is_copy_id};
 pub(crate) use append::DedupStatus;
-pub(crate) use archive_horizon::MOVES_HORIZON;
 use backfill::BackfillState;
 pub use bounds::{Isolation, LogBounds};
 pub(crate) use cache::{CacheRead, EntryCache, EvictOutcome};
@@ -136,7 +135,7 @@ pub use ranges::{
 };
 pub use recovery::Recovery;
 pub use remote::{LocalLogStart, SEGMENTS_MAX};
-pub use segment::Segment;
+pub use segment::{CompactionId, Segment};
 pub(crate) use state::State;
 pub use state::{DELAYED_MAX, DUE_KEPT, RANKED_MAX};
 pub use survivor_block::{move_entry, read_survivors};

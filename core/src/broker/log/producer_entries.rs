@@ -50,7 +50,7 @@ pub(super) struct ProducerEntries {
 impl ProducerEntries {
     /// Starts on a segment.
     pub(super) fn of(segment: &Segment) -> Self {
-        Self { is_rewritten: segment.compaction > 0, ..Self::default() }
+        Self { is_rewritten: segment.is_compacted(), ..Self::default() }
     }
 
     /// Whether a scan must end with this segment. Compaction by key removes markers, and so did the

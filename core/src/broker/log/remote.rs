@@ -191,7 +191,7 @@ impl RemoteLog {
         for position in (0..self.evicted_below(below)).rev() {
             let segment = &self.segments[position];
             let is_tiny = segment.log_bytes.saturating_mul(count_min as u64) <= segment_bytes;
-            if !is_tiny || segment.compaction != 0 {
+            if !is_tiny || segment.is_compacted() {
                 count = 0;
                 continue;
             }
@@ -220,7 +220,7 @@ impl RemoteLog {
         let mut largest_merged = 0;
         for (position, segment) in selected.iter().enumerate().rev() {
             bytes += segment.log_bytes;
-            if segment.compaction != 0 {
+            if segment.is_compacted() {
                 largest_merged = segment.log_bytes.max(largest_merged);
             }
             if bytes >= 2 * largest_merged {
@@ -565,7 +565,7 @@ mod tests {
             log_bytes: 1_000,
             object_bytes: 300,
             messages: 10,
-            compaction: 0,
+            compaction: Default::default(),
         }
     }
 
@@ -578,8 +578,15 @@ mod tests {
         assert_eq!(selected, [segment(1, 0), segment(1, 1)]);
         assert!(archive.begins_with(&selected[0]));
         let Segment { last, end, to, .. } = selected[1];
-        let made =
-            Segment { last, end, to, messages: 3, log_bytes: 300, compaction: 7, ..selected[0] };
+        let made = Segment {
+            last,
+            end,
+            to,
+            messages: 3,
+            log_bytes: 300,
+            compaction: 7.into(),
+            ..selected[0]
+        };
         archive.replace(&[made], Epoch(2), WallTime(400));
         assert_eq!(archive.segments.len(), 3, "a segment of another epoch is ignored");
         archive.replace(&[made], Epoch(1), WallTime(400));
@@ -601,7 +608,7 @@ mod tests {
     #[test]
     fn many_small_segments_are_compacted_despite_a_large_predecessor() {
         let mut archive = RemoteLog::default();
-        let large = Segment { log_bytes: 1 << 29, compaction: 3, ..segment(1, 0) };
+        let large = Segment { log_bytes: 1 << 29, compaction: 3.into(), ..segment(1, 0) };
         archive.add(&large, Epoch(1), EntryIndex(1));
         for number in 1..UNCOMPACTED_MAX as u64 {
             archive.add(&segment(1, number), Epoch(1), EntryIndex(1));
@@ -617,14 +624,14 @@ mod tests {
     fn large_table_that_was_compacted_in_parts_is_compacted_whole() {
         let mut archive = RemoteLog::default();
         for number in 0..6 {
-            let compaction = 1 + number / 2;
+            let compaction = u64::into(1 + number / 2);
             let large = Segment { log_bytes: 1 << 30, compaction, ..segment(1, number) };
             archive.add(&large, Epoch(1), EntryIndex(1));
         }
         archive.evict_below(ALL);
         let mut segments = compactable(&archive);
         assert_eq!(segments.len(), 6);
-        segments.iter_mut().for_each(|segment| segment.compaction = 9);
+        segments.iter_mut().for_each(|segment| segment.compaction = 9.into());
         archive.replace(&segments, Epoch(1), WallTime(900));
         assert_eq!(archive.compactable(ALL, u64::MAX, true), None);
     }
@@ -670,7 +677,8 @@ mod tests {
             let Some(selected) = archive.mergeable(Offset(0), ALL, u64::MAX) else { continue };
             let Segment { last, end, to, .. } = segment(1, number);
             let log_bytes: u64 = selected.iter().map(|one| one.log_bytes).sum();
-            let merged = Segment { last, end, to, log_bytes, compaction: number, ..selected[0] };
+            let merged =
+                Segment { last, end, to, log_bytes, compaction: number.into(), ..selected[0] };
             archive.replace(&[merged], Epoch(1), to);
             rewritten += log_bytes;
         }
@@ -686,7 +694,7 @@ mod tests {
             archive.add(&Segment { log_bytes, ..segment(1, number) }, Epoch(1), EntryIndex(1));
         }
         archive.evict_below(ALL);
-        for compaction in 1..=2 {
+        for compaction in [1, 2].map(Into::into) {
             let selected = archive.mergeable(Offset(0), ALL, FULL).expect("a merge");
             assert_eq!(selected.len(), 99);
             let Segment { last, end, to, .. } = selected[98];
@@ -792,7 +800,7 @@ mod tests {
         archive.add(&half, Epoch(7), half.first.next());
         assert_eq!((archive.segments.len(), archive.check()), (1, Ok(())));
         // The compacted segment covers entries that were trimmed meanwhile.
-        let made = Segment { compaction: 5, first: removed.first, ..half };
+        let made = Segment { compaction: 5.into(), first: removed.first, ..half };
         archive.replace(&[made], Epoch(7), WallTime(600));
         assert_eq!((archive.segments.front(), archive.referenced().len()), (Some(&half), 3));
     }
@@ -829,7 +837,7 @@ mod tests {
 
         let selected = archive.compactable(ALL, 3_000, true).expect("three segments");
         let Segment { first, start, from, .. } = selected[0];
-        let made = Segment { first, start, from, compaction: 1, ..own };
+        let made = Segment { first, start, from, compaction: 1.into(), ..own };
         archive.replace(&[made], Epoch(7), WallTime(500));
         let homes: Vec<_> = archive.segments().map(|one| archive.home(one)).collect();
         assert_eq!(homes, [Some(home), None]);

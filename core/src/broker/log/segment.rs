@@ -28,12 +28,51 @@ pub struct Segment {
     pub object_bytes: u64,
     /// The number of messages. After compaction it may be less than the number of offsets.
     pub messages: u64,
-    /// Identifies the compaction that wrote the segment, numbered within the epoch; 0 if
-    /// uncompacted.
-    pub compaction: u64,
+    /// The compaction that wrote the segment; the default if it is uncompacted.
+    pub compaction: CompactionId,
+}
+
+/// Identifies an archive operation that wrote segments again. Log entries and object names have
+/// fixed layouts, and store it as one number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(from = "u64", into = "u64")]
+pub struct CompactionId {
+    /// The number of the operation within its leader epoch, from 1.
+    pub number: u64,
+    /// Whether the end of its output becomes the tombstone horizon (rule O7).
+    pub moves_horizon: bool,
+}
+
+/// The bit of the stored number that holds [`CompactionId::moves_horizon`].
+const MOVES_HORIZON: u64 = 1 << 52;
+
+impl CompactionId {
+    /// The id of an operation that does not move the horizon.
+    #[must_use]
+    pub fn new(number: u64) -> Self {
+        Self { number, moves_horizon: false }
+    }
+}
+
+impl From<u64> for CompactionId {
+    fn from(stored: u64) -> Self {
+        Self { number: stored & !MOVES_HORIZON, moves_horizon: stored & MOVES_HORIZON != 0 }
+    }
+}
+
+impl From<CompactionId> for u64 {
+    fn from(id: CompactionId) -> Self {
+        if id.moves_horizon { id.number | MOVES_HORIZON } else { id.number }
+    }
 }
 
 impl Segment {
+    /// Whether a compaction wrote the segment.
+    #[must_use]
+    pub fn is_compacted(&self) -> bool {
+        self.compaction != CompactionId::default()
+    }
+
     /// Whether compaction has removed some of the segment's messages.
     pub(crate) fn is_sparse(&self) -> bool {
         self.messages < self.end.0 - self.start.0
@@ -41,7 +80,7 @@ impl Segment {
 
     /// Whether one compaction wrote both segments, and so has compared their keys.
     pub(crate) fn is_compacted_with(&self, other: &Self) -> bool {
-        self.compaction != 0 && self.compaction == other.compaction && self.epoch == other.epoch
+        self.is_compacted() && self.compaction == other.compaction && self.epoch == other.epoch
     }
 
     /// Returns the part below the offset `end`, whose messages are no newer than `until`; `None` if
@@ -67,7 +106,8 @@ impl Segment {
     #[must_use]
     pub fn copy(&self, epoch: Epoch, number: u64) -> Self {
         // The source's id could be that of a later compaction here, which has other contents.
-        let compaction = if self.compaction == 0 { 0 } else { number };
+        let compaction =
+            if self.is_compacted() { CompactionId::new(number) } else { self.compaction };
         Self { epoch, compaction, ..*self }
     }
 
@@ -90,7 +130,7 @@ impl Segment {
         let Self { epoch, first, last, compaction, .. } = self;
         let prefix = Self::prefix(cluster, partition);
         let name = format!("{prefix}{:016x}-{:016x}-{:016x}", epoch.0, first.0, last.0);
-        if *compaction == 0 { name } else { format!("{name}-{compaction:x}") }
+        if self.is_compacted() { format!("{name}-{:x}", u64::from(*compaction)) } else { name }
     }
 
     /// Parses the epoch from an object name; `None` if it is not a segment's name.
@@ -99,5 +139,20 @@ impl Segment {
         let (_, name) = name.rsplit_once('/')?;
         let (epoch, _) = name.split_once('-')?;
         u64::from_str_radix(epoch, 16).ok().map(Epoch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire;
+
+    #[test]
+    fn compaction_id_is_stored_as_one_number() {
+        for (moves_horizon, stored) in [(false, 7_u64), (true, (1 << 52) + 7)] {
+            let id = CompactionId { number: 7, moves_horizon };
+            assert_eq!(wire::encode(&id), wire::encode(&stored));
+            assert_eq!(wire::decode(&wire::encode(&stored)), Ok(id));
+        }
     }
 }

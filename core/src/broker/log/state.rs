@@ -540,7 +540,7 @@ mod tests {
     fn compacted_segments_below_the_log_start_are_dropped() {
         let epoch = Epoch(1);
         let time = WallTime(1);
-        let segment = |from: u64, until: u64, compaction| Segment {
+        let segment = |from: u64, until: u64, compaction: u64| Segment {
             epoch,
             first: EntryIndex(from + 1),
             last: EntryIndex(until),
@@ -551,7 +551,7 @@ mod tests {
             log_bytes: 1_000,
             object_bytes: 300,
             messages: until - from,
-            compaction,
+            compaction: compaction.into(),
         };
         let start = Offset(15);
         let mut state = State { epoch, start, end: Offset(30), ..State::default() };

@@ -116,7 +116,7 @@ impl TransactionScan {
         // By the clock of another partition, a transaction that begins just after the end may
         // commit before it.
         let is_needed = |one: &&Segment| {
-            one.from <= until || one.compaction == 0 && one.from.0 <= until.0 + CLOCK_ERROR_MILLIS
+            one.from <= until || !one.is_compacted() && one.from.0 <= until.0 + CLOCK_ERROR_MILLIS
         };
         let unread = state.archive.segments().filter(is_needed).copied().collect();
         Ok(Self {
@@ -310,7 +310,7 @@ pub(super) mod tests {
                 log_bytes: 1,
                 object_bytes: 1,
                 messages: self.state.end.0 - start.0,
-                compaction: 0,
+                compaction: Default::default(),
             });
             self.append(&Body::Note(ControlRecord::Archived { segment }));
         }
@@ -394,7 +394,8 @@ pub(super) mod tests {
         log.archive();
         let segments: Vec<Segment> = log.state.archive.segments().copied().collect();
         let Segment { last, end, to, .. } = segments[segments.len() - 1];
-        let merged = Segment { last, end, to, messages: end.0, compaction: 1, ..segments[0] };
+        let merged =
+            Segment { last, end, to, messages: end.0, compaction: 1.into(), ..segments[0] };
         log.append(&Body::Note(ControlRecord::Compacted { segments: vec![merged] }));
 
         let options = CompactionOptions { by_key: false, end, now: to, forgets: None };

@@ -26,16 +26,14 @@ use bytes::Bytes;
 
 use super::Partition;
 use super::access::{AccessHistory, plus};
-use super::archive_compaction::{archive_age_max, lag_end, moves_horizon};
+use super::archive_compaction::{archive_age_max, lag_end};
 use super::partition_log::PartitionLog;
 use super::restore_copy::{needs_copies, next_copies};
 use crate::backoff::Backoff;
 use crate::broker::command::BackupTarget;
 use crate::broker::context::Context;
 use crate::broker::event::{ArchiveDone, ArchiveWork, ShardEffect};
-use crate::broker::log::{
-    CompactionRecord, ControlRecord, DeltaKind, MOVES_HORIZON, Segment, StateDelta,
-};
+use crate::broker::log::{CompactionRecord, ControlRecord, DeltaKind, Segment, StateDelta};
 use crate::broker::options::ArchiveOptions;
 use crate::broker::replication::{RestoreError, needs_restore};
 use crate::broker::status::{ArchiveStatus, TierUsage};
@@ -389,10 +387,7 @@ impl ArchiveState {
         ctx: &mut Context<'_>,
     ) {
         let partition = log.view.id;
-        let mut number = ctx.next_archive_id();
-        if moves_horizon(&work, log) {
-            number |= MOVES_HORIZON;
-        }
+        let number = ctx.next_archive_id();
         self.in_flight = Some((number, in_flight));
         self.check_at = None;
         ctx.effects.push(ShardEffect::Archive { partition, number, cluster, work });

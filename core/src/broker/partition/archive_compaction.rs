@@ -193,9 +193,8 @@ fn tombstone_cutoff(
     (horizon.since <= until).then_some(horizon.cutoff)
 }
 
-/// Whether this work is a compaction whose end becomes the tombstone horizon.
-pub(super) fn moves_horizon(work: &ArchiveWork, log: &PartitionLog) -> bool {
-    let ArchiveWork::Compact { segments, options, .. } = work else { return false };
+/// Whether the end of a compaction becomes the tombstone horizon.
+fn moves_horizon(segments: &[Segment], options: &CompactionOptions, log: &PartitionLog) -> bool {
     let Some(last) = segments.last() else { return false };
     let state = &log.replica.state;
     // A horizon stays until its tombstones are removed. Otherwise that of a table that is
@@ -240,5 +239,6 @@ fn archive_compaction(
     let aborted = aborted.overlapping(first.unwrap_or_default(), options.end);
     let archive = &log.replica.state.archive;
     let sources: Vec<_> = segments.iter().map_while(|one| archive.home(one)).collect();
-    ArchiveWork::Compact { epoch, segments, sources, aborted, options, bytes_max }
+    let moves_horizon = moves_horizon(&segments, &options, log);
+    ArchiveWork::Compact { epoch, segments, sources, aborted, options, moves_horizon, bytes_max }
 }

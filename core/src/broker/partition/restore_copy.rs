@@ -40,7 +40,7 @@ pub(super) fn next_copies(log: &PartitionLog, ctx: &Context<'_>) -> Option<Archi
     // The copies of rewritten segments share the operation's id, which says that one compaction
     // has compared their keys. That must be true of the originals.
     let alike = archive.inherited_segments().take_while(|(_, segment)| {
-        segment.compaction == 0 && newest.compaction == 0 || segment.is_compacted_with(&newest)
+        !segment.is_compacted() && !newest.is_compacted() || segment.is_compacted_with(&newest)
     });
     let segments = alike.take(COPIED_SEGMENTS_MAX).collect();
     Some(ArchiveWork::Copy { epoch: log.replica.epoch(), segments })

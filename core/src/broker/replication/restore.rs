@@ -178,7 +178,7 @@ impl RestorePoint {
     pub fn compacted_until(&self, end: Offset) -> Option<WallTime> {
         let segments = || self.segments.iter().map(|(_, segment)| segment);
         let has_gaps = segments().any(|one| one.is_sparse() && one.start < end && self.start < end);
-        let newest = segments().rfind(|one| one.compaction > 0 && one.end > end);
+        let newest = segments().rfind(|one| one.is_compacted() && one.end > end);
         if has_gaps { newest.map(|segment| segment.to) } else { None }
     }
 
@@ -317,7 +317,7 @@ mod tests {
             log_bytes: 1_000,
             object_bytes: 300,
             messages: 9,
-            compaction: 0,
+            compaction: Default::default(),
         };
         let mut state = State { end: segment.end, ..State::default() };
         state.epochs.push(segment.epoch, segment.first);

@@ -1,7 +1,9 @@
 //! The harness's in-memory object store, which performs `ArchiveWork`.
 
 use sprawl_core::broker::event::{ArchiveDone, ArchiveWork, RemoteRead, ShardInput};
-use sprawl_core::broker::log::{Compaction, CompactionScans, Record, Segment, read_survivors};
+use sprawl_core::broker::log::{
+    Compaction, CompactionId, CompactionScans, Record, Segment, read_survivors,
+};
 use sprawl_core::cluster::remote::{Origin, RemotePartition};
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::*;
@@ -44,7 +46,7 @@ impl Disk {
             log_bytes: records.iter().map(|record| record.len() as u64).sum(),
             object_bytes: 1,
             messages: records.iter().filter(|one| one.header().is_message).count() as u64,
-            compaction: 0,
+            compaction: Default::default(),
         };
         self.objects.insert(segment.name(cluster, partition), records);
         segment
@@ -54,7 +56,7 @@ impl Disk {
     fn compact(
         &mut self,
         (cluster, partition): (ClusterId, PartitionId),
-        (epoch, number): (Epoch, u64),
+        (epoch, compaction): (Epoch, CompactionId),
         segments: &[Segment],
         sources: &[RemotePartition],
         rules: Compaction,
@@ -79,7 +81,7 @@ impl Disk {
             to,
             log_bytes,
             messages: remaining.iter().filter(|one| one.header().is_message).count() as u64,
-            compaction: number,
+            compaction,
             ..segments[0]
         };
         self.objects.insert(segment.name(cluster, partition), remaining);
@@ -207,9 +209,18 @@ impl Disk {
                 self.failed_compactions += 1;
                 Err("there is no such object".to_owned())
             }
-            ArchiveWork::Compact { epoch, segments, sources, options, aborted, .. } => {
+            ArchiveWork::Compact {
+                epoch,
+                segments,
+                sources,
+                options,
+                aborted,
+                moves_horizon,
+                ..
+            } => {
+                let id = CompactionId { number, moves_horizon };
                 let rules = Compaction::new(options).without(&aborted);
-                Ok(self.compact((cluster, partition), (epoch, number), &segments, &sources, rules))
+                Ok(self.compact((cluster, partition), (epoch, id), &segments, &sources, rules))
             }
             ArchiveWork::Sweep { epoch, named } => {
                 Ok(self.sweep((cluster, partition), epoch, &named))
@@ -226,7 +237,7 @@ impl Disk {
                 seen.ok_or_else(|| format!("{:?} is gone", segments[0]))
             }
             ArchiveWork::PutSurvivors { blocks, bounds, .. } => {
-                let bounds = Segment { compaction: number, ..bounds };
+                let bounds = Segment { compaction: CompactionId::new(number), ..bounds };
                 Ok(self.put_survivors((cluster, partition), &blocks, bounds))
             }
             ArchiveWork::Remove { segments } => {

@@ -38,7 +38,7 @@ pub async fn unpack_entries(
     let mut entries = Vec::new();
     for row in index_of(partition, object).map_err(damaged)?.rows {
         let block = &object[row.at as usize..][..row.bytes as usize];
-        entries.extend(unpack(partition, &row, segment.compaction > 0, block).map_err(damaged)?);
+        entries.extend(unpack(partition, &row, segment.is_compacted(), block).map_err(damaged)?);
         yield_now().await;
     }
     Ok(entries)

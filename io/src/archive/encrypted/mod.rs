@@ -314,7 +314,7 @@ mod tests {
             log_bytes: 200,
             object_bytes: 200,
             messages: 1,
-            compaction: 0,
+            compaction: Default::default(),
         };
         let bucket = tempfile::tempdir().expect("create temp dir");
         let name = segment.name(HOME.cluster, HOME.partition);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use sprawl_core::broker::event::{ArchiveDone, ArchiveWork, RemoteRead, ShardInput};
-use sprawl_core::broker::log::{Compaction, CompactionScans, Record, Segment};
+use sprawl_core::broker::log::{Compaction, CompactionId, CompactionScans, Record, Segment};
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId, ReadId};
 use sprawl_core::time::WallTime;
@@ -107,11 +107,12 @@ impl ArchiveModel {
                 self.put(partition, &segment, records);
                 Ok(ArchiveDone::Put(Box::new(segment)))
             }
-            ArchiveWork::Compact { epoch, segments, options, aborted, .. }
+            ArchiveWork::Compact { epoch, segments, options, aborted, moves_horizon, .. }
                 if options.by_key || !aborted.is_empty() =>
             {
                 let rules = Compaction::new(options).without(&aborted);
-                self.compact(partition, epoch, number, &segments, rules)
+                let id = CompactionId { number, moves_horizon };
+                self.compact(partition, epoch, id, &segments, rules)
             }
             ArchiveWork::Compact { epoch, segments, .. } => {
                 let mut records = Vec::new();
@@ -119,7 +120,7 @@ impl ArchiveModel {
                     records.extend_from_slice(self.get(partition, segment)?);
                 }
                 let merged = segment_of(epoch, &records).ok_or("there is nothing to merge")?;
-                let merged = Segment { compaction: number, ..merged };
+                let merged = Segment { compaction: CompactionId::new(number), ..merged };
                 self.put(partition, &merged, records);
                 Ok(ArchiveDone::Compacted(vec![merged]))
             }
@@ -163,7 +164,7 @@ impl ArchiveModel {
         &mut self,
         partition: PartitionId,
         epoch: Epoch,
-        number: u64,
+        compaction: CompactionId,
         segments: &[Segment],
         rules: Compaction,
     ) -> Result<ArchiveDone, String> {
@@ -187,7 +188,7 @@ impl ArchiveModel {
         let messages = kept.iter().map(|record| record.end().0 - record.header().offset.0).sum();
         let bounds =
             Segment { last, end, to, log_bytes, object_bytes: log_bytes, messages, ..segments[0] };
-        let compacted = Segment { epoch, compaction: number, ..bounds };
+        let compacted = Segment { epoch, compaction, ..bounds };
         self.put(partition, &compacted, kept);
         Ok(ArchiveDone::Compacted(vec![compacted]))
     }
@@ -240,6 +241,6 @@ fn segment_of(epoch: Epoch, records: &[Record]) -> Option<Segment> {
         log_bytes,
         object_bytes: log_bytes,
         messages: last.end().0 - first.offset.0,
-        compaction: 0,
+        compaction: Default::default(),
     })
 }

@@ -125,7 +125,7 @@ async fn plan_restore(
     let segments: Vec<_> = topic.left.iter().flatten().flat_map(|it| it.segments.clone()).collect();
     for (home, segment) in segments {
         // A scan ends with the first merged segment. Those of a run cover seconds, not hours.
-        if segment.compaction > 0 {
+        if segment.is_compacted() {
             return Ok(None);
         }
         archive.find(home, segment).await?;
