@@ -94,7 +94,7 @@ impl Concern {
     /// Returns the partitions that the metadata shows to be unavailable.
     pub fn of_view(view: &View) -> impl Iterator<Item = Self> {
         let kind = |partition: &Partition| {
-            if partition.led_by().is_none_or(|leader| !view.is_up(leader)) {
+            if partition.led_by().is_none_or(|leader| !view.nodes.is_up(leader)) {
                 Some(ConcernKind::Leaderless)
             } else {
                 partition.frozen.then_some(ConcernKind::Frozen)

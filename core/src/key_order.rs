@@ -74,7 +74,7 @@ impl KeyOrder {
     /// Whether the topic can have barriers, and all nodes can report them.
     #[must_use]
     pub fn applies(view: &View, topic: &TopicName) -> bool {
-        view.has_moved_ranges(topic)
+        view.settings.has_moved_ranges(topic)
     }
 
     /// Makes a read by offset fail if the view is too old for the barriers of its partition.
@@ -82,7 +82,7 @@ impl KeyOrder {
     pub fn guard(view: &View, topic: &TopicName, from: FetchFrom) -> FetchFrom {
         let FetchFrom::Offset(offset, mut options) = from else { return from };
         let donors = match view.topics.get(topic) {
-            Some(found) if view.has_moved_ranges(topic) => found.partitions.len() as u32,
+            Some(found) if view.settings.has_moved_ranges(topic) => found.partitions.len() as u32,
             _ => 0,
         };
         if !options.includes_carried {

@@ -84,14 +84,16 @@ pub fn contents_request(topic: &TopicName, partition: u32) -> Request {
 /// Whether a partition with these contents may hold a key that belongs to another one.
 #[must_use]
 pub fn may_have_strays(view: &View, topic: &TopicName, contents: &PartitionContents) -> bool {
-    contents.has_kafka_records || view.has_moved_ranges(topic) || view.has_added_partitions(topic)
+    contents.has_kafka_records
+        || view.settings.has_moved_ranges(topic)
+        || view.has_added_partitions(topic)
 }
 
 impl StrayKeys {
     /// Starts again if the keys have other owners now, or the log has become shorter.
     pub fn prepare(&mut self, view: &View, topic: &TopicName, contents: &PartitionContents) {
         // A key whose move is unfinished strays already, so the end of a growth changes nothing.
-        let owners = match view.routing(topic) {
+        let owners = match view.settings.routing(topic) {
             Routing::Range => view.key_owners(topic),
             Routing::Modulo => {
                 view.topics.get(topic).map(|found| KeyOwners::Modulo(found.partitions.len() as u32))

@@ -148,7 +148,7 @@ impl Discovery {
             let round: Vec<_> = targets.iter().copied().cycle().skip(first).take(count).collect();
             hints = self.locate(network, round, &resolved.all).await;
 
-            let is_registered = self.view().has_registered(self.me.disk, self.me.boot);
+            let is_registered = self.view().nodes.has_registered(self.me.disk, self.me.boot);
             let is_idle = is_registered && hints.is_empty();
             sleep(if is_idle { IDLE_INTERVAL } else { SEARCH_INTERVAL }).await;
         }

@@ -261,7 +261,7 @@ impl NodeHandle {
     async fn is_serving_led_partitions(&self) -> bool {
         let view = self.view();
         let me = &self.identity;
-        if !view.has_registered(me.disk, me.boot) {
+        if !view.nodes.has_registered(me.disk, me.boot) {
             return false;
         }
         let Some(shards) = self.describe().await else { return false };

@@ -49,7 +49,7 @@ impl NodeHandle {
         let view = self.view();
         let all = self.traffic.bytes_by_peer();
         let remote =
-            all.into_iter().filter(|(peer, _)| view.is_cross_zone(self.identity.disk, *peer));
+            all.into_iter().filter(|(peer, _)| view.nodes.is_cross_zone(self.identity.disk, *peer));
         remote.fold((0, 0), |sum, (_, (sent, received))| (sum.0 + sent, sum.1 + received))
     }
 

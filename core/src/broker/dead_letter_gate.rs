@@ -129,7 +129,7 @@ fn is_granted(route: &DeadLetterRoute, view: &View, now: WallTime) -> bool {
 
 /// Returns whether a quota selects the owner of a route.
 fn is_metered(route: &DeadLetterRoute, view: &View) -> bool {
-    let identity = route.owner.as_ref().and_then(|owner| owner.identity(view.access()));
+    let identity = route.owner.as_ref().and_then(|owner| owner.identity(view.settings.access()));
     let Some(identity) = identity else { return false };
-    view.access().quotas.values().any(|quota| identity.is_selected_by(&quota.principal))
+    view.settings.access().quotas.values().any(|quota| identity.is_selected_by(&quota.principal))
 }

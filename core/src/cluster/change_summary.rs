@@ -103,7 +103,7 @@ impl ChangeSummarizer {
                 DiffItem::Remove(_, old) => self.on_removed(old, view),
             }
         }
-        if before.nodes != view.nodes || before.level != view.level {
+        if *before.nodes != *view.nodes || before.level != view.level {
             view.partitions.values().for_each(|one| self.check_conditions(one, view));
             for (_, node) in before.nodes.iter().filter(|(id, _)| !view.nodes.contains_key(*id)) {
                 self.note(Kind::NodeRemoved, || node.name.clone());
@@ -115,8 +115,11 @@ impl ChangeSummarizer {
                 DiffItem::Update { old, new } if old.1.created != new.1.created => old.0,
                 DiffItem::Add(..) | DiffItem::Update { .. } => continue,
             };
-            let kind =
-                if before.is_group(id) { Kind::GroupDeleted } else { Kind::SubscriptionDeleted };
+            let kind = if before.settings.is_group(id) {
+                Kind::GroupDeleted
+            } else {
+                Kind::SubscriptionDeleted
+            };
             self.note(kind, || id.to_string());
         }
     }
@@ -177,7 +180,7 @@ impl ChangeSummarizer {
             self.note(Kind::Replicated, || format!("{} (deleted)", label(old)));
         }
         // The name may exist again. Only an unsafe recovery replaces a partition within its topic.
-        if old.number == 0 && !view.has_replaced(old.id) {
+        if old.number == 0 && !view.partitions.has_replaced(old.id) {
             self.note(Kind::TopicDeleted, || old.topic.to_string());
         }
     }
@@ -204,7 +207,7 @@ fn label(partition: &Partition) -> String {
 fn with_missing_replicas(partition: &Partition, view: &View) -> String {
     let is_complete = |disk| partition.member(disk).is_some_and(|member| member.is_electable());
     let replicas = partition.replicas.iter().copied();
-    let missing = replicas.filter(|&disk| !view.is_up(disk) || !is_complete(disk));
+    let missing = replicas.filter(|&disk| !view.nodes.is_up(disk) || !is_complete(disk));
     let missing: Vec<String> = missing.map(|disk| node_name(view, disk)).collect();
     match missing.is_empty() {
         true => label(partition),
@@ -214,6 +217,6 @@ fn with_missing_replicas(partition: &Partition, view: &View) -> String {
 
 fn node_name(view: &View, disk: DiskId) -> String {
     let name = view.nodes.get(&disk).map(|node| node.name.clone());
-    let name = name.or_else(|| view.retired.get(&disk).map(|node| node.name.clone()));
+    let name = name.or_else(|| view.nodes.retired().get(&disk).map(|node| node.name.clone()));
     name.unwrap_or_else(|| disk.to_string())
 }

@@ -64,11 +64,11 @@ impl DeadLetterRoute {
         if self.is_torn {
             return Err(Suspension::IncompleteChange);
         }
-        self.actor().check_grants(view.access(), now)?;
+        self.actor().check_grants(view.settings.access(), now)?;
         if let Some(owner) = &self.owner
             && !view.topics.contains_key(&self.target)
         {
-            let granted = owner.permissions(view.access(), now)?;
+            let granted = owner.permissions(view.settings.access(), now)?;
             let target = self.target.clone();
             if !granted.allows_topics(Action::Manage, target.as_str()) {
                 return Err(Suspension::Denied(owner.principal().clone(), Action::Manage, target));

@@ -49,7 +49,8 @@ impl ClientReport {
     pub fn new(view: &View, nodes: impl IntoIterator<Item = (DiskId, ClientRates)>) -> Self {
         let mut zones: BTreeMap<String, ClientRates> = BTreeMap::new();
         for (disk, rates) in nodes {
-            let sums = zones.entry(view.zone_name(disk).unwrap_or("").to_owned()).or_default();
+            let sums =
+                zones.entry(view.nodes.zone_name(disk).unwrap_or("").to_owned()).or_default();
             for (id, rate) in rates {
                 let sum = sums.entry(id).or_default();
                 *sum = sum.saturating_add(rate);

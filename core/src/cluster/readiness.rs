@@ -57,7 +57,8 @@ fn is_complete(partition: &Partition, disk: DiskId) -> bool {
 
 /// Whether another running node has a complete replica.
 fn has_source(partition: &Partition, me: DiskId, view: &View) -> bool {
-    let is_source = |one: &IsrMember| one.disk != me && one.is_electable() && view.is_live(one);
+    let is_source =
+        |one: &IsrMember| one.disk != me && one.is_electable() && view.nodes.is_live(one);
     partition.in_sync.iter().any(is_source)
 }
 

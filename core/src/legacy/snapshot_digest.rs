@@ -21,11 +21,11 @@ pub(crate) fn of(
     replacements: &[(PartitionId, PartitionId)],
 ) -> u64 {
     let sums = [
-        sum(&view.nodes, |out, (disk, node)| out.wide(disk.0).node(node)),
-        sum(&view.retired, |out, (disk, retired)| out.wide(disk.0).retired(retired)),
+        sum(view.nodes.iter(), |out, (disk, node)| out.wide(disk.0).node(node)),
+        sum(view.nodes.retired(), |out, (disk, retired)| out.wide(disk.0).retired(retired)),
         sum(&view.topics, |out, (name, topic)| out.text(name.as_str()).topic(topic)),
-        sum(&view.partitions, |out, (id, partition)| out.word(id.0).partition(partition)),
-        sum(&view.subscriptions, |out, (id, one)| out.text(id.as_str()).subscription(one)),
+        sum(view.partitions.iter(), |out, (id, partition)| out.word(id.0).partition(partition)),
+        sum(view.subscriptions.iter(), |out, (id, one)| out.text(id.as_str()).subscription(one)),
     ];
     let pair = |out: DigestWriter, (a, b): &(PartitionId, PartitionId)| out.word(a.0).word(b.0);
     DigestWriter::default()
@@ -35,7 +35,7 @@ pub(crate) fn of(
         .option(view.store, |out, mark| {
             out.wide(mark.disk.0).word(mark.boot.0).word(mark.version.0)
         })
-        .word(view.last_partition().0)
+        .word(view.partitions.last_id().0)
         .list(skipped_ids, pair)
         .list(replacements, pair)
         .word(sums.len() as u64)
@@ -298,11 +298,11 @@ mod tests {
         let name = "gone".into();
         let zone = "z".into();
         let boot = Boot(9);
-        view.retired.insert(
+        view.nodes.insert_retired(
             DiskId(11),
             Arc::new(Retired { id: NodeId(12), name, zone, boot, at: ChangeIndex(10) }),
         );
-        let partition = Arc::make_mut(&mut view.partitions[&PartitionId(1)]);
+        let partition = view.partitions.get_mut(&PartitionId(1)).expect("the first partition");
         let states = [IsrState::Tail, IsrState::Lost, IsrState::Unsure];
         partition.in_sync.extend(states.map(|state| IsrMember { disk: DiskId(13), state }));
         let home = RemotePartition { cluster: ClusterId(14), partition: PartitionId(15) };
@@ -313,7 +313,7 @@ mod tests {
         view.level = 2;
         // The sample must not follow the build's feature level.
         for disk in view.nodes.keys().copied().collect::<Vec<_>>() {
-            Arc::make_mut(&mut view.nodes[&disk]).level = 2;
+            view.nodes.update_node(disk, |node| node.level = 2);
         }
         view
     }

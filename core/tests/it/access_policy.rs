@@ -24,7 +24,7 @@ fn secured() -> View {
 }
 
 fn change(view: &View, edit: impl Into<AccessEdit>) -> Change {
-    Change::Access(AccessChange { revision: view.access().revision, edit: edit.into() })
+    Change::Access(AccessChange { revision: view.settings.access().revision, edit: edit.into() })
 }
 
 fn edit(view: &mut View, edit: impl Into<AccessEdit>) {
@@ -66,7 +66,7 @@ fn user(name: &str, salt: u8) -> User {
 }
 
 fn permissions(view: &View, identity: &ClientIdentity) -> Option<Permissions> {
-    view.access().permissions(identity, WallTime(500))
+    view.settings.access().permissions(identity, WallTime(500))
 }
 
 fn external(view: &View, principal: &str, groups: &[&str]) -> Permissions {
@@ -82,7 +82,7 @@ fn repeated_proposal_does_not_bring_back_a_revoked_token() {
     let creation = change(&view, AccessRecord::Token(token.clone()));
     view.apply(view.version.next(), &creation);
     assert!(permissions(&view, &token.identity()).is_some());
-    assert_eq!(view.access().permissions(&token.identity(), WallTime(1_001)), None);
+    assert_eq!(view.settings.access().permissions(&token.identity(), WallTime(1_001)), None);
     edit(&mut view, AccessEdit::Remove(AccessKey::Token(token.id)));
     view.apply(view.version.next(), &creation);
     assert_eq!(permissions(&view, &token.identity()), None);
@@ -134,16 +134,16 @@ fn sessions_are_bounded_and_expired_ones_are_removed() {
         edit(&mut view, AccessRecord::Token(token(id, "ldap:ann", &[])));
     }
     let oldest = 100 - PRINCIPAL_SESSIONS_MAX as u64;
-    assert!(view.access().tokens.keys().map(|id| id.0).eq(oldest..100));
+    assert!(view.settings.access().tokens.keys().map(|id| id.0).eq(oldest..100));
     edit(&mut view, AccessRecord::Token(token(5_000, "ldap:bob", &[])));
-    assert_eq!(view.access().tokens.len(), 1);
+    assert_eq!(view.settings.access().tokens.len(), 1);
 }
 
 #[test]
 fn invalid_edits_are_refused() {
     let mut view = secured();
     edit(&mut view, AccessRecord::Token(token(1, "token:ci", &[])));
-    let error = |record: AccessRecord| view.access().plan(&record.into()).err();
+    let error = |record: AccessRecord| view.settings.access().plan(&record.into()).err();
     let api = |id, name, roles| AccessRecord::Token(token(id, name, roles));
     assert_eq!(error(api(2, "token:ci", &[])), Some(AccessError::TokenNameTaken("ci".into())));
     assert_eq!(error(api(2, "token:cd", &["x"])), Some(AccessError::NoRole("x".into())));
@@ -224,7 +224,7 @@ fn with_token() -> View {
 
 /// Gives that token a new secret, which expires at 5,000.
 fn rotate(view: &mut View, secret: &str, overlap: Range<u64>) -> Result<(), RotationError> {
-    let policy = view.access();
+    let policy = view.settings.access();
     let new = (SecretHash::of(secret.as_bytes()), Some(WallTime(5_000)));
     let now = WallTime(overlap.start);
     let end = WallTime(overlap.end);
@@ -236,7 +236,7 @@ fn rotate(view: &mut View, secret: &str, overlap: Range<u64>) -> Result<(), Rota
 /// Returns the time at which each secret ends, or `None` if it is invalid at 500.
 fn ends<const N: usize>(view: &View, secrets: [&str; N]) -> [Option<u64>; N] {
     secrets.map(|secret| {
-        let identity = view.access().identify(TokenId(1), secret.as_bytes())?;
+        let identity = view.settings.access().identify(TokenId(1), secret.as_bytes())?;
         Some(permissions(view, &identity)?.expires()?.0)
     })
 }
@@ -244,10 +244,10 @@ fn ends<const N: usize>(view: &View, secrets: [&str; N]) -> [Option<u64>; N] {
 #[test]
 fn open_connection_ends_with_the_overlap_but_the_token_goes_on() {
     let mut view = with_token();
-    let connected = view.access().identify(TokenId(1), b"secret").expect("the secret");
-    let owner = view.access().tokens[&TokenId(1)].identity();
+    let connected = view.settings.access().identify(TokenId(1), b"secret").expect("the secret");
+    let owner = view.settings.access().tokens[&TokenId(1)].identity();
     rotate(&mut view, "new", 10..600).expect("a rotation");
-    let at = |identity, now| view.access().permissions(identity, WallTime(now));
+    let at = |identity, now| view.settings.access().permissions(identity, WallTime(now));
     assert!(at(&connected, 599).is_some() && at(&connected, 600).is_none());
     assert!(at(&owner, 600).is_some_and(|own| own.allows_topics(Action::Publish, "ci.jobs")));
     rotate(&mut view, "urgent", 20..20).expect("a rotation");
@@ -263,7 +263,7 @@ fn later_changes_neither_shorten_nor_extend_an_overlap() {
     edit(&mut view, AccessEdit::Remove(AccessKey::Role(parse("own"))));
     assert_eq!(ends(&view, ["secret", "lost", "new"]), [1_001, 600, 5_000].map(Some));
     edit(&mut view, AccessEdit::Remove(AccessKey::Token(TokenId(1))));
-    assert_eq!(view.access().rotations(TokenId(1)), None);
+    assert_eq!(view.settings.access().rotations(TokenId(1)), None);
 }
 
 #[test]
@@ -287,12 +287,12 @@ fn rotation_is_skipped_below_its_feature_level() {
 
 /// Returns a job that reads `orders` for the holder of a token or session.
 fn job_of(view: &View, token: &Token) -> Actor {
-    let owner = Owner::of(&token.identity(), view.access()).expect("a known principal");
+    let owner = Owner::of(&token.identity(), view.settings.access()).expect("a known principal");
     Actor::new("job", "copy", Some(owner), vec![parse("orders")], Vec::new())
 }
 
 fn suspension(view: &View, actor: &Actor, now: u64) -> Option<&'static str> {
-    actor.check_grants(view.access(), WallTime(now)).err().map(|cause| cause.code())
+    actor.check_grants(view.settings.access(), WallTime(now)).err().map(|cause| cause.code())
 }
 
 #[test]

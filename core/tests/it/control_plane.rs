@@ -319,7 +319,7 @@ fn wiped_node_replaces_old_identity_and_keeps_voter_count() {
     cluster.advance_millis(8_000);
     cluster.expect_members(&[1, 2, 30]);
     assert_eq!(cluster.nodes[fresh].halted, None);
-    assert!(cluster.newest_view().retired.contains_key(&DiskId(3)));
+    assert!(cluster.newest_view().nodes.retired().contains_key(&DiskId(3)));
     let id = cluster.nodes[fresh].node.expect("node has joined");
     assert!(
         cluster.env.voters.contains(&id) && cluster.env.voters.len() == 3,
@@ -346,7 +346,11 @@ fn node_with_sole_replica_is_replaced_only_after_data_is_given_up() {
     }
     cluster.advance_millis(1_000);
     let disk = DiskId(3);
-    assert_eq!(cluster.newest_view().held_by(disk).count(), 1, "each node has one partition");
+    assert_eq!(
+        cluster.newest_view().partitions.held_by(disk).count(),
+        1,
+        "each node has one partition"
+    );
     cluster.kill(2);
     let wiped = Registration { name: "node-3".to_owned(), ..registration(DiskId(30), Boot(1)) };
     let early = cluster.start(Registration { run: 1, ..wiped.clone() });
@@ -397,9 +401,9 @@ fn immediate_decommission_waits_for_unresponsive_isr_peer() {
         .env
         .learners
         .iter()
-        .find_map(|id| view.disk_of(*id))
+        .find_map(|id| view.nodes.disk_of(*id))
         .expect("two nodes are learners");
-    let mut peers = view.held_by(disk).flat_map(|first| first.members());
+    let mut peers = view.partitions.held_by(disk).flat_map(|first| first.members());
     let peer = peers
         .find(|one| ![disk, DiskId(1)].contains(one))
         .expect("a peer other than the controller");
@@ -411,7 +415,7 @@ fn immediate_decommission_waits_for_unresponsive_isr_peer() {
     assert!(cluster.newest_view().nodes.contains_key(&disk), "the node may have the last replica");
     cluster.nodes[peer].is_paused = false;
     cluster.advance_millis(4_000);
-    assert!(cluster.newest_view().retired.contains_key(&disk), "the peer is back");
+    assert!(cluster.newest_view().nodes.retired().contains_key(&disk), "the peer is back");
 }
 
 #[test]

@@ -44,7 +44,7 @@ pub(crate) fn grant(view: &View, actions: &[Action]) -> Change {
 }
 
 fn put(view: &View, record: AccessRecord) -> Change {
-    Change::Access(AccessChange { revision: view.access().revision, edit: record.into() })
+    Change::Access(AccessChange { revision: view.settings.access().revision, edit: record.into() })
 }
 
 fn commit(node: &mut Node, change: impl FnOnce(&View) -> Change) {

@@ -333,10 +333,7 @@ fn no_unclean_election_without_an_intact_isr_log() {
     let info = registration(leader, Boot(2));
     let restarted = Registration { level: REPLICATION_LEVEL, clean: false, ..info };
     harness.commit(&Change::Register(restarted));
-    assert!(
-        harness.view.is_forsaken(&harness.partition()),
-        "an unclean election is still possible"
-    );
+    assert!(harness.partition().is_forsaken(), "an unclean election is still possible");
     harness.log_ends.get_mut(&leader).expect("log end is set").damaged = true;
     (0..9).for_each(|_| harness.tick(Duration::from_secs(1)));
     assert_eq!((harness.partition().led_by(), harness.partition().trusted), (None, 0));
@@ -454,7 +451,7 @@ fn topic_created_while_a_node_is_down_continues_on_live_nodes() {
     [1, 2].into_iter().for_each(|disk| harness.set_log_end(DiskId(disk), 1, 0, 0));
     harness.fail(&[DiskId(3)]);
     (0..3).for_each(|_| harness.tick(Duration::from_millis(10)));
-    assert!(!harness.view.is_up(DiskId(3)));
+    assert!(!harness.view.nodes.is_up(DiskId(3)));
     let name = "later".parse().expect("valid name");
     harness.commit(&Change::create_topic(name, TopicConfig::default()));
     let later = |harness: &Harness| {

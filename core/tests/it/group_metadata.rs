@@ -102,8 +102,10 @@ fn group_is_created_with_its_cursors_and_the_coordinators_topic() {
     let node = node.crash();
     let restored = View::restore(&node.view.snapshot()).expect("a valid snapshot");
     for view in [&node.view, &restored] {
-        assert_eq!(view.group(&subscription()), Some(labelled("x")));
-        assert!(view.is_group(&subscription()) && view.groups().eq([&subscription()]));
+        assert_eq!(view.settings.group(&subscription()), Some(labelled("x")));
+        assert!(
+            view.settings.is_group(&subscription()) && view.settings.groups().eq([&subscription()])
+        );
         let config = &view.topics[&groups_topic()].config;
         assert_eq!((config.partitions, config.compaction), (GROUPS_PARTITIONS, true));
         assert_eq!((config.retention, view.public_topic_count()), (None, 1));
@@ -119,7 +121,7 @@ fn existing_group_keeps_its_settings_and_rejects_other_topics() {
     let again =
         [create(&["a", "a"], labelled("y")), create(&["b"], labelled("y")), subscribe(&["a"])];
     assert_eq!(errors(&mut node, again), losers);
-    assert_eq!(node.view.group(&subscription()), Some(labelled("x")));
+    assert_eq!(node.view.settings.group(&subscription()), Some(labelled("x")));
     assert_eq!(node.view.public_topic_count(), 1, "a loser creates no topic");
 }
 
@@ -129,7 +131,10 @@ fn deleted_group_leaves_no_trace_on_a_subscription_of_its_name() {
     assert_eq!(errors(&mut node, [create(&["a"], labelled("x"))]), [None]);
     assert_eq!(errors(&mut node, [ControlRequest::Unsubscribe { id: subscription() }]), [None]);
     assert_eq!(errors(&mut node, [subscribe(&["a"])]), [None]);
-    assert_eq!((node.view.groups().count(), node.view.group(&subscription())), (0, None));
+    assert_eq!(
+        (node.view.settings.groups().count(), node.view.settings.group(&subscription())),
+        (0, None)
+    );
     let requests = [create(&["a"], labelled("x")), configure(&["a"], labelled("x"))];
     let expected = [refused(GroupError::NotAGroup), refused(GroupError::NoGroup)];
     assert_eq!(errors(&mut node, requests), expected);
@@ -144,7 +149,7 @@ fn cursors_follow_the_topics_of_a_group() {
     node.sync();
     assert_eq!(errors(&mut node, [configure(&[&t, "added"], labelled("y"))]), [None]);
     assert_eq!(backlogs(&mut node), BTreeMap::from([(t.clone(), 1), ("added".to_owned(), 0)]));
-    assert_eq!(node.view.group(&subscription()), Some(labelled("y")));
+    assert_eq!(node.view.settings.group(&subscription()), Some(labelled("y")));
     assert_eq!(node.view.subscriptions[&subscription()].delivery.max_deliver, 9);
     assert_eq!(errors(&mut node, [configure(&["added"], labelled("y"))]), [None]);
     assert_eq!(backlogs(&mut node), BTreeMap::from([("added".to_owned(), 0)]));
@@ -190,12 +195,12 @@ fn restored_group_stays_a_group_and_gets_a_coordinator() {
         name: "a".parse().expect("valid name"),
         config: TopicConfig::default(),
         origins: vec![None],
-        beyond: source.view.last_partition(),
+        beyond: source.view.partitions.last_id(),
         subscribers: vec![RestoredSubscription { id, topics, from, delivery: Delivery::default() }],
     };
     let mut view = upgraded().view;
     let change = Change::RestoreTopic { topic, settings: settings.collect(), at: WallTime(1) };
     view.apply(view.version.next(), &change);
-    assert_eq!((view.check(), view.group(&subscription())), (Ok(()), Some(labelled("x"))));
+    assert_eq!((view.check(), view.settings.group(&subscription())), (Ok(()), Some(labelled("x"))));
     assert!(view.topics.contains_key(&groups_topic()));
 }

@@ -52,7 +52,7 @@ fn first_node_has_id_zero_and_others_their_change_index() {
     let view = cluster(3);
     let ids: Vec<u64> = (1..=3).map(|disk| view.nodes[&DiskId(disk)].id.0).collect();
     assert_eq!(ids, [0, 9, 12]);
-    assert_eq!(view.disk_of(NodeId(9)), Some(DiskId(2)));
+    assert_eq!(view.nodes.disk_of(NodeId(9)), Some(DiskId(2)));
     let mut later = view.clone();
     apply(&mut later, Change::Register(registration(DiskId(2), Boot(4))));
     assert_eq!(later.nodes[&DiskId(2)].id, NodeId(9), "a restart keeps the id");
@@ -77,7 +77,8 @@ fn stale_deletion_does_not_remove_recreated_topic_or_subscription() {
     };
     apply(&mut view, subscribe());
     let topic: TopicName = "t".parse().expect("valid name");
-    let removals = [view.deletion(&topic, None), view.unsubscription(&id, None, None)];
+    let removals =
+        [view.deletion(&topic, None), view.subscriptions.unsubscription(&id, None, None)];
     let removals = removals.map(Option::unwrap);
     removals.iter().for_each(|removal| apply(&mut view, removal.clone()));
     assert!(view.topics.is_empty() && view.subscriptions.is_empty());
@@ -90,21 +91,25 @@ fn stale_deletion_does_not_remove_recreated_topic_or_subscription() {
 fn unsafe_recovery_skips_epochs_and_ids_that_lost_nodes_may_have_used() {
     let mut view = cluster(3);
     create(&mut view, "t", 2);
-    let last = view.last_partition();
+    let last = view.partitions.last_id();
     let before = view.partitions.clone();
     apply(&mut view, Change::ForceRecovery { lost: vec![DiskId(3)] });
-    assert!(view.retired.contains_key(&DiskId(3)), "retired regardless of its replicas");
-    for (id, partition) in &view.partitions {
+    assert!(view.nodes.retired().contains_key(&DiskId(3)), "retired regardless of its replicas");
+    for (id, partition) in view.partitions.iter() {
         // Partitions led by the lost node advance one epoch past the start of the new epoch range.
         let base_epoch = partition.epoch.line();
         assert!(base_epoch > before[id].epoch);
         assert_eq!(partition.epoch.0 - base_epoch.0, u64::from(before[id].leader == DiskId(3)));
     }
     create(&mut view, "later", 1);
-    let created = view.last_partition();
+    let created = view.partitions.last_id();
     assert!(created.0 > last.0 + 1_000_000 && view.partitions.contains_key(&created));
-    assert!(view.spares(last.next()) && !view.spares(last) && !view.spares(created));
-    assert_eq!(View::restore(&view.snapshot()).map(|view| view.successions()), Ok(1));
+    assert!(
+        view.partitions.spares(last.next())
+            && !view.partitions.spares(last)
+            && !view.partitions.spares(created)
+    );
+    assert_eq!(View::restore(&view.snapshot()).map(|view| view.partitions.successions()), Ok(1));
 }
 
 #[test]
@@ -138,14 +143,17 @@ fn only_lost_partitions_are_recreated_from_the_archive() {
     let recreated = &view.partitions[&now[0]];
     assert_eq!((recreated.origin, recreated.epoch, recreated.number), (Some(origin), Epoch(10), 0));
     assert!(
-        view.spares(both[0]) && view.has_deleted(both[0]),
+        view.partitions.spares(both[0]) && view.partitions.has_deleted(both[0]),
         "the old partition's objects are kept"
     );
-    assert_eq!((view.heir(both[0]), view.is_heir(now[0])), (Some(now[0]), true));
+    assert_eq!(
+        (view.partitions.heir(both[0]), view.partitions.is_heir(now[0])),
+        (Some(now[0]), true)
+    );
     let mut view = View::restore(&view.snapshot()).expect("snapshot restores");
     let removal = view.deletion(&topic, None).expect("topic exists");
     apply(&mut view, removal);
-    assert!(!view.spares(both[0]), "the objects are no longer referenced");
+    assert!(!view.partitions.spares(both[0]), "the objects are no longer referenced");
 }
 
 #[test]
@@ -191,7 +199,11 @@ fn failure_applies_to_one_boot_and_a_restart_clears_it() {
     };
     assert_eq!(down(&view), [DiskId(1)], "node 2 has another boot, and node 9 does not exist");
     create(&mut view, "t", 20);
-    assert_eq!(view.partitions_held(DiskId(1)), 0, "nothing is placed on a node that is down");
+    assert_eq!(
+        view.partitions.count_held_by(DiskId(1)),
+        0,
+        "nothing is placed on a node that is down"
+    );
     let mut revived = view.clone();
     apply(&mut revived, Change::Revive { nodes: vec![(DiskId(1), Boot(1))] });
     apply(&mut view, Change::Register(registration(DiskId(1), Boot(2))));
@@ -204,8 +216,8 @@ fn restart_bumps_leader_epochs_without_moving_leaders() {
     create(&mut view, "t", 30);
     let before = view.clone();
     apply(&mut view, Change::Register(registration(DiskId(2), Boot(2))));
-    assert!(view.partitions_held(DiskId(2)) > 5);
-    for (id, partition) in &view.partitions {
+    assert!(view.partitions.count_held_by(DiskId(2)) > 5);
+    for (id, partition) in view.partitions.iter() {
         let old = &before.partitions[id];
         assert_eq!(partition.leader, old.leader);
         let raised = u64::from(partition.leader == DiskId(2));
@@ -225,7 +237,7 @@ fn last_remaining_node_cannot_be_decommissioned() {
     assert_eq!(view.nodes.len(), 2, "the change names another boot");
     apply(&mut view, Change::Retire { disk: DiskId(1), boot: Boot(1) });
     apply(&mut view, Change::Retire { disk: DiskId(2), boot: Boot(1) });
-    assert_eq!((view.nodes.len(), view.retired.len()), (1, 1));
+    assert_eq!((view.nodes.len(), view.nodes.retired().len()), (1, 1));
 }
 
 #[test]
@@ -314,7 +326,7 @@ proptest! {
             // About half of the deletions target the current object. The rest are stale.
             let current = match &change {
                 Change::DeleteTopic { name, .. } => view.deletion(name, None),
-                Change::Unsubscribe { id, .. } => view.unsubscription(id, None, None),
+                Change::Unsubscribe { id, .. } => view.subscriptions.unsubscription(id, None, None),
                 _ => None,
             };
             let change = current.filter(|_| view.version.0 % 2 == 0).unwrap_or(change);
@@ -322,15 +334,15 @@ proptest! {
             other.apply(view.version, &change);
             prop_assert_eq!(fingerprint.of(&view), other.fingerprint());
             prop_assert_eq!(watch.shown(&view), Ok(()));
-            for (disk, retired) in &before.retired {
-                prop_assert_eq!(Some(retired), view.retired.get(disk), "retirement is permanent");
+            for (disk, retired) in before.nodes.retired() {
+                prop_assert_eq!(Some(retired), view.nodes.retired().get(disk), "retirement is permanent");
             }
-            for (disk, node) in &before.nodes {
+            for (disk, node) in before.nodes.iter() {
                 let now = view.nodes.get(disk);
                 prop_assert!(now.is_none_or(|now| now.id == node.id && now.boot >= node.boot));
-                prop_assert!(now.is_some() || view.retired.contains_key(disk));
+                prop_assert!(now.is_some() || view.nodes.retired().contains_key(disk));
             }
-            for (id, partition) in &before.partitions {
+            for (id, partition) in before.partitions.iter() {
                 let now = view.partitions.get(id);
                 prop_assert!(now.is_none_or(|now| now.leader == partition.leader));
                 prop_assert!(now.is_none_or(|now| now.epoch >= partition.epoch));

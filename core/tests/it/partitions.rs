@@ -207,7 +207,7 @@ fn frozen_partition_replaces_failed_member_in_one_change() {
     change_isr(&mut view, &[], &[third]);
     let changes = vec![PartitionChange { placed: vec![fourth], ..empty_change(&view) }];
     fail(&mut view, &[second], changes);
-    assert!(partition_in(&view).frozen && view.partitions_held(fourth) == 1);
+    assert!(partition_in(&view).frozen && view.partitions.count_held_by(fourth) == 1);
     change_isr(&mut view, &[(fourth, 1, IsrState::Tail)], &[second]);
     assert_eq!(isr(&view), [leader, fourth]);
     assert!(!partition_in(&view).frozen);
@@ -331,7 +331,7 @@ fn replacing_a_disk_keeps_min_isr() {
     assert!(other.nodes.contains_key(&second) && !other.nodes.contains_key(&DiskId(9)));
     apply(&mut view, replace(Boot(1)));
     assert_ne!(view.fingerprint(), before);
-    assert!(view.retired.contains_key(&second) && view.nodes.contains_key(&DiskId(9)));
+    assert!(view.nodes.retired().contains_key(&second) && view.nodes.contains_key(&DiskId(9)));
     // One of two ISR members is lost. The other is below the minimum ISR, so the partition freezes.
     let left = partition_in(&view);
     let state = left.member(second).map(|member| member.state);
@@ -465,7 +465,7 @@ proptest! {
             prop_assert!(after == before || after.version == before.version + 1);
             let leaders = (before.led_by(), after.led_by());
             prop_assert!(leaders.0 == leaders.1 || after.epoch > before.epoch, "{leaders:?}");
-            let live = |member: &&IsrMember| view.is_live(member);
+            let live = |member: &&IsrMember| view.nodes.is_live(member);
             let shrunk = before.members().any(|disk| after.member(disk).is_none());
             if shrunk {
                 let left = after.in_sync.iter().filter(live).count();

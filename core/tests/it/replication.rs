@@ -51,7 +51,7 @@ impl ReplicaCluster {
     fn pick_leader(&self, choice: u16, exclude: &[DiskId]) -> Option<DiskId> {
         let partition = self.partition();
         let eligible = |one: &&IsrMember| {
-            one.is_electable() && self.view.is_live(one) && !exclude.contains(&one.disk)
+            one.is_electable() && self.view.nodes.is_live(one) && !exclude.contains(&one.disk)
         };
         let eligible: Vec<DiskId> =
             partition.in_sync.iter().filter(eligible).map(|one| one.disk).collect();
@@ -71,7 +71,8 @@ impl ReplicaCluster {
         let others = partition.in_sync.iter().filter(|one| one.disk != disk).copied();
         let others: Vec<IsrMember> = others.collect();
         let was_member = others.len() < partition.in_sync.len();
-        if was_member && !stays_leader && self.view.is_enough(&others, partition.min_in_sync) {
+        if was_member && !stays_leader && self.view.nodes.is_enough(&others, partition.min_in_sync)
+        {
             update.removed.push(disk);
         }
         let fail =

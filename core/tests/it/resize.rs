@@ -71,11 +71,11 @@ fn view_of(partitions: u32) -> View {
 
 fn begin(view: &mut View, resize: Resize) -> Result<Vec<RangeMove>, Refused> {
     apply(view, &view.resizing(&topic(), resize, None)?);
-    Ok(view.range_moves(&topic()))
+    Ok(view.settings.range_moves(&topic()))
 }
 
 fn finish(view: &mut View) {
-    while let Some(next) = view.range_moves(&topic()).last() {
+    while let Some(next) = view.settings.range_moves(&topic()).last() {
         let transfer = view.transfer_from(&topic(), next.from).expect("the donor has a move");
         apply(view, &Change::SwitchRange(transfer));
     }
@@ -155,12 +155,12 @@ fn repeated_changes_have_no_effect() {
     for change in [&split, &switch, &split, &switch] {
         apply(&mut view, change);
     }
-    assert_eq!((widths(&view), view.range_moves(&topic())), (vec![HALF - 1; 2], vec![]));
+    assert_eq!((widths(&view), view.settings.range_moves(&topic())), (vec![HALF - 1; 2], vec![]));
     begin(&mut view, MERGE_BACK).expect("the partitions are neighbours");
     finish(&mut view);
     begin(&mut view, SPLIT).expect("the topic can split");
     apply(&mut view, &switch);
-    assert_eq!(view.range_moves(&topic()).len(), 1, "the same range, but another move");
+    assert_eq!(view.settings.range_moves(&topic()).len(), 1, "the same range, but another move");
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn replaced_donor_starts_its_move_again() {
     let deletion = view.deletion(&topic(), None).expect("the topic exists");
     apply(&mut view, &deletion);
     apply(&mut view, &Change::SwitchRange(new));
-    assert!(view.settings.is_empty() && !view.has_moved_ranges(&topic()));
+    assert!(view.settings.is_empty() && !view.settings.has_moved_ranges(&topic()));
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn new_topics_get_modulo_routing_from_level_11_and_stored_ones_keep_theirs() {
     let configure = |view: &mut View, topic: &str| {
         let patch = ConfigPatch { partitions: Some(2), ..ConfigPatch::default() };
         apply(view, &Change::ConfigureTopic { name: name(topic), patch, reset: false });
-        view.routing(&name(topic))
+        view.settings.routing(&name(topic))
     };
     let mut view = view_of(1);
     assert_eq!(configure(&mut view, "old"), Routing::Range);
@@ -219,11 +219,11 @@ fn new_topics_get_modulo_routing_from_level_11_and_stored_ones_keep_theirs() {
     let topics = ["output", "copy"].map(|topic| (name(topic), TopicConfig::default())).into();
     let updates = vec![WriteMode::Mirror(1).to_update(&name("copy"))];
     let change = CatalogChange { updates, topics };
-    let basis = view.catalog_revision();
+    let basis = view.settings.catalog_revision();
     apply(&mut view, &Change::Catalog { basis, change, requester: None });
-    assert_eq!(view.routing(&name("output")), Routing::Modulo);
-    assert_eq!(view.write_mode(&name("copy")), WriteMode::Mirror(1));
-    assert_eq!(view.routing(&name("copy")), Routing::Range);
+    assert_eq!(view.settings.routing(&name("output")), Routing::Modulo);
+    assert_eq!(view.settings.write_mode(&name("copy")), WriteMode::Mirror(1));
+    assert_eq!(view.settings.routing(&name("copy")), Routing::Range);
 }
 
 #[test]
@@ -233,7 +233,10 @@ fn modulo_topic_grows_again_only_after_its_moves() {
     apply(&mut view, &Change::Raise { level: SAFE_DEFAULTS_LEVEL });
     let moves = begin(&mut view, Resize::Grow { partitions: 4 }).expect("it can grow");
     assert_eq!(moves.iter().map(|one| (one.from, one.to)).collect::<Vec<_>>(), [(0, 2), (1, 3)]);
-    assert_eq!(View::restore(&view.snapshot()).expect("a snapshot").range_moves(&topic()), moves);
+    assert_eq!(
+        View::restore(&view.snapshot()).expect("a snapshot").settings.range_moves(&topic()),
+        moves
+    );
     for donor in 0..2 {
         let refused = view.plan_resize(&topic(), &Resize::Grow { partitions: 5 });
         assert_eq!(refused, Err(Refused::Resize(ResizeError::Moving(topic(), donor))));
@@ -276,7 +279,7 @@ proptest! {
             };
             let outcome = begin(&mut view, resize);
             view = View::restore(&view.snapshot()).expect("the snapshot is valid");
-            prop_assert_eq!(outcome.unwrap_or_default(), view.range_moves(&topic()));
+            prop_assert_eq!(outcome.unwrap_or_default(), view.settings.range_moves(&topic()));
             finish(&mut view);
             let widths = widths(&view);
             if kind == 0 {
@@ -362,7 +365,10 @@ fn control_reports_the_outcome_of_each_request() {
         ControlResponse::Refused(fixed)
     );
     assert_eq!(control(&mut node, create("other", Routing::Modulo)), ControlResponse::Done);
-    assert_eq!(node.view.routing(&"other".parse().expect("a valid name")), Routing::Modulo);
+    assert_eq!(
+        node.view.settings.routing(&"other".parse().expect("a valid name")),
+        Routing::Modulo
+    );
 }
 
 #[test]
@@ -498,7 +504,7 @@ fn move_waits_while_a_subscription_has_too_many_barriers_ahead() {
     for resize in [SPLIT, MERGE_BACK].into_iter().cycle().take(3 * UNPASSED_BARRIERS_MAX) {
         node.request_control(ControlRequest::Resize { topic: topic(), resize });
         run(&mut node, Duration::from_millis(30), 3);
-        if !node.view.range_moves(&topic()).is_empty() {
+        if !node.view.settings.range_moves(&topic()).is_empty() {
             break;
         }
         moves += 1;
@@ -506,7 +512,7 @@ fn move_waits_while_a_subscription_has_too_many_barriers_ahead() {
     assert_eq!(moves, 2 * UNPASSED_BARRIERS_MAX);
     assert_eq!(publish(&mut node, keyed("meanwhile", &key_in(3))), (0, 1, false));
     assert_eq!(consume(&mut node), [0]);
-    assert_eq!(node.view.range_moves(&topic()), []);
+    assert_eq!(node.view.settings.range_moves(&topic()), []);
     run(&mut node, Duration::from_millis(10), 3 * UNPASSED_BARRIERS_MAX as u32);
     assert_eq!(consume(&mut node), [0], "the second message is behind all barriers");
 }
@@ -543,7 +549,7 @@ fn restored(node: Node, origins: Vec<Option<Origin>>) -> Node {
     let subscribers =
         vec![RestoredSubscription { id, topics, from, delivery: Delivery::default() }];
     let config = node.view.topics[&topic()].config.clone();
-    let beyond = node.view.last_partition();
+    let beyond = node.view.partitions.last_id();
     let settings = node.view.settings_to_restore(&topic());
     let names: BTreeSet<_> = settings.iter().map(|(key, _)| key.name.as_str()).collect();
     assert_eq!(names, ["layout"].into());

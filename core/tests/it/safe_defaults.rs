@@ -61,7 +61,7 @@ fn configure(view: &mut View, topic: &str, patch: ConfigPatch) {
 }
 
 fn set_default(view: &mut View, setting: ClusterDefault, value: u64) {
-    let mut defaults = view.defaults();
+    let mut defaults = view.settings.defaults();
     defaults.0.insert(setting, Some(value));
     apply(view, Change::Set { updates: defaults.updates(NOW) });
 }
@@ -183,7 +183,7 @@ fn source_lifts_the_default_retention_of_an_existing_topic() {
     let table = TopicConfig { retention: None, compaction: true, ..TopicConfig::default() };
     let topics = vec![(name("stream"), table.clone()), (name("monthly"), table)];
     let change = CatalogChange { updates: Vec::new(), topics };
-    let basis = view.catalog_revision();
+    let basis = view.settings.catalog_revision();
     apply(&mut view, Change::Catalog { basis, change, requester: None });
     assert_eq!(["stream", "monthly"].map(|it| retention(&view, it)), [None, MONTH]);
     assert!(!view.topics[&name("monthly")].config.compaction);
@@ -230,7 +230,8 @@ fn week_that_is_stated_after_the_upgrade_is_restored() {
 #[test]
 fn expiry_that_commits_after_the_migration_has_no_effect() {
     let mut view = old_cluster();
-    let expiry = view.unsubscription(&id("named"), Some(NOW), None).expect("it exists");
+    let expiry =
+        view.subscriptions.unsubscription(&id("named"), Some(NOW), None).expect("it exists");
     apply(&mut view, Change::Raise { level: SAFE_DEFAULTS_LEVEL });
     apply(&mut view, expiry);
     assert!(view.subscriptions.contains_key(&id("named")));

@@ -58,7 +58,7 @@ fn new_subscription_or_group_does_not_undo_a_deletion() {
     for (request, is_group) in [(subscribe(), false), (create_group(both_topics()), true)] {
         let mut node = start(OWNERS_LEVEL);
         assert!(!race(&mut node, request));
-        assert_eq!(node.view.is_group(&subscription()), is_group);
+        assert_eq!(node.view.settings.is_group(&subscription()), is_group);
     }
 }
 

@@ -48,7 +48,11 @@ impl ArchivedTopic {
     /// Describes a topic of the cluster whose metadata is `view`.
     #[must_use]
     pub fn of(view: &View, topic: &Topic, left: Vec<Option<RestorePoint>>) -> Self {
-        let ids = view.subscribers.get(&topic.name).map_or_else(Vec::new, |ids| ids.to_vec());
+        let ids = view
+            .subscriptions
+            .by_topic()
+            .get(&topic.name)
+            .map_or_else(Vec::new, |ids| ids.to_vec());
         let entry = ids.iter().filter_map(|id| view.subscriptions.get(id));
         let subscribers = entry.map(|entry| {
             let id = entry.id.clone();
@@ -58,7 +62,7 @@ impl ArchivedTopic {
         });
         let name = topic.name.clone();
         let config = view.migrated_config(&name, &topic.config);
-        let last_partition = view.last_partition();
+        let last_partition = view.partitions.last_id();
         let mut settings = view.settings_to_restore(&name);
         let subscribers = subscribers.collect();
         // Mirrors are not restored, so every topic comes back writable.
@@ -67,7 +71,7 @@ impl ArchivedTopic {
             *key != write_mode && !key.name.as_str().starts_with(MIRROR_SETTINGS)
         });
         // A partition that has not archived since its own restore still needs those aborts.
-        let mut aborts = view.restore_aborts(&name);
+        let mut aborts = view.settings.restore_aborts(&name);
         aborts
             .partitions
             .retain(|(home, _)| left.iter().flatten().any(|point| point.origin.home == *home));
@@ -179,7 +183,7 @@ impl ArchiveClient {
         let left = found.buffered(LOOKUP_CONCURRENCY).try_collect().await?;
         let mut found = ArchivedTopic::of(view, topic, left);
         // A partition that has not archived since its own restore still starts from that cut.
-        view.restore_cut(&topic.name).iter().for_each(|cut| found.cut(cut));
+        view.settings.restore_cut(&topic.name).iter().for_each(|cut| found.cut(cut));
         Ok(found)
     }
 

@@ -84,8 +84,9 @@ impl ArchiveClient {
             let found = found.map_err(ArchiveError::Request)?;
             let numbers = found.iter().filter_map(|name| u64::from_str_radix(name, 16).ok());
             let is_orphaned = |id: &PartitionId| {
-                view.has_deleted(*id)
-                    && (!view.spares(*id) || is_planted("collector-deletes-spared-objects"))
+                view.partitions.has_deleted(*id)
+                    && (!view.partitions.spares(*id)
+                        || is_planted("collector-deletes-spared-objects"))
             };
             orphaned.extend(numbers.map(PartitionId).filter(is_orphaned));
         }

@@ -136,7 +136,7 @@ impl ArchiveClient {
     pub async fn upload_metadata(&self, cluster: ClusterId, view: &View) -> Result<(), String> {
         // Backups made after an unsafe recovery must outrank those of the nodes that were left
         // behind.
-        let version = (view.successions() << 48) + view.version.0;
+        let version = (view.partitions.successions() << 48) + view.version.0;
         let prefix = prefix(cluster);
         let snapshot = view.snapshot();
         let name = format!("{prefix}{version:016x}");

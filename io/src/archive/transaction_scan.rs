@@ -102,7 +102,9 @@ impl ArchiveClient {
             checkpoints.insert(origin.home.partition, origin);
             partitions.insert(origin.home.partition, transactions);
         }
-        let partial = Arc::new(PartialTransactions::find(&partitions, |id| source.has_deleted(id)));
+        let partial = Arc::new(PartialTransactions::find(&partitions, |id| {
+            source.partitions.has_deleted(id)
+        }));
         let made_at = Instant::now();
         *latest = Some(Comparison { subject, checkpoints, made_at, partial: partial.clone() });
         Ok(partial)
@@ -157,7 +159,8 @@ impl ArchiveClient {
         // One change creates the partition and its cut, so a view has both or neither.
         let view = self.view();
         let restored = view.partitions.get(&partition).ok_or(ArchiveError::UnknownPartition)?;
-        let cut = view.restore_cut(&restored.topic).filter(|cut| cut.end_of(source).is_some());
+        let cut =
+            view.settings.restore_cut(&restored.topic).filter(|cut| cut.end_of(source).is_some());
         let until = cut.map(|cut| cut.until);
         match TransactionScan::start(source, &checkpoint, until) {
             Ok(mut scan) if !scan.is_complete() => {

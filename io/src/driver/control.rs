@@ -262,7 +262,7 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
         let from = (incoming.from.disk, incoming.from.boot);
         let shared_view = &self.outputs.view;
         let view = shared_view.read().unwrap_or_else(PoisonError::into_inner).clone();
-        if !view.has_registered(from.0, from.1) {
+        if !view.nodes.has_registered(from.0, from.1) {
             if Limit::UnregisteredPeers
                 .is_reached(self.unregistered_peers.len(), UNREGISTERED_PEERS_MAX)
             {
@@ -298,8 +298,8 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
     /// Publishes a view to the front ends, and sends `for_shards` in the same step.
     fn publish_view(&mut self, view: Arc<View>, for_shards: Option<&ControlUpdate>) {
         // The set only grows, so comparing lengths is enough.
-        if view.retired.len() != self.outputs.retired.subscribe().get().len() {
-            self.outputs.retired.set(Arc::new(view.retired.keys().copied().collect()));
+        if view.nodes.retired().len() != self.outputs.retired.subscribe().get().len() {
+            self.outputs.retired.set(Arc::new(view.nodes.retired().keys().copied().collect()));
         }
         let mut shared_view = self.outputs.view.write().unwrap_or_else(PoisonError::into_inner);
         let version = view.version;

@@ -49,11 +49,11 @@ impl KnownBoots {
         let runs = || view.nodes.iter().map(|(disk, node)| (*disk, (node.boot, node.run)));
         let same = self.registered.iter().map(|(disk, run)| (*disk, *run)).eq(runs())
             // The set only grows, so comparing lengths is enough.
-            && self.retired.len() == view.retired.len();
+            && self.retired.len() == view.nodes.retired().len();
         let other = || Self {
             registered: runs().collect(),
             addresses: view.nodes.iter().map(|(disk, node)| (*disk, node.address)).collect(),
-            retired: view.retired.keys().copied().collect(),
+            retired: view.nodes.retired().keys().copied().collect(),
         };
         (!same).then(other)
     }

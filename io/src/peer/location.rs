@@ -20,7 +20,7 @@ impl Location {
     /// address.
     pub(crate) fn is_new(&self, view: &View) -> bool {
         let registered = view.nodes.get(&self.disk);
-        !view.retired.contains_key(&self.disk)
+        !view.nodes.retired().contains_key(&self.disk)
             && registered.is_none_or(|node| node.boot < self.boot && node.address != self.address)
     }
 }

@@ -109,14 +109,14 @@ fn plan(
     let Membership { node: me, cluster } = stored.membership.ok_or(RecoverError::NoCluster)?;
     let all = stored.apply_all()?;
     let view = &all.view;
-    let own = view.disk_of(NodeId(me)).and_then(|disk| Some((disk, view.nodes.get(&disk)?)));
+    let own = view.nodes.disk_of(NodeId(me)).and_then(|disk| Some((disk, view.nodes.get(&disk)?)));
     let (disk, node) = own.ok_or(RecoverError::Retired)?;
     let mut survivors = BTreeSet::from([disk]);
     for name in kept {
-        survivors.insert(view.named(name).ok_or_else(|| RecoverError::Nobody(name.clone()))?);
+        survivors.insert(view.nodes.named(name).ok_or_else(|| RecoverError::Nobody(name.clone()))?);
     }
     let survives =
-        |id: &u64| view.disk_of(NodeId(*id)).is_some_and(|disk| survivors.contains(&disk));
+        |id: &u64| view.nodes.disk_of(NodeId(*id)).is_some_and(|disk| survivors.contains(&disk));
     // A joint configuration needs a majority of each voter set.
     let counts = all
         .voter_sets()

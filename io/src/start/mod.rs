@@ -326,7 +326,10 @@ async fn known_partitions(
 ) -> Result<Vec<PartitionId>, StartError> {
     let partitions = storage.partitions().await?;
     // A partition that was deleted but not yet erased is known. Its shard erases it.
-    match partitions.iter().find(|id| !view.has_known(**id) && !is_planted("snapshot-head-first")) {
+    match partitions
+        .iter()
+        .find(|id| !view.partitions.has_known(**id) && !is_planted("snapshot-head-first"))
+    {
         Some(unknown) => Err(StartError::UnknownPartition(*unknown)),
         None => Ok(partitions),
     }

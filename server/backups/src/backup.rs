@@ -144,7 +144,11 @@ impl OperationRunner {
                 bytes: 0,
                 newest: None,
                 offsets: vec![Default::default(); view.topics[name].partitions.len()],
-                subscriptions: view.subscribers.get(name).map_or_else(Vec::new, |it| it.to_vec()),
+                subscriptions: view
+                    .subscriptions
+                    .by_topic()
+                    .get(name)
+                    .map_or_else(Vec::new, |it| it.to_vec()),
             });
             topic.messages += image.messages();
             topic.bytes += copy.bytes();
@@ -164,7 +168,7 @@ impl OperationRunner {
             is_encrypted: self.repository.store.is_encrypted(),
             topics: topics.into_values().collect(),
             subscriptions: view.subscriptions.len() as u64,
-            users: view.access().users.len() as u64,
+            users: view.settings.access().users.len() as u64,
             schemas,
             functions: functions as u64,
             jobs: jobs as u64,

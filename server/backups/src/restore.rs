@@ -80,7 +80,7 @@ impl OperationRunner {
             match self
                 .service
                 .archives()
-                .add_access(self.caller.as_ref(), source.view.access())
+                .add_access(self.caller.as_ref(), source.view.settings.access())
                 .await
             {
                 Err(ServiceError::Conflict(reason))
@@ -302,7 +302,7 @@ impl Source {
         let mut resumed = Vec::new();
         let mut taken = Vec::new();
         let created = view.partition_number(target, 0).map(|partition| partition.created);
-        let ids = if name == target { self.view.subscribers.get(name) } else { None };
+        let ids = if name == target { self.view.subscriptions.by_topic().get(name) } else { None };
         for id in ids.into_iter().flat_map(|ids| ids.iter()) {
             let own = view.subscriptions.get(id).filter(|own| own.matched.contains(target));
             match own.filter(|own| Some(own.created) <= created) {

@@ -45,7 +45,7 @@ impl OperationRunner {
                 Some("has lost messages since an earlier restore; delete it first")
             } else {
                 // Before the upgrade is complete, retention does not count from the restore.
-                let keeps_age = view.restore_time(target).is_none();
+                let keeps_age = view.settings.restore_time(target).is_none();
                 let is_expired = !is_whole
                     && keeps_age
                     && expiry.is_some_and(|at| at < self.service.cluster_time().0);

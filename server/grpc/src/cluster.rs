@@ -22,13 +22,13 @@ pub(crate) async fn status(
         down_since: node.down.map(timestamp),
         leaving: node.leaving.is_some(),
         voter: cluster.raft.voters.contains(&node.id),
-        partitions: view.partitions_held(*disk) as u64,
+        partitions: view.partitions.count_held_by(*disk) as u64,
     });
     let observed = call.service.cluster().observed_view(&control.raft);
     let count = |predicate: fn(&View, &Partition) -> bool| {
         observed.partitions.values().filter(|one| predicate(&observed, one)).count() as u64
     };
-    let controller = control.raft.leader.and_then(|id| view.disk_of(id));
+    let controller = control.raft.leader.and_then(|id| view.nodes.disk_of(id));
     Ok(pb::GetClusterStatusResponse {
         node_id: call.service.node_id().to_owned(),
         version: sprawl_server_service::VERSION.to_owned(),

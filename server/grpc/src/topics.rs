@@ -181,7 +181,7 @@ fn describe_settings(view: &View, Topic { name, config, .. }: &Topic) -> pb::Top
         Some(Tier::Disk) => pb::Tier::Disk,
         Some(Tier::Cloud) => pb::Tier::Cloud,
     };
-    let routing = match view.routing(name) {
+    let routing = match view.settings.routing(name) {
         Routing::Range => pb::Routing::Range,
         Routing::Modulo => pb::Routing::Modulo,
     };

@@ -161,5 +161,7 @@ fn describe_partition(
         .with_leader_id(leader.map_or(NO_BROKER, |leader| BrokerId(leader.id)))
         .with_replica_nodes(leader_first.into_iter().filter_map(id).collect())
         .with_isr_nodes(partition.in_sync.iter().filter_map(|member| id(member.disk)).collect())
-        .with_offline_replicas(replicas().filter(|it| !view.is_up(*it)).filter_map(id).collect())
+        .with_offline_replicas(
+            replicas().filter(|it| !view.nodes.is_up(*it)).filter_map(id).collect(),
+        )
 }

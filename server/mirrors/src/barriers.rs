@@ -39,7 +39,7 @@ impl Mirrors {
     ) -> Vec<Option<OrderedPage>> {
         let mut all = Vec::new();
         for (position, page) in positions.into_iter().zip(pages) {
-            let is_modulo = self.service.view().routing(&position.0) == Routing::Modulo;
+            let is_modulo = self.service.view().settings.routing(&position.0) == Routing::Modulo;
             all.push(async move {
                 if is_modulo && !knows_growths {
                     return Some((page?, Vec::new()));
@@ -96,7 +96,7 @@ impl Worker {
             id(*number).and_then(|id| ends.get(&id).copied()).unwrap_or_default() >= *end
         });
         // Readers look for barriers only in a topic whose settings show a move.
-        if !is_copied || !view.has_moved_ranges(topic) {
+        if !is_copied || !view.settings.has_moved_ranges(topic) {
             return false;
         }
         for (number, _, list) in needs {

@@ -82,7 +82,12 @@ impl Mirrors {
         let mut cursors: BTreeMap<&SubscriptionId, Vec<(TopicName, u32)>> = BTreeMap::new();
         let mut count = 0;
         for topic in topics {
-            let ids = view.subscribers.get(&topic.name).into_iter().flat_map(|ids| ids.iter());
+            let ids = view
+                .subscriptions
+                .by_topic()
+                .get(&topic.name)
+                .into_iter()
+                .flat_map(|ids| ids.iter());
             for id in ids.filter(|id| visible.has_group(id)) {
                 count += topic.partitions.len();
                 if count > CURSORS_MAX {
@@ -118,8 +123,8 @@ impl Mirrors {
                 self.on_cursor(&subscription, &topic, number, CursorAction::Report).await;
             offsets.extend(position.ok().map(|position| (topic, number, position.committed)));
         }
-        let kind = match view.group(&id) {
-            Some(_) if view.is_kafka_group(&id) => ConsumerKind::KafkaGroup,
+        let kind = match view.settings.group(&id) {
+            Some(_) if view.settings.is_kafka_group(&id) => ConsumerKind::KafkaGroup,
             Some(config) => ConsumerKind::Group(config),
             None => ConsumerKind::Subscription,
         };
@@ -241,7 +246,7 @@ impl Mirrors {
 
     /// Whether this cluster's clients use a consumer, so that it is no copy (rule F14b).
     pub(crate) fn is_local(&self, mirror: &Mirror, id: &SubscriptionId) -> bool {
-        self.service.view().is_local_consumer(id, mirror.token)
+        self.service.view().settings.is_local_consumer(id, mirror.token)
     }
 
     async fn move_cursor(
@@ -344,13 +349,13 @@ fn update(mirror: &Mirror, view: &View, source: &SourceConsumer) -> Option<Contr
     let id = source.id.clone();
     let delivery = patch_of(&source.delivery);
     if let ConsumerKind::Group(config) = &source.kind
-        && view.is_group(&id)
+        && view.settings.is_group(&id)
     {
         let exists =
             |one: &&TopicPattern| one.plain().is_none_or(|it| view.topics.contains_key(&it));
         let topics: Vec<TopicPattern> = source.patterns.iter().filter(exists).cloned().collect();
         if !topics.is_empty()
-            && (topics != local.topics || view.group(&id).as_ref() != Some(config))
+            && (topics != local.topics || view.settings.group(&id).as_ref() != Some(config))
         {
             let config = config.clone();
             return Some(ControlRequest::ConfigureGroup { id, topics, delivery, config });
@@ -388,7 +393,7 @@ fn creation(mirror: &Mirror, view: &View, source: &SourceConsumer) -> Option<Con
         return None;
     }
     if view.subscriptions.contains_key(&id) || matches!(source.kind, ConsumerKind::KafkaGroup) {
-        let is_extensible = view.is_group(&id) || !view.subscriptions.contains_key(&id);
+        let is_extensible = view.settings.is_group(&id) || !view.subscriptions.contains_key(&id);
         return is_extensible.then_some(ControlRequest::ExtendGroup { id, topics: mirrored });
     }
     // Naming a missing topic would create it, and so take the name from the mirror.

@@ -119,7 +119,7 @@ pub(crate) struct FailbackRecord {
 
 impl FailbackRecord {
     pub(crate) fn all(view: &View) -> impl Iterator<Item = Self> {
-        let stored = view.settings_with_prefix(&SettingScope::Cluster, FAILBACK_PREFIX);
+        let stored = view.settings.with_prefix(&SettingScope::Cluster, FAILBACK_PREFIX);
         stored.filter_map(|(_, value)| decode(value))
     }
 
@@ -189,7 +189,7 @@ enum Stored<T> {
 
 impl Mirror {
     pub(crate) fn all(view: &View) -> impl Iterator<Item = Self> {
-        let stored = view.settings_with_prefix(&SettingScope::Cluster, DEFINITION_PREFIX);
+        let stored = view.settings.with_prefix(&SettingScope::Cluster, DEFINITION_PREFIX);
         stored.filter_map(|(_, value)| Self::load(view, value))
     }
 
@@ -260,7 +260,7 @@ impl Mirror {
 
     /// Whether a topic accepts this mirror's copies.
     pub(crate) fn owns(&self, view: &View, topic: &TopicName) -> bool {
-        view.write_mode(topic) == WriteMode::Mirror(self.token)
+        view.settings.write_mode(topic) == WriteMode::Mirror(self.token)
     }
 
     pub(crate) fn store(&self) -> SettingUpdate {
@@ -273,7 +273,7 @@ impl Mirror {
 
     /// Returns the links, sorted by topic.
     pub(crate) fn links(&self, view: &View) -> Vec<TopicLink> {
-        let stored = view.settings_with_prefix(&SettingScope::Cluster, &self.link_prefix());
+        let stored = view.settings.with_prefix(&SettingScope::Cluster, &self.link_prefix());
         let mut links: Vec<TopicLink> = stored.filter_map(|(_, value)| decode(value)).collect();
         links.sort_by(|one, other| one.topic.cmp(&other.topic));
         links
@@ -303,7 +303,7 @@ impl Mirror {
 
     fn load(view: &View, value: &SettingValue) -> Option<Self> {
         let mirror: Self = decode(value)?;
-        Some(Self { owner: view.owner_at(&mirror.owner_key()), ..mirror })
+        Some(Self { owner: view.settings.owner_at(&mirror.owner_key()), ..mirror })
     }
 
     fn link_prefix(&self) -> String {
@@ -351,7 +351,6 @@ fn decode<T: DeserializeOwned>(value: &SettingValue) -> Option<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
 
     use super::*;
 
@@ -385,7 +384,7 @@ mod tests {
     fn view_with(update: SettingUpdate) -> View {
         let (key, value) = update;
         let mut view = View::default();
-        view.settings.insert(key, Arc::new(value.expect("not a removal")));
+        view.settings.put(key, value);
         view
     }
 

@@ -69,13 +69,14 @@ impl Comparison {
         all.extend(survey.unlisted_dead_letters.iter().cloned().map(Difference::DeadLetters));
         all.extend(survey.with_hidden_consumers.iter().cloned().map(Difference::HiddenConsumers));
         for consumer in &survey.consumers {
-            if view.is_local_consumer(&consumer.id, mirror.token) {
+            if view.settings.is_local_consumer(&consumer.id, mirror.token) {
                 all.push(Difference::LocalConsumer(consumer.id.clone()));
             } else if differs(mirror, view, consumer) {
                 all.push(Difference::Consumer(consumer.id.clone()));
             }
         }
-        let is_taken = |id: &&_| view.subscriptions.contains_key(*id) && !view.is_kafka_group(id);
+        let is_taken =
+            |id: &&_| view.subscriptions.contains_key(*id) && !view.settings.is_kafka_group(id);
         all.extend(
             survey.kafka.share_groups.iter().filter(is_taken).cloned().map(Difference::Consumer),
         );
@@ -103,12 +104,12 @@ fn differs(mirror: &Mirror, view: &View, source: &SourceConsumer) -> bool {
     let has_settings = local.delivery == source.delivery
         && match &source.kind {
             ConsumerKind::Group(config) => {
-                has_patterns && view.group(&source.id).as_ref() == Some(config)
+                has_patterns && view.settings.group(&source.id).as_ref() == Some(config)
             }
             ConsumerKind::Subscription | ConsumerKind::KafkaGroup => true,
         };
     let has_topics = has_patterns && source.offsets.iter().all(|(topic, ..)| reads(topic));
-    is_plain == view.is_group(&source.id)
+    is_plain == view.settings.is_group(&source.id)
         || is_plain && !has_topics
         || !has_settings && !reads_only_copies(mirror, view, local)
 }

@@ -35,7 +35,7 @@ impl Mirrors {
                 TopicName::parse_any(&format!("{}.diverged{suffix}", range.topic)).ok()
             });
             let name: Option<TopicName> =
-                names.find(|name| view.write_mode(name) == WriteMode::Writable);
+                names.find(|name| view.settings.write_mode(name) == WriteMode::Writable);
             let name =
                 name.ok_or_else(|| ServiceError::invalid("diverged", "the name is too long"))?;
             let config = TopicConfig { retention: None, ..TopicConfig::default() };

@@ -264,7 +264,7 @@ impl FailbackRun {
         let view = self.mirrors.service.view();
         let mut links = former_sources(&view, &promotion);
         // A writable one was created after an interrupted run had deleted the former source.
-        links.retain(|link| view.write_mode(&link.topic) == WriteMode::ReadOnly);
+        links.retain(|link| view.settings.write_mode(&link.topic) == WriteMode::ReadOnly);
         (self.continued, self.replaced, self.diverged) = Default::default();
         for link in links {
             let ends = self.mirrors.sealed_ends(&link.topic).await?;
@@ -318,7 +318,7 @@ impl FailbackRun {
         for links in self.continued.chunks(Limit::MirrorChangeTopics.get(CHANGE_TOPICS_MAX)) {
             let handed = self.mirrors.edit_following(&mirror, |view, change| {
                 for link in links {
-                    if view.write_mode(&link.topic) == WriteMode::ReadOnly {
+                    if view.settings.write_mode(&link.topic) == WriteMode::ReadOnly {
                         let mode = WriteMode::Mirror(mirror.token).to_update(&link.topic);
                         change.updates.extend([mirror.store_link(link), mode]);
                     }
@@ -337,7 +337,7 @@ impl FailbackRun {
             if !self.record.is_current(&view) {
                 return Err(superseded());
             }
-            if view.write_mode(name) == WriteMode::ReadOnly {
+            if view.settings.write_mode(name) == WriteMode::ReadOnly {
                 tracing::warn!(topic = %name, policy = ?self.record.policy, "replacing a topic");
                 service.change_metadata(ControlRequest::DeleteTopic { name: name.clone() }).await?;
             }
@@ -366,7 +366,7 @@ fn former_sources(view: &View, record: &PromotionRecord) -> Vec<TopicLink> {
         !link.promoted.is_empty()
             && origin_of(&link.topic).is_some()
             && view.topics.contains_key(&link.topic)
-            && !matches!(view.write_mode(&link.topic), WriteMode::Mirror(_))
+            && !matches!(view.settings.write_mode(&link.topic), WriteMode::Mirror(_))
     };
     record.links.iter().filter(is_former).cloned().collect()
 }

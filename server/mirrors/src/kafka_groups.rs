@@ -84,7 +84,7 @@ impl Mirrors {
             if !self.service.view().subscriptions.contains_key(id) {
                 self.change_consumer(mirror, create).await?;
             }
-            if self.service.view().is_kafka_group(id) {
+            if self.service.view().settings.is_kafka_group(id) {
                 let patch = DeliveryPatch { expires: Some(EXPIRES_NEVER), ..Default::default() };
                 let keep = ControlRequest::UpdateSubscription { id: id.clone(), patch };
                 self.change_consumer(mirror, keep).await?;
@@ -140,7 +140,7 @@ impl Mirrors {
         let (id, topic, number, commit) = entry;
         let view = self.service.view();
         let Some(group) = view.subscriptions.get(id) else { return Ok(()) };
-        let is_copy = view.is_group(id)
+        let is_copy = view.settings.is_group(id)
             && mirror.owns(&view, topic)
             && group.matched.contains(topic)
             && !self.is_local(mirror, id);
@@ -187,7 +187,7 @@ fn commit_without_member(offsets: Vec<(PartitionId, CommittedOffset)>) -> Offset
 fn settings_of(view: &View, id: &SubscriptionId) -> Vec<SettingUpdate> {
     let scope = SettingScope::Subscription(id.clone());
     let key = |name| SettingKey { scope: scope.clone(), name };
-    let all = view.settings_with_prefix(&scope, SETTINGS_PREFIX);
+    let all = view.settings.with_prefix(&scope, SETTINGS_PREFIX);
     all.map(|(name, value)| (key(name.clone()), Some((**value).clone()))).collect()
 }
 

@@ -298,5 +298,5 @@ pub(crate) fn end_copying(
 
 /// Whether a topic still waits to become writable.
 fn is_unreleased(view: &View, link: &TopicLink) -> bool {
-    link.promoted.is_empty() && view.write_mode(&link.topic) == WriteMode::ReadOnly
+    link.promoted.is_empty() && view.settings.write_mode(&link.topic) == WriteMode::ReadOnly
 }

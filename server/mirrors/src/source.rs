@@ -149,7 +149,7 @@ impl Mirrors {
         let is_offered = |topic: &&Arc<Topic>| {
             !topic.name.is_system()
                 && patterns.iter().any(|pattern| pattern.matches(&topic.name))
-                && !matches!(view.write_mode(&topic.name), WriteMode::Mirror(_))
+                && !matches!(view.settings.write_mode(&topic.name), WriteMode::Mirror(_))
         };
         let mut topics: Vec<_> =
             view.topics.values().filter(is_offered).take(TOPICS_MAX + 1).cloned().collect();
@@ -158,7 +158,7 @@ impl Mirrors {
                 let name = dead_letters(&topic.name)?;
                 let letters = view.topics.get(&name)?;
                 let is_offered = origin_of(&name).as_ref() == Some(&topic.name)
-                    && !matches!(view.write_mode(&name), WriteMode::Mirror(_))
+                    && !matches!(view.settings.write_mode(&name), WriteMode::Mirror(_))
                     && self
                         .service
                         .access()
@@ -353,7 +353,7 @@ impl Mirrors {
         let age = stored.map_or(0, |stored| self.service.cluster_time().0.saturating_sub(stored.0));
         let mut lag =
             SourceLag { partition: page.partition_id, end: page.end, age, is_sealed: false };
-        if self.service.view().write_mode(&position.0) == WriteMode::ReadOnly
+        if self.service.view().settings.write_mode(&position.0) == WriteMode::ReadOnly
             && let Ok(Ok(end)) =
                 timeout(READ_TIMEOUT, self.mirror_end(&position.0, position.1)).await
         {
@@ -404,7 +404,7 @@ fn plan_seal(
     request: &SealRequest,
 ) -> Result<Vec<SettingUpdate>, ServiceError> {
     let key = sealed_by_key(topic);
-    let mode = view.write_mode(topic);
+    let mode = view.settings.write_mode(topic);
     // The order of the recorded promotion and this one, if both are of one mirror.
     let order = match (view.settings.get(&key).map(|by| &**by), &request.promotion) {
         (Some(SettingValue::Text(by)), Some(id))

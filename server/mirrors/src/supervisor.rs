@@ -149,7 +149,7 @@ impl Mirrors {
             let all: Vec<Mirror> = Mirror::all(&view).collect();
             self.state.lock().retain(|token, _| all.iter().any(|one| one.token == *token));
             let me = self.service.node().identity();
-            let runs = |one: &Mirror| one.follows() && view.has_registered(me.disk, me.boot);
+            let runs = |one: &Mirror| one.follows() && view.nodes.has_registered(me.disk, me.boot);
             // The start of a switchover must not interrupt the copying.
             let wanted =
                 all.into_iter().filter(runs).map(|one| Mirror { phase: Phase::Following, ..one });

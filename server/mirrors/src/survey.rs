@@ -48,7 +48,7 @@ impl Mirrors {
         let visible = self.service.access().visibility(caller)?;
         for topic in &listing.topics {
             let name = &topic.name;
-            let ids = view.subscribers.get(name);
+            let ids = view.subscriptions.by_topic().get(name);
             if ids.is_some_and(|ids| ids.iter().any(|id| !visible.has_group(id))) {
                 survey.with_hidden_consumers.push(name.clone());
             }
@@ -79,7 +79,7 @@ impl Mirrors {
             }
         }
         for topic in topics {
-            if view.has_moved_ranges(&topic.name) {
+            if view.settings.has_moved_ranges(&topic.name) {
                 for number in 0..topic.partitions.len() as u32 {
                     barriers.push(self.read_barriers(topic.name.clone(), number));
                 }

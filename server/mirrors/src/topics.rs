@@ -20,7 +20,7 @@ pub(crate) const CHANGE_TOPICS_MAX: usize = 32;
 
 /// The settings of a topic that its mirror has too.
 pub(crate) fn copied_settings(view: &View, topic: &TopicName) -> Vec<(SettingName, SettingValue)> {
-    let mut settings = view.mirrored_settings(topic);
+    let mut settings = view.settings.for_mirror(topic);
     settings.retain(|(name, _)| name.as_str() != SEALED_BY);
     settings
 }
@@ -126,7 +126,8 @@ fn earlier_consumers(
 /// The listed topics that exist here, but not as a mirror.
 pub(crate) fn conflicts(view: &View, listing: &Listing) -> Vec<TopicName> {
     let is_taken = |name: &&TopicName| {
-        view.topics.contains_key(*name) && !matches!(view.write_mode(name), WriteMode::Mirror(_))
+        view.topics.contains_key(*name)
+            && !matches!(view.settings.write_mode(name), WriteMode::Mirror(_))
     };
     listing.topics.iter().map(|topic| &topic.name).filter(is_taken).cloned().collect()
 }

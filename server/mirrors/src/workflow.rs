@@ -78,11 +78,11 @@ impl Mirrors {
     /// node those whose process has gone.
     pub(crate) fn own_workflows(&self, view: &View) -> Vec<Workflow> {
         let is_alive = |&(disk, boot): &(DiskId, Boot)| {
-            view.has_registered(disk, boot)
+            view.nodes.has_registered(disk, boot)
                 && view.nodes.get(&disk).is_some_and(|it| it.down.is_none())
         };
         let me = self.process();
-        if view.level < OLDEST_LEVEL || !view.has_registered(me.0, me.1) {
+        if view.level < OLDEST_LEVEL || !view.nodes.has_registered(me.0, me.1) {
             return Vec::new();
         }
         let takes_over = self.coordinates_mirrors(view) && !is_planted("switchover-not-resumed");

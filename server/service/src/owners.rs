@@ -75,8 +75,10 @@ impl<'a> Actors<'a> {
         if self.service.access().permissions(caller)?.is_none() {
             return Ok(None);
         }
-        let owner =
-            caller.identity.as_ref().and_then(|one| Owner::of(one, self.service.view().access()));
+        let owner = caller
+            .identity
+            .as_ref()
+            .and_then(|one| Owner::of(one, self.service.view().settings.access()));
         let revoked = || ServiceError::Unauthenticated("the credential was revoked".to_owned());
         owner.map(Some).ok_or_else(revoked)
     }
@@ -97,7 +99,7 @@ impl<'a> Actors<'a> {
     /// and otherwise its owner, if it has one.
     pub fn acting_caller(self, owner: Option<&Owner>) -> Option<Caller> {
         let identity = match self.service.access().checks_permissions() {
-            true => Some(Arc::new(owner?.identity(self.service.view().access())?)),
+            true => Some(Arc::new(owner?.identity(self.service.view().settings.access())?)),
             false => None,
         };
         let address = Ipv4Addr::UNSPECIFIED.into();
@@ -115,7 +117,7 @@ impl<'a> Actors<'a> {
     /// and passing them on stops all that were published after a revocation.
     pub fn check_grants(self, actor: &Actor) -> Result<(), Suspension> {
         match self.service.access().checks_permissions() {
-            true => actor.check_grants(self.service.view().access(), self.service.now()),
+            true => actor.check_grants(self.service.view().settings.access(), self.service.now()),
             false => Ok(()),
         }
     }

@@ -118,7 +118,7 @@ impl StalledCursors {
             _ => format!("{} partitions", self.partitions.len()),
         };
         // After a split, a partition waits until the older messages of its keys are acknowledged.
-        if self.is_working && self.in_flight == 0 && view.has_moved_ranges(topic) {
+        if self.is_working && self.in_flight == 0 && view.settings.has_moved_ranges(topic) {
             return None;
         }
         let (cause, remedy) = if self.in_flight > 0 {
@@ -131,12 +131,12 @@ impl StalledCursors {
                 "its consumers make progress only in other partitions",
                 "check the consumer of these messages, or add consumers if they are all busy",
             )
-        } else if matches!(view.write_mode(topic), WriteMode::Mirror(_)) {
+        } else if matches!(view.settings.write_mode(topic), WriteMode::Mirror(_)) {
             (
                 "neither a consumer nor the topic's mirror moves its position",
                 "check its consumers, here and in the source cluster",
             )
-        } else if view.is_kafka_group(&of.id) {
+        } else if view.settings.is_kafka_group(&of.id) {
             ("its consumers commit no new offsets", "check that they still poll and commit")
         } else {
             (
@@ -156,7 +156,7 @@ impl StalledCursors {
 }
 
 pub(crate) fn consumer_name(view: &View, id: &SubscriptionId) -> String {
-    format!("{} {id}", if view.is_group(id) { "group" } else { "subscription" })
+    format!("{} {id}", if view.settings.is_group(id) { "group" } else { "subscription" })
 }
 
 /// Returns the warnings, with better causes where a partition or a coordinator knows them.
@@ -194,7 +194,7 @@ async fn explain_groups(service: &Service, stalled: &mut [Warning]) {
     let deadline = Instant::now() + MEMBERS_WAIT;
     let mut groups: BTreeSet<SubscriptionId> =
         stalled.iter().filter_map(|one| one.subscription.clone()).collect();
-    groups.retain(|id| view.is_group(id));
+    groups.retain(|id| view.settings.is_group(id));
     let mut calls = Vec::new();
     for id in groups.iter().take(CONCURRENT_COMMANDS_MAX) {
         calls.push(service.groups().membership(id, deadline));

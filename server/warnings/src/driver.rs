@@ -65,7 +65,8 @@ pub(crate) async fn run(service: &Service, features: &Features, copy: watch::Sen
         let own = Report::new(checks.check(service, now).await, &earlier);
         service.insights().offer_warnings(Scope::Node, wire::encode(&own));
         let view = service.view();
-        let up: Vec<DiskId> = view.nodes.keys().copied().filter(|disk| view.is_up(*disk)).collect();
+        let up: Vec<DiskId> =
+            view.nodes.keys().copied().filter(|disk| view.nodes.is_up(*disk)).collect();
         let watchers = &up[..up.len().min(WATCHERS)];
         watcher = match watchers.contains(&me) {
             true => watcher.check(service, features, now, &up, &earlier).await.unwrap_or_default(),

@@ -207,7 +207,7 @@ impl Cursor {
         if let Ok(answer) = timeout(READ_WAIT, service.request(request, wait)).await
             && let Ok(page) = response::fetched(answer)
         {
-            let restored = view.restore_time(&of.topic).unwrap_or_default();
+            let restored = view.settings.restore_time(&of.topic).unwrap_or_default();
             let stored = page.records.first().map(|first| first.header().time.max(restored));
             self.oldest = stored.map(|stored| (self.next, stored));
         }

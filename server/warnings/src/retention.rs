@@ -74,7 +74,7 @@ impl Retention {
                 && let Ok(at) = reports.binary_search_by(|it| it.key.order().cmp(&one.key.order()))
                 && let Ok(position) = &reports[at].position
             {
-                let restored = view.restore_time(&one.key.topic).unwrap_or_default();
+                let restored = view.settings.restore_time(&one.key.topic).unwrap_or_default();
                 let since_restore = service.cluster_time().0.saturating_sub(restored.0);
                 let age = lag_time(position).min(Duration::from_millis(since_restore));
                 one.by_age = age.div_duration_f64(max);
@@ -124,7 +124,7 @@ impl Candidate {
         let bytes = status.disk.bytes.max(status.archive.held.bytes + status.archive.waiting_bytes);
         let size = config.retention_bytes.map_or(0.0, |max| bytes as f64 / max.max(1) as f64);
         let oldest = status.disk.with(status.archive.held).oldest.unwrap_or(time);
-        let oldest = oldest.max(view.restore_time(&status.topic).unwrap_or_default());
+        let oldest = oldest.max(view.settings.restore_time(&status.topic).unwrap_or_default());
         let span = Duration::from_millis(time.0.saturating_sub(oldest.0));
         let age_max = config.retention.filter(|max| !max.is_zero());
         let age = age_max.map_or(0.0, |max| span.div_duration_f64(max));

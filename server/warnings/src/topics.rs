@@ -103,10 +103,10 @@ fn explain(view: &View, topic: &Topic) -> (&'static str, &'static str) {
     if partitions(view, topic).any(|one| one.frozen || view.is_leaderless(one)) {
         return ("a partition lacks a leader or in-sync replicas", "start the nodes that are down");
     }
-    if partitions(view, topic).any(|one| view.is_full(one.leader)) {
+    if partitions(view, topic).any(|one| view.nodes.is_full(one.leader)) {
         return ("a leader's disk is full", "free some space, or raise --disk-max-size");
     }
-    match view.write_mode(&topic.name) {
+    match view.settings.write_mode(&topic.name) {
         WriteMode::Writable => (
             "its partitions work, so its producers have stopped or are rejected",
             "check that they run, and look in their logs for credential, quota or schema errors",

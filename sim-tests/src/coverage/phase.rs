@@ -176,7 +176,7 @@ impl Phase {
 
     /// Reports the phases indicated by the changes between two metadata views.
     pub(crate) fn of_views(before: &View, after: &View, mut report: impl FnMut(Self)) {
-        for (disk, node) in &after.nodes {
+        for (disk, node) in after.nodes.iter() {
             match before.nodes.get(disk) {
                 None => report(Self::Join),
                 Some(old) => {
@@ -189,7 +189,7 @@ impl Phase {
                 }
             }
         }
-        for (id, new) in &after.partitions {
+        for (id, new) in after.partitions.iter() {
             match before.partitions.get(id) {
                 None => report(Self::Made),
                 Some(old) => Self::of_partitions(old, new, &mut report),

@@ -180,7 +180,7 @@ impl SimObjectStore {
             let name = folders.iter().find_map(|folder| name.strip_prefix(folder))?;
             u64::from_str_radix(name.split('/').next()?, 16).ok().map(PartitionId)
         };
-        let is_deleted = |id| view.has_deleted(id) && !view.spares(id);
+        let is_deleted = |id| view.partitions.has_deleted(id) && !view.partitions.spares(id);
         let is_orphan = |name: &&String| partition(name).is_some_and(is_deleted);
         self.lock().objects.keys().find(is_orphan).cloned()
     }

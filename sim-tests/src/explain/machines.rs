@@ -291,7 +291,7 @@ pub(crate) fn view_changes(before: &View, after: &View) -> Vec<ViewChange> {
         let text = format!("'{topic}', {leader}; ISR: {members}{frozen}, version {version}");
         changes.push((lane, EventCategory::Partition, Some(new.id), text));
     }
-    for (disk, node) in &after.nodes {
+    for (disk, node) in after.nodes.iter() {
         let was = before.nodes.get(disk).map(|node| (node.down.is_some(), node.boot));
         if was != Some((node.down.is_some(), node.boot))
             && let Some(lane) = machine(*disk)

@@ -129,9 +129,10 @@ fn leader_lines(before: &View, after: &View) -> [Line; 2] {
 fn removal_lines(before: &View, after: &View) -> [Line; 3] {
     let mut subscriptions = Vec::new();
     let mut groups = Vec::new();
-    for (id, old) in &before.subscriptions {
+    for (id, old) in before.subscriptions.iter() {
         if after.subscriptions.get(id).is_none_or(|new| new.created != old.created) {
-            let deleted = if before.is_group(id) { &mut groups } else { &mut subscriptions };
+            let deleted =
+                if before.settings.is_group(id) { &mut groups } else { &mut subscriptions };
             deleted.push(id.to_string());
         }
     }

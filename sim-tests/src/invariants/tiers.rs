@@ -250,8 +250,9 @@ impl TierChecker {
 /// and never archived, and an unclean election returns to an earlier manifest.
 fn is_exempt(view: &View, id: PartitionId) -> bool {
     let known = view.partitions.get(&id);
-    view.has_deleted(id)
-        || known.is_some_and(|it| it.topic.is_internal() || view.unclean_epoch(it).is_some())
+    view.partitions.has_deleted(id)
+        || known
+            .is_some_and(|it| it.topic.is_internal() || view.settings.unclean_epoch(it).is_some())
 }
 
 #[cfg(test)]

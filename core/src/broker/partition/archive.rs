@@ -489,7 +489,7 @@ impl ArchiveState {
             && ctx.resources.options.archive.is_some()
             && log.replica.serving()
             && has_objects
-            && !ctx.resources.view.spares(partition)
+            && !ctx.resources.view.partitions.spares(partition)
         {
             let number = ctx.next_archive_id();
             ctx.effects.push(ShardEffect::Archive {

@@ -183,7 +183,7 @@ fn tombstone_cutoff(
     log: &PartitionLog,
     ctx: &Context<'_>,
 ) -> Option<WallTime> {
-    let retention = ctx.resources.view.tombstone_retention(&log.view.topic, options.keep);
+    let retention = ctx.resources.view.settings.tombstone_retention(&log.view.topic, options.keep);
     // The horizon has the log's time, which in a mirror is that of the last copied message.
     let until = minus(log.replica.state.time.min(ctx.cluster_time), retention);
     if is_planted("tombstone-removed-with-value") {
@@ -210,7 +210,7 @@ pub(super) fn archive_age_max(log: &PartitionLog, ctx: &Context<'_>) -> Option<D
     if !log.view.config.compaction {
         return None;
     }
-    let max_lag = ctx.resources.view.compaction_lag_max(&log.view.topic)?;
+    let max_lag = ctx.resources.view.settings.compaction_lag_max(&log.view.topic)?;
     Some(max_lag / 2)
 }
 

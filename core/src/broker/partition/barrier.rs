@@ -329,5 +329,5 @@ pub(super) fn has_donor_from(first: u32, log: &PartitionLog, ctx: &Context<'_>) 
     let topic = &log.view.topic;
     let mut donors = log.replica.state.ranges.barriers_from(0).map(|one| one.cession.donor);
     donors.any(|donor| donor >= first && view.partition_number(topic, donor).is_some())
-        && view.has_moved_ranges(topic)
+        && view.settings.has_moved_ranges(topic)
 }

@@ -82,11 +82,11 @@ pub(super) fn differs_for_kafka(
 /// the end, or may have left the topic. A native member would start at the cursor.
 pub(super) fn has_no_position(id: &SubscriptionId, view: &View, log: &PartitionLog) -> bool {
     let Some(cursor) = log.replica.state.cursors.get(id) else { return false };
-    if !view.is_group(id) || cursor.ownership().assignment.owner.is_some() {
+    if !view.settings.is_group(id) || cursor.ownership().assignment.owner.is_some() {
         return false;
     }
     match cursor.latest_commit().filter(|latest| !latest.is_superseded) {
-        Some(latest) => latest.commit.is_none() && view.is_kafka_group(id),
+        Some(latest) => latest.commit.is_none() && view.settings.is_kafka_group(id),
         None => lacks_offset(id, view, log),
     }
 }
@@ -108,5 +108,5 @@ fn count_commit(id: &SubscriptionId, offset: Offset, log: &PartitionLog, ctx: &m
 fn lacks_offset(id: &SubscriptionId, view: &View, log: &PartitionLog) -> bool {
     let state = &log.replica.state;
     let is_unmoved = |it: &Cursor| it.floor() <= state.start && it.ownership().restarts == 0;
-    state.cursors.get(id).is_some_and(is_unmoved) && view.is_kafka_group(id)
+    state.cursors.get(id).is_some_and(is_unmoved) && view.settings.is_kafka_group(id)
 }

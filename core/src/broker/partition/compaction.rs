@@ -232,7 +232,7 @@ impl LocalCompaction {
     fn begin_round_if_due(&mut self, log: &mut PartitionLog, ctx: &mut Context<'_>) {
         let state = &log.replica.state;
         let now = ctx.now.since_start;
-        let lag = ctx.resources.view.compaction_lag(&log.view.topic);
+        let lag = ctx.resources.view.settings.compaction_lag(&log.view.topic);
         let held_after = compaction_holds(log, ctx).map(|hold| hold.after).min();
         let aged = held_after.map(|after| state.uncompacted_until(after));
         if aged == Some(None) {
@@ -243,7 +243,7 @@ impl LocalCompaction {
         }
         let (aged_end, aged_bytes) = aged.flatten().unzip();
         let new = aged_bytes.unwrap_or(state.time_index.bytes());
-        let lag_max = ctx.resources.view.compaction_lag_max(&log.view.topic);
+        let lag_max = ctx.resources.view.settings.compaction_lag_max(&log.view.topic);
         let mut delay_max =
             lag_max.map_or(DELAY_MAX, |max| max.saturating_sub(lag.unwrap_or_default()));
         if self.is_first_round_overdue(lag.unwrap_or_default(), log, ctx) {
@@ -305,7 +305,7 @@ impl LocalCompaction {
         let retention = if log.view.topic.is_internal() {
             INTERNAL_TOMBSTONE_RETENTION
         } else {
-            ctx.resources.view.tombstone_retention(&log.view.topic, TOMBSTONE_RETENTION)
+            ctx.resources.view.settings.tombstone_retention(&log.view.topic, TOMBSTONE_RETENTION)
         };
         // A wrong clock may have left a later time in the log (rule T6).
         let round = CompactionRound::new(state, end, end.time.min(ctx.cluster_time), retention);
@@ -466,7 +466,7 @@ fn compacts_locally(log: &PartitionLog, ctx: &Context<'_>) -> bool {
 /// Whether Kafka would still have all uncompacted messages in its active segment, which it
 /// never compacts (rule K7).
 fn is_in_active_segment(log: &PartitionLog, ctx: &Context<'_>) -> bool {
-    let limits = ctx.resources.view.active_segment_limits(&log.view.topic);
+    let limits = ctx.resources.view.settings.active_segment_limits(&log.view.topic);
     let Some((age_max, mut bytes_max)) = limits else { return false };
     if let Some(retained) = log.view.config.retention_bytes {
         // Superseded values must not push live keys over the topic's size limit.

@@ -38,7 +38,7 @@ pub(super) fn compaction_holds(
     log: &PartitionLog,
     ctx: &Context<'_>,
 ) -> impl Iterator<Item = CompactionHold> + use<> {
-    let lag = ctx.resources.view.compaction_lag(&log.view.topic);
+    let lag = ctx.resources.view.settings.compaction_lag(&log.view.topic);
     let by_lag =
         lag.map(|lag| CompactionHold { after: minus(ctx.cluster_time, lag), age_max: lag });
     by_lag.into_iter().chain(hold_for_consumers(log, ctx))
@@ -53,7 +53,7 @@ fn hold_for_consumers(log: &PartitionLog, ctx: &Context<'_>) -> Option<Compactio
     }
 
     let mut age_max = Limit::CompactionWaitMs.interval(WAIT_MAX);
-    if let Some(lag_max) = ctx.resources.view.compaction_lag_max(&log.view.topic) {
+    if let Some(lag_max) = ctx.resources.view.settings.compaction_lag_max(&log.view.topic) {
         age_max = age_max.min(lag_max);
     }
     let index = &log.replica.state.time_index;

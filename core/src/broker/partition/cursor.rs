@@ -278,7 +278,7 @@ impl Partition {
     pub(super) fn on_cursor_dropped(&mut self, id: &SubscriptionId, ctx: &mut Context<'_>) {
         let view = &ctx.resources.view;
         if let Some(group) = view.subscriptions.get(id)
-            && view.is_group(id)
+            && view.settings.is_group(id)
             && group.matched.contains(&self.log.view.topic)
         {
             let group = group.clone();
@@ -316,14 +316,15 @@ fn check_cursor_command(
     // A queued command passes here again, so it cannot outlast a promotion (rule F14a), nor the
     // first local use of its consumer (rule F14b).
     if let Some(token) = mirror
-        && (log.write_mode(ctx) != WriteMode::Mirror(token) || view.is_local_consumer(id, token))
+        && (log.write_mode(ctx) != WriteMode::Mirror(token)
+            || view.settings.is_local_consumer(id, token))
     {
         return Err(Refused::Append(AppendError::NotMirrored));
     }
     let subscription = view.subscriptions.get(id).filter(|it| it.created == command.created);
     match subscription.map(|it| it.matched.contains(&log.view.topic)) {
         // The sender's view may be the first to show the group's new topic.
-        Some(false) if view.is_group(id) => Err(Refused::NotReady),
+        Some(false) if view.settings.is_group(id) => Err(Refused::NotReady),
         None | Some(false) => Err(Refused::NoSubscription(id.clone())),
         Some(true) if log.view.frozen => Err(Refused::Frozen),
         Some(true) => Ok(()),
@@ -365,7 +366,7 @@ fn decide(
             start_epoch(id, CursorChangeKind::Restart(at), log, deliveries, ctx);
             Ok(true)
         }
-        CursorAction::Assign { .. } if !ctx.resources.view.is_group(id) => {
+        CursorAction::Assign { .. } if !ctx.resources.view.settings.is_group(id) => {
             Err(Refused::Group(GroupError::NotAGroup(id.clone())))
         }
         CursorAction::Assign { generation, owner, handoff } => {

@@ -48,7 +48,7 @@ impl Partition {
         }
         if lasts(self.log.health_timers.under_replicated, SLOW_WORK_AFTER) {
             let is_behind = |disk: &&DiskId| {
-                view.is_up(**disk)
+                view.nodes.is_up(**disk)
                     && !self.log.view.member(**disk).is_some_and(|it| it.is_electable())
             };
             let node =

@@ -122,7 +122,7 @@ impl PartitionLog {
     /// Whether the disk of any replica is full. The leader learns of full followers from the
     /// metadata, and must act for them: they free space only when all replicas evict.
     pub(super) fn needs_space(&self, ctx: &Context<'_>) -> bool {
-        let is_full = |disk: &DiskId| ctx.resources.view.is_full(*disk);
+        let is_full = |disk: &DiskId| ctx.resources.view.nodes.is_full(*disk);
         ctx.resources.disk == DiskSpace::Full
             || !is_planted("full-followers-forgotten") && self.view.replicas.iter().any(is_full)
     }

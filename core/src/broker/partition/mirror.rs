@@ -147,6 +147,6 @@ impl PartitionLog {
     }
 
     pub(super) fn write_mode(&self, ctx: &Context<'_>) -> WriteMode {
-        ctx.resources.view.write_mode(&self.view.topic)
+        ctx.resources.view.settings.write_mode(&self.view.topic)
     }
 }

@@ -172,7 +172,12 @@ impl Partition {
     /// Creates the missing cursors of the topic's subscriptions.
     fn ensure_cursors(&mut self, ctx: &mut Context<'_>) {
         let view = ctx.resources.view.clone();
-        let ids = view.subscribers.get(&self.log.view.topic).into_iter().flat_map(|ids| ids.iter());
+        let ids = view
+            .subscriptions
+            .by_topic()
+            .get(&self.log.view.topic)
+            .into_iter()
+            .flat_map(|ids| ids.iter());
         for subscription in ids.filter_map(|id| view.subscriptions.get(id)) {
             self.ensure_cursor(subscription, ctx);
         }
@@ -354,9 +359,9 @@ impl Partition {
             let view = &ctx.resources.view;
             // A group may have left this topic while the partition had no leader.
             let found = view.subscriptions.get(id);
-            if found
-                .is_some_and(|it| !view.is_group(id) || it.matched.contains(&self.log.view.topic))
-            {
+            if found.is_some_and(|it| {
+                !view.settings.is_group(id) || it.matched.contains(&self.log.view.topic)
+            }) {
                 self.serve(id, Some(self.log.replica.state.end), ctx);
             } else {
                 self.drop_cursor(id, ctx);
@@ -375,8 +380,8 @@ impl Partition {
             return;
         };
         // A group may have left this topic before its cursor was committed.
-        let has_left =
-            ctx.resources.view.is_group(id) && !subscription.matched.contains(&self.log.view.topic);
+        let has_left = ctx.resources.view.settings.is_group(id)
+            && !subscription.matched.contains(&self.log.view.topic);
         if cursor.created() != subscription.created || has_left {
             return;
         }

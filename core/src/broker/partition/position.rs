@@ -34,7 +34,7 @@ impl Partition {
         let mut all = self.deliveries.backlogs(end);
         for (id, cursor) in led_cursors(view, &self.log) {
             // A group is not served while a commit or a change of its owner is replicated.
-            if self.deliveries.served(id).is_none() && view.is_group(id) {
+            if self.deliveries.served(id).is_none() && view.settings.is_group(id) {
                 let pending = cursor.unacked_below(end);
                 all.push(Backlog { subscription: id.clone(), pending, in_flight: 0 });
             }
@@ -227,7 +227,8 @@ fn lag_of(
     if has_no_position(id, view, log) {
         return Lag::default();
     }
-    let is_kafka = view.is_kafka_group(id) && cursor.ownership().assignment.owner.is_none();
+    let is_kafka =
+        view.settings.is_kafka_group(id) && cursor.ownership().assignment.owner.is_none();
     log.replica.state.lag_of(id, cursor, now, is_kafka)
 }
 

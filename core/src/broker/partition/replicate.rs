@@ -84,7 +84,7 @@ impl Partition {
         let is_corrupt = self.log.replica.damaged.is_some() && !self.log.replica.is_suspended();
         // An election on trust waits for damaged members, unless they say that no repair can help.
         let delays_election = is_corrupt
-            && ctx.resources.view.is_forsaken(&self.log.view)
+            && self.log.view.is_forsaken()
             && self.log.view.member(me).is_some_and(|member| member.holds_committed());
         if delays_election || is_led_here && (is_corrupt || is_backfilling) {
             let report = ReplicaReport::Damaged {

@@ -217,7 +217,7 @@ impl Retention {
 
     /// Initializes retention from the trims of earlier leader epochs.
     pub(super) fn begin(&mut self, log: &mut PartitionLog, ctx: &Context<'_>) {
-        let restored_at = ctx.resources.view.restore_time(&log.view.topic);
+        let restored_at = ctx.resources.view.settings.restore_time(&log.view.topic);
         log.restored_at = restored_at.unwrap_or_default();
         let start = log.replica.state.start;
         self.trimming = start;
@@ -455,15 +455,16 @@ fn create_time_expiry(
     let created = state.create_times.as_ref()?.oldest_block(state.start)?;
     let expiry = WallTime(created.0.saturating_add(age.as_millis() as u64 + 1));
     let expiry = expiry.max(state.time_index.next_expiry(CREATE_TIME_GRACE_MILLIS)?);
-    (expiry < latest && DeletionRule::CreateTime.is_on(&ctx.resources.view, &log.view.topic))
-        .then_some(expiry)
+    (expiry < latest
+        && DeletionRule::CreateTime.is_on(&ctx.resources.view.settings, &log.view.topic))
+    .then_some(expiry)
 }
 
 /// The offset below which every message was created before `oldest`, if that counts.
 fn expired_by_creation(oldest: WallTime, log: &PartitionLog, ctx: &Context<'_>) -> Option<Offset> {
     let state = &log.replica.state;
     let index = state.create_times.as_ref()?;
-    let is_on = DeletionRule::CreateTime.is_on(&ctx.resources.view, &log.view.topic);
+    let is_on = DeletionRule::CreateTime.is_on(&ctx.resources.view.settings, &log.view.topic);
     if !is_on || index.oldest_block(state.start).is_none() {
         return None;
     }

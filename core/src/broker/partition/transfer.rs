@@ -147,7 +147,7 @@ impl Transfers {
 
     /// Returns the filter for publishes, or `None` if no range of the topic has ever moved.
     pub(super) fn slot_filter(&self, view: &View, log: &PartitionLog) -> Option<SlotFilter> {
-        view.has_moved_ranges(&log.view.topic).then(|| {
+        view.settings.has_moved_ranges(&log.view.topic).then(|| {
             let is_ceded = |transfer: &Transfer| {
                 let is_ceding = |donation: &Donation| {
                     donation.transfer == *transfer && matches!(donation.step, Step::Ceding)

@@ -127,7 +127,7 @@ impl Replication {
     /// The other live replicas: a preferred follower, then the leader, then the rest.
     fn backfill_sources(&self, ctx: &ReplicationContext<'_>) -> Vec<DiskId> {
         let Some(partition) = ctx.view.partitions.get(&self.id) else { return Vec::new() };
-        let is_there = |disk: &DiskId| *disk != self.me && ctx.view.is_up(*disk);
+        let is_there = |disk: &DiskId| *disk != self.me && ctx.view.nodes.is_up(*disk);
         let mut sources: Vec<DiskId> =
             partition.replicas.iter().copied().filter(is_there).collect();
         let preferred = self.preferred_source(ctx);
@@ -257,7 +257,7 @@ impl Replication {
     fn charge_backfill(&self, bytes: usize, ctx: &mut ReplicationContext<'_>) {
         let Some(least) = self.thresholds.older_rate else { return };
         let me = self.me;
-        let incomplete = ctx.view.held_by(me).filter(|partition| {
+        let incomplete = ctx.view.partitions.held_by(me).filter(|partition| {
             partition.member(me).is_none_or(|member| member.state != IsrState::Whole)
         });
         let ids = incomplete.map(|partition| partition.id).chain([self.id]);

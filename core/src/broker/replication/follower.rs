@@ -265,7 +265,8 @@ impl Replication {
 
     /// Whether an unclean election has given up entries that this log may have (rule P4h).
     fn is_overruled(&self, ctx: &ReplicationContext<'_>) -> bool {
-        let epoch = ctx.view.partitions.get(&self.id).and_then(|it| ctx.view.unclean_epoch(it));
+        let epoch =
+            ctx.view.partitions.get(&self.id).and_then(|it| ctx.view.settings.unclean_epoch(it));
         epoch.is_some_and(|epoch| ctx.replica.last_epoch() < epoch) && !self.is_in_isr(ctx)
     }
 

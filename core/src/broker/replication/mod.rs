@@ -283,7 +283,7 @@ impl Replication {
 
     fn may_lead(&self, partition: &Partition, view: &View, replica: &Replica) -> bool {
         partition.led_by() == Some(self.me)
-            && view.has_registered(self.me, self.boot)
+            && view.nodes.has_registered(self.me, self.boot)
             && replica.damaged().is_none()
             && !needs_restore(partition, replica)
             && (!replica.is_filling() || is_planted("tail-may-lead"))
@@ -309,7 +309,7 @@ impl Replication {
         let start = record.header().index;
         let mut records = vec![record];
         // Lost messages may have had these offsets, and their readers would skip new ones (P4h).
-        if let Some(floor) = ctx.view.offset_floor(partition)
+        if let Some(floor) = ctx.view.settings.offset_floor(partition)
             && !is_planted("unclean-leader-reuses-offsets")
         {
             let lost = ctx.replica.log_end()..floor;

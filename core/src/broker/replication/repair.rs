@@ -328,7 +328,7 @@ impl Replication {
 
         // The last request goes first. A source with other damage in the same atomic batch can
         // still supply the single entry.
-        sources.sort_by_key(|disk| ctx.view.is_up(*disk));
+        sources.sort_by_key(|disk| ctx.view.nodes.is_up(*disk));
         let mut requests: Vec<_> =
             sources.into_iter().flat_map(|to| [(to, SINGLE_ENTRY), (to, bytes)]).collect();
         requests.dedup();
@@ -354,7 +354,8 @@ impl Replication {
 
         let message = ReplicaMessage::Lacks { from, bytes_max: bytes as u32 };
         ctx.duties.push(Action::Send { partition: self.id, to, message });
-        let patience = if ctx.view.is_up(to) { self.repair.retry_pause } else { Duration::ZERO };
+        let patience =
+            if ctx.view.nodes.is_up(to) { self.repair.retry_pause } else { Duration::ZERO };
         pass.step = Step::Asking { requests, deadline: ctx.now + RESPONSE_TIMEOUT + patience };
         self.repair.pass = Some(pass);
     }
@@ -505,7 +506,7 @@ impl Replication {
 
         let holes = &mut ctx.replica.holes;
         if let Some((number, _)) = pass.verifies
-            && (holes.is_empty() || !pass.silent.iter().any(|disk| ctx.view.is_up(*disk)))
+            && (holes.is_empty() || !pass.silent.iter().any(|disk| ctx.view.nodes.is_up(*disk)))
         {
             holes.verified = number;
         }
@@ -591,7 +592,7 @@ impl Replication {
         let mut others = of.members().filter(is_other).peekable();
         let has_asked_all =
             others.peek().is_some() && others.all(|disk| self.repair.exhausted.contains(&disk));
-        replica.is_suspended() && !(has_asked_all && view.is_forsaken(of))
+        replica.is_suspended() && !(has_asked_all && of.is_forsaken())
     }
 
     /// Whether a surplus replica may still hold the only intact copy of an entry (rule P8b). Starts
@@ -614,7 +615,7 @@ impl Replication {
         // A node that is down may return with the last copy, unless an operator removes it.
         let may_answer = |disk: &DiskId| {
             let is_staying = view.nodes.get(disk).is_some_and(|node| node.leaving.is_none());
-            view.is_up(*disk) || is_staying && !is_planted("unreachable-surplus-dropped")
+            view.nodes.is_up(*disk) || is_staying && !is_planted("unreachable-surplus-dropped")
         };
         let may_supply = |disk: &DiskId| {
             *disk != self.me && may_answer(disk) && !self.repair.exhausted.contains(disk)

@@ -219,12 +219,12 @@ impl Replication {
         let view = ctx.view;
         let partition = view.partitions.get(&self.id).ok_or(RestoreError::PartitionDeleted)?;
         let home = origin.home;
-        if let Some(cut) = view.restore_cut(&partition.topic)
+        if let Some(cut) = view.settings.restore_cut(&partition.topic)
             && let Some(end) = cut.end_of(home)
         {
             state.cut(end, cut.until);
         }
-        let aborts = view.restore_aborts(&partition.topic);
+        let aborts = view.settings.restore_aborts(&partition.topic);
         state.transactions.abort(aborts.ranges_of(home).iter().copied(), state.start);
         state.inherit(home, |id, created| resumed_subscription(view, partition, home, id, created));
         let begins = state.first_required();

@@ -118,7 +118,8 @@ fn complete_followers<'a>(
     partition: &'a Partition,
     view: &'a View,
 ) -> impl Iterator<Item = DiskId> + 'a {
-    let is_complete = move |member: &&IsrMember| member.holds_committed() && view.is_live(member);
+    let is_complete =
+        move |member: &&IsrMember| member.holds_committed() && view.nodes.is_live(member);
     let members = partition.in_sync.iter().filter(is_complete).map(|member| member.disk);
     members.filter(move |disk| *disk != except && *disk != partition.leader)
 }

@@ -35,7 +35,7 @@ pub fn peer_entry_shard(view: &View, shards: u16, request: &Request) -> ShardId 
 pub fn entry_partition(view: &View, message: &PublishRequest) -> Option<PartitionId> {
     let PublishRequest { topic, draft, .. } = message;
     let is_ordered = draft.envelope.key.is_some() || draft.envelope.sequence.is_some();
-    if !is_ordered || !view.has_moved_ranges(topic) {
+    if !is_ordered || !view.settings.has_moved_ranges(topic) {
         return None;
     }
     let key = draft.envelope.key.as_deref().map(str::as_bytes);

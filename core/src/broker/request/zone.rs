@@ -29,6 +29,6 @@ pub fn follower_in_zone(view: &View, of: &Partition, zone: &str, me: DiskId) -> 
         return None;
     }
     let complete = of.in_sync.iter().filter(|member| member.state == IsrState::Whole);
-    let live = complete.filter(|member| view.is_live(member)).map(|member| member.disk);
+    let live = complete.filter(|member| view.nodes.is_live(member)).map(|member| member.disk);
     live.filter(|disk| *disk != of.leader && is_in_zone(*disk)).min_by_key(|disk| *disk != me)
 }

@@ -203,7 +203,7 @@ impl Forwarder {
         let is_unresponsive = |id: &PartitionId, disk: DiskId| {
             // A former leader that is still up responds that it no longer leads.
             let leads = view.partitions.get(id).is_some_and(|partition| partition.leader == disk);
-            reelected.contains(id) && (leads || !view.is_up(disk))
+            reelected.contains(id) && (leads || !view.nodes.is_up(disk))
         };
         let is_stranded = |forwarded: &ForwardedRequest| {
             let of =
@@ -219,7 +219,7 @@ impl Forwarder {
         let is_stranded = |forwarded: &ForwardedRequest| {
             matches!(forwarded.purpose, ForwardPurpose::Pull(_))
                 && forwarded.retry.deadline <= deadline_max
-                && forwarded.to.as_ref().is_some_and(|to| !view.is_up(to.disk))
+                && forwarded.to.as_ref().is_some_and(|to| !view.nodes.is_up(to.disk))
         };
         let all = self.pending.iter().filter(|(_, forwarded)| is_stranded(forwarded));
         all.map(|(id, _)| *id).collect()

@@ -183,7 +183,7 @@ impl Partitions {
     pub(super) fn take_orphans(&mut self, view: &View, node: DiskId) -> Vec<PartitionId> {
         let is_hosted = |metadata: &Arc<metadata::Partition>| metadata.replicas.contains(&node);
         let is_orphan = |id: &PartitionId| {
-            view.has_known(*id) && !view.partitions.get(id).is_some_and(is_hosted)
+            view.partitions.has_known(*id) && !view.partitions.get(id).is_some_and(is_hosted)
         };
         self.recovered.extract_if(.., |id, _| is_orphan(id)).map(|(id, _)| id).collect()
     }
@@ -210,7 +210,7 @@ impl Partitions {
     /// Drops the early messages of deleted partitions.
     pub(super) fn prune_early_messages(&mut self, view: &View) {
         self.early_messages
-            .retain(|id, _| !view.has_known(*id) || view.partitions.contains_key(id));
+            .retain(|id, _| !view.partitions.has_known(*id) || view.partitions.contains_key(id));
     }
 
     /// Returns the time of the earliest partition timer.

@@ -144,7 +144,8 @@ impl Shard {
         if self.pulls.is_empty() {
             return;
         }
-        let subscribers = topics.iter().filter_map(|topic| self.view.subscribers.get(topic));
+        let subscribers =
+            topics.iter().filter_map(|topic| self.view.subscriptions.by_topic().get(topic));
         let affected: BTreeSet<&SubscriptionId> =
             subscribers.flat_map(|subscriptions| subscriptions.iter()).collect();
         let idle =
@@ -321,7 +322,7 @@ pub(super) fn check_consumer(consumer: &ConsumerId, view: &View) -> Result<(), R
     if !view.subscriptions.contains_key(id) {
         return Err(Refused::NoSubscription(id.clone()));
     }
-    match (view.is_group(id), consumer.member) {
+    match (view.settings.is_group(id), consumer.member) {
         (true, None) => Err(Refused::Group(GroupError::IsAGroup(id.clone()))),
         (false, Some(_)) => Err(Refused::Group(GroupError::NotAGroup(id.clone()))),
         (true, Some(_)) | (false, None) => Ok(()),

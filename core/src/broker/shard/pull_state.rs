@@ -172,7 +172,7 @@ impl ActivePull {
         let count = self.sources.len();
         let last_ready = self.last_ready;
         self.sources.retain(|source| {
-            let is_down = matches!(source, PullSource::Node(node) if !view.is_up(*node));
+            let is_down = matches!(source, PullSource::Node(node) if !view.nodes.is_up(*node));
             !is_down || Some(*source) == last_ready || is_planted("pull-awaits-failed-nodes")
         });
         self.saw_not_ready |= self.sources.len() < count;
@@ -185,8 +185,7 @@ impl ActivePull {
             return;
         }
         let is_late = self.deadline <= now;
-        let is_down =
-            |source: &PullSource| matches!(source, PullSource::Node(node) if !view.is_up(*node));
+        let is_down = |source: &PullSource| matches!(source, PullSource::Node(node) if !view.nodes.is_up(*node));
         self.sources.retain(|source| !is_late && !is_down(source));
     }
 }

@@ -62,7 +62,7 @@ impl Shard {
         };
         self.on_source_ready(id, source, ctx);
         match peer {
-            Some(node) if takes_turns(&subscription) && self.view.is_up(node) => {
+            Some(node) if takes_turns(&subscription) && self.view.nodes.is_up(node) => {
                 self.pulls.queues.begin_turn(&subscription, node, ctx.now.since_start);
             }
             // The shard handles this after the poll, so it reports only messages that are left.

@@ -83,8 +83,9 @@ impl Shard {
     /// Wakes the donors of the topics whose moves have changed since the `old` view.
     pub(super) fn apply_range_changes(&mut self, old: &View, ctx: &mut InputContext<'_>) {
         let view = self.view.clone();
-        for topic in view.topics_with_new_layout(old) {
-            let donors: BTreeSet<u32> = view.range_moves(topic).iter().map(|it| it.from).collect();
+        for topic in view.settings.topics_with_new_layout(&old.settings) {
+            let donors: BTreeSet<u32> =
+                view.settings.range_moves(topic).iter().map(|it| it.from).collect();
             for donor in donors.into_iter().filter_map(|from| view.partition_number(topic, from)) {
                 self.with_partition(donor.id, ctx, |donor, ctx| donor.advance_transfer(ctx));
             }
@@ -121,7 +122,7 @@ impl Shard {
 impl Partitions {
     /// Whether a move may reject a publish that this shard sends to a partition of this node now.
     pub(super) fn may_move_away(&self, id: PartitionId, topic: &TopicName, view: &View) -> bool {
-        view.has_moved_ranges(topic)
+        view.settings.has_moved_ranges(topic)
             && !self.get(id).is_some_and(|local| local.log.keeps_its_range(view))
     }
 }

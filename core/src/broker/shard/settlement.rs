@@ -78,7 +78,7 @@ impl Shard {
         if matches!(reply, ReplyTo::Client(_)) {
             let consumer = ConsumerId::of(subscription);
             // The tokens of a plain subscription that no longer exists are reported as expired.
-            if (consumer.member.is_some() || self.view.is_group(subscription))
+            if (consumer.member.is_some() || self.view.settings.is_group(subscription))
                 && let Err(refused) = check_consumer(&consumer, &self.view)
             {
                 return self.reject(reply, refused, ctx);
@@ -218,7 +218,7 @@ impl Shard {
                     routed.error = Some(Refused::NotReady);
                 }
                 // The sender knows the partition, so this shard's view is behind.
-                None if is_forwarded && !self.view.has_known(token.partition) => {
+                None if is_forwarded && !self.view.partitions.has_known(token.partition) => {
                     routed.error = Some(Refused::NotReady);
                 }
                 Some(Location::Local) | None => {

@@ -249,7 +249,7 @@ impl Partitions {
             DiffItem::Add(disk, _) | DiffItem::Remove(disk, _) => *disk,
             DiffItem::Update { new: (disk, _), .. } => *disk,
         });
-        let hosted = nodes.flat_map(|disk| view.held_by(disk));
+        let hosted = nodes.flat_map(|disk| view.partitions.held_by(disk));
         hosted.map(|metadata| metadata.id).filter(|&id| self.contains(id)).collect()
     }
 }

@@ -98,7 +98,9 @@ impl Cut {
         if let Some(one) = partitions.find(|one| one.frozen || view.is_leaderless(one)) {
             return Err(CutError::Unavailable(one.topic.clone(), one.number));
         }
-        if let Some(topic) = view.topics.keys().find(|name| !view.range_moves(name).is_empty()) {
+        if let Some(topic) =
+            view.topics.keys().find(|name| !view.settings.range_moves(name).is_empty())
+        {
             return Err(CutError::Moving(topic.clone()));
         }
         let mut held = Vec::new();

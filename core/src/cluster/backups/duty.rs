@@ -23,8 +23,10 @@ impl Duty {
     /// Returns the next duty of a node. Only the running node with the lowest id has any.
     #[must_use]
     pub fn of(view: &View, me: (DiskId, Boot), now: WallTime) -> Option<Self> {
-        let is_running = |(disk, boot)| view.is_up(disk) && view.has_registered(disk, boot);
-        if !is_running(me) || view.nodes.keys().find(|disk| view.is_up(**disk)) != Some(&me.0) {
+        let is_running =
+            |(disk, boot)| view.nodes.is_up(disk) && view.nodes.has_registered(disk, boot);
+        if !is_running(me) || view.nodes.keys().find(|disk| view.nodes.is_up(**disk)) != Some(&me.0)
+        {
             return None;
         }
         match Operation::running(view) {

@@ -35,12 +35,12 @@ fn records<'a, T: DeserializeOwned>(
     view: &'a View,
     prefix: &str,
 ) -> impl Iterator<Item = T> + use<'a, T> {
-    view.settings_with_prefix(&SettingScope::Cluster, prefix).filter_map(|(_, value)| decode(value))
+    view.settings.with_prefix(&SettingScope::Cluster, prefix).filter_map(|(_, value)| decode(value))
 }
 
 /// Returns the last of [`records`].
 fn last_record<T: DeserializeOwned>(view: &View, prefix: &str) -> Option<T> {
-    let settings: Vec<_> = view.settings_with_prefix(&SettingScope::Cluster, prefix).collect();
+    let settings: Vec<_> = view.settings.with_prefix(&SettingScope::Cluster, prefix).collect();
     settings.into_iter().rev().find_map(|(_, value)| decode(value))
 }
 

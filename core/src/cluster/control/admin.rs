@@ -108,7 +108,7 @@ impl Control {
 
     fn serve(&mut self, received: ReceivedRequest, now: Now, effects: &mut Vec<ControlEffect>) {
         let ReceivedRequest { id, request, received_at: since, mirror } = received;
-        if let Some(refused) = mirror.and_then(|token| self.view.mirror_error(token)) {
+        if let Some(refused) = mirror.and_then(|token| self.view.settings.mirror_error(token)) {
             return reject(id, refused, effects);
         }
         let level = self.view.level;
@@ -153,7 +153,8 @@ impl Control {
                 self.propose_valid(id, change, since, effects)
             }
             ControlRequest::UpdateSubscription { id: name, patch } => {
-                let change = self.view.update_of(&name, patch, self.clock.at(now)).map(fence);
+                let change =
+                    self.view.subscriptions.update_of(&name, patch, self.clock.at(now)).map(fence);
                 self.propose_valid(id, change.ok_or(Refused::NoSubscription(name)), since, effects)
             }
             ControlRequest::RestoreCluster(restore) => {
@@ -256,7 +257,7 @@ impl Control {
         change: CatalogChange,
     ) -> Result<Change, Refused> {
         self.check_topics(change.topics.iter().map(|(name, _)| name.clone()))?;
-        self.view.with_catalog_change(basis, &change)?;
+        change.applied_to(&self.view, basis)?;
         Ok(Change::Catalog { basis, change, requester: self.requester(id) })
     }
 
@@ -382,7 +383,7 @@ impl Control {
             self.view.nodes.iter().filter(|(disk, _)| **disk != self.registration.disk);
         self.space == DiskSpace::Free
             || self.has_reserve
-            || others.any(|(disk, node)| !node.is_full && self.view.is_up(*disk))
+            || others.any(|(disk, node)| !node.is_full && self.view.nodes.is_up(*disk))
     }
 
     /// Proposes a change. The client gets its response when the change commits.
@@ -434,7 +435,7 @@ impl Control {
     }
 
     fn unsubscription(&self, name: SubscriptionId, id: RequestId) -> Result<Change, Refused> {
-        let change = self.view.unsubscription(&name, None, self.requester(id));
+        let change = self.view.subscriptions.unsubscription(&name, None, self.requester(id));
         change.ok_or(Refused::NoSubscription(name))
     }
 
@@ -449,7 +450,7 @@ impl Control {
     /// because a conflicting one committed first.
     pub(super) fn outcome(&self, change: &Change) -> ControlResponse {
         if let Change::Mirrored(mirrored) = change {
-            if let Some(refused) = self.view.mirror_error(mirrored.token) {
+            if let Some(refused) = self.view.settings.mirror_error(mirrored.token) {
                 return ControlResponse::Refused(refused);
             }
             return mirrored.open().map_or(ControlResponse::Unknown, |it| self.outcome(&it));
@@ -465,7 +466,7 @@ impl Control {
             return ControlResponse::Refused(Refused::Changed(id.to_string()));
         }
         if let Change::ReplaceLostPartitions { topic, partitions } = change
-            && partitions.iter().any(|(id, _)| self.view.heir(*id).is_none())
+            && partitions.iter().any(|(id, _)| self.view.partitions.heir(*id).is_none())
         {
             return ControlResponse::Refused(Refused::Changed(topic.to_string()));
         }
@@ -475,7 +476,7 @@ impl Control {
             return ControlResponse::Refused(refused);
         }
         if let Change::ConfigureGroup { id, config, .. } = change
-            && self.view.group(id).is_some_and(|stored| stored != *config)
+            && self.view.settings.group(id).is_some_and(|stored| stored != *config)
             && let Err(error) = self.view.validate_group(config)
         {
             return ControlResponse::Refused(Refused::Settings(error));
@@ -506,14 +507,14 @@ impl Control {
             return ControlResponse::Refused(Refused::Settings(error));
         }
         if let Change::Access(change) = change
-            && self.view.access().revision != self.view.version
+            && self.view.settings.access().revision != self.view.version
             && let Err(refused) = self.view.plan_access(change)
         {
             return ControlResponse::Refused(refused);
         }
         if let Change::Catalog { basis, change, .. } = change
-            && self.view.catalog_revision() != self.view.version
-            && let Err(refused) = self.view.with_catalog_change(*basis, change)
+            && self.view.settings.catalog_revision() != self.view.version
+            && let Err(refused) = change.applied_to(&self.view, *basis)
         {
             return ControlResponse::Refused(refused);
         }

@@ -64,7 +64,7 @@ impl Control {
                 continue;
             }
             let config = default_config(&name, &self.view);
-            if config != self.view.topic_defaults(&name, None) {
+            if config != self.view.settings.topic_defaults(&name, None) {
                 effects.push(ControlEffect::Propose(self.view.default_creation(name, config)));
             }
         }
@@ -167,7 +167,7 @@ fn default_config(name: &TopicName, view: &View) -> TopicConfig {
     let origin = origin.and_then(|origin| view.topics.get(&origin));
     let routed =
         view.topics.values().filter(|one| one.config.dead_letter_topic.as_ref() == Some(name));
-    let mut config = view.topic_defaults(name, None);
+    let mut config = view.settings.topic_defaults(name, None);
     for source in routed.chain(origin) {
         // `None` is unlimited.
         let both = config.retention.zip(source.config.retention);

@@ -28,7 +28,7 @@ impl Control {
     /// Schedules the next expiry sweep, so that several sweeps run within the shortest lifetime of
     /// any subscription.
     pub(super) fn schedule_sweep(&mut self) {
-        let Some(shortest) = self.view.shortest_lifetime() else {
+        let Some(shortest) = self.view.subscriptions.shortest_lifetime() else {
             self.sweep_at = None;
             return;
         };
@@ -72,7 +72,8 @@ impl Control {
         self.last_used
             .retain(|id, at| view.subscriptions.get(id).is_some_and(|held| *at > held.used));
         let used_here = self.last_used.keys().filter_map(|id| view.subscriptions.get(id));
-        let idle = view.expired_by(at).filter(|held| !self.last_used.contains_key(&held.id));
+        let idle =
+            view.subscriptions.expired_by(at).filter(|held| !self.last_used.contains_key(&held.id));
         let mut used = Vec::new();
         let mut expired = Vec::new();
         for subscription in used_here.chain(idle) {
@@ -99,7 +100,10 @@ impl Control {
         }
         for (id, since) in expired {
             effects.extend(
-                self.view.unsubscription(&id, Some(since), None).map(ControlEffect::Propose),
+                self.view
+                    .subscriptions
+                    .unsubscription(&id, Some(since), None)
+                    .map(ControlEffect::Propose),
             );
         }
         self.sweep_at = None;

@@ -28,7 +28,7 @@ impl Control {
     /// Returns the disk ids of the voters, sorted.
     pub(super) fn voters(&self) -> Vec<DiskId> {
         let voters = self.controller.status().voters.iter();
-        let mut disks: Vec<DiskId> = voters.filter_map(|id| self.view.disk_of(*id)).collect();
+        let mut disks: Vec<DiskId> = voters.filter_map(|id| self.view.nodes.disk_of(*id)).collect();
         disks.sort_unstable();
         disks
     }
@@ -84,7 +84,7 @@ impl Control {
         }
         let registration = match self.view.nodes.get(&from) {
             Some(node) => RegistrationStatus::Registered(node.boot),
-            None if self.view.retired.contains_key(&from) => RegistrationStatus::Retired,
+            None if self.view.nodes.retired().contains_key(&from) => RegistrationStatus::Retired,
             None => RegistrationStatus::Unknown,
         };
         let time = self.known_time(now);

@@ -148,7 +148,7 @@ impl Control {
     /// Sends a join request to the leader or to one of the other nodes in rotation.
     fn send_join_request(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
         let me = self.registration.disk;
-        let leader = self.controller.status().leader.and_then(|id| self.view.disk_of(id));
+        let leader = self.controller.status().leader.and_then(|id| self.view.nodes.disk_of(id));
         let known = self.view.nodes.keys().copied();
         let live = self.liveness.0.iter().filter(|(_, liveness)| **liveness != Liveness::Failed);
         let mut others: Vec<DiskId> = known.chain(live.map(|(disk, _)| *disk)).collect();
@@ -224,7 +224,7 @@ impl Control {
         effects: &mut Vec<ControlEffect>,
     ) -> Option<JoinOutcome> {
         let me = self.registration.disk;
-        let leader = self.controller.status().leader.and_then(|id| self.view.disk_of(id));
+        let leader = self.controller.status().leader.and_then(|id| self.view.nodes.disk_of(id));
         match leader {
             Some(to) if to != me && attempt.via.is_none() => {
                 let message = JoinAttempt { via: Some(me), ..attempt }.into_message();
@@ -361,7 +361,7 @@ impl Control {
     /// that the directory was rolled back.
     pub(super) fn halt_if_superseded(&mut self, effects: &mut Vec<ControlEffect>) {
         let Registration { disk, boot, run, .. } = self.registration;
-        if self.view.retired.contains_key(&disk) {
+        if self.view.nodes.retired().contains_key(&disk) {
             return self.halt(Halt::Retired, effects);
         }
         if let Some(known) = self.history.foreign_boot(&self.registration, &self.view) {

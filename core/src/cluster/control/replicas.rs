@@ -144,7 +144,7 @@ impl Control {
 
     /// Returns the node that runs the controller, as far as this node knows.
     fn controller_node(&self) -> Option<DiskId> {
-        self.controller.status().leader.and_then(|id| self.view.disk_of(id))
+        self.controller.status().leader.and_then(|id| self.view.nodes.disk_of(id))
     }
 
     /// Forwards a local replica's report to the controller, which may be on this node. Reports of

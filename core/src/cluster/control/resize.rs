@@ -54,7 +54,7 @@ impl Control {
     }
 
     fn resize_outcome(&self, name: &TopicName, resize: Resize) -> Result<ControlResponse, Refused> {
-        let pending = self.view.pending_moves(name).iter();
+        let pending = self.view.settings.pending_moves(name).iter();
         let recorded = pending.filter(|one| one.recorded == self.view.version);
         let moves: Vec<_> = recorded.map(|one| one.range).collect();
         if moves.is_empty() {
@@ -70,7 +70,7 @@ impl Control {
 
     /// Checks that the topic, if it exists, has this routing.
     fn check_routing(&self, name: &TopicName, routing: Routing) -> Result<(), Refused> {
-        let existing = self.view.routing(name);
+        let existing = self.view.settings.routing(name);
         if self.view.topics.contains_key(name) && existing != routing {
             return Err(Refused::Resize(ResizeError::RoutingFixed(name.clone(), existing.name())));
         }

@@ -49,10 +49,11 @@ impl Control {
         let since = now.since_start;
         let me = self.registration.disk;
         let view = &self.view;
-        let led = view.held_by(me).filter(|held| held.leader == me);
+        let led = view.partitions.held_by(me).filter(|held| held.leader == me);
         // A partition without another replica writes a checkpoint when it is drained.
-        let stateful = led
-            .filter(|held| held.replicas.len() == 1 || view.subscribers.contains_key(&held.topic));
+        let stateful = led.filter(|held| {
+            held.replicas.len() == 1 || view.subscriptions.by_topic().contains_key(&held.topic)
+        });
         let draining = Some(stateful.map(|held| held.id).collect());
         let deadline = since + DRAIN_TIMEOUT;
         let retry_at = since;
@@ -143,7 +144,7 @@ impl Control {
     /// Returns whether this node leads a Raft group that has other voters.
     fn leads_others(&self) -> bool {
         let status = self.controller.status();
-        let leader = status.leader.and_then(|id| self.view.disk_of(id));
+        let leader = status.leader.and_then(|id| self.view.nodes.disk_of(id));
         leader == Some(self.registration.disk) && status.voters.len() > 1
     }
 
@@ -161,15 +162,15 @@ impl Control {
         let blocks_shutdown = |held: &Partition| {
             let others = held.in_sync.iter().filter(|one| one.disk != me).copied();
             let others: Vec<IsrMember> = others.collect();
-            let leads = held.leader == me && view.is_enough(&others, 1);
+            let leads = held.leader == me && view.nodes.is_enough(&others, 1);
             let can_leave_isr =
-                held.member(me).is_some() && view.is_enough(&others, held.min_in_sync);
+                held.member(me).is_some() && view.nodes.is_enough(&others, held.min_in_sync);
             leads || is_only_voter && can_leave_isr
         };
         self.is_down()
             && !self.leads_others()
             && (!is_only_voter || self.controller.others_have_applied(view.version, view))
-            && !view.held_by(me).any(|held| blocks_shutdown(held))
+            && !view.partitions.held_by(me).any(|held| blocks_shutdown(held))
     }
 
     /// Returns the time of the controlled shutdown's next timer.

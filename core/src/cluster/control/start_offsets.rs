@@ -73,10 +73,12 @@ impl CommittedStarts {
     /// pattern may outlive any number of topics.
     pub(super) fn remove_deleted(&mut self, name: &TopicName, old: &View, new: &View) {
         let Some(topic) = old.topics.get(name) else { return };
-        let Some(subscribers) = old.subscribers.get(name) else { return };
+        let Some(subscribers) = old.subscriptions.by_topic().get(name) else { return };
         for id in subscribers.iter() {
             let Some((_, partitions)) = self.0.get_mut(id) else { continue };
-            for range in topic.partitions.iter().filter(|range| new.has_deleted(range.partition)) {
+            for range in
+                topic.partitions.iter().filter(|range| new.partitions.has_deleted(range.partition))
+            {
                 partitions.remove(&range.partition);
             }
         }
@@ -85,7 +87,7 @@ impl CommittedStarts {
     pub(super) fn retain(&mut self, view: &View) {
         self.0.retain(|id, _| view.subscriptions.contains_key(id));
         for (_, partitions) in self.0.values_mut() {
-            partitions.retain(|partition| !view.has_deleted(*partition));
+            partitions.retain(|partition| !view.partitions.has_deleted(*partition));
         }
     }
 }

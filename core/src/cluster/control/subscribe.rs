@@ -58,13 +58,13 @@ impl PendingSubscribe {
 
     /// Returns the error if a mirror sent this request, and no topic follows it any more.
     fn mirror_error(&self, view: &View) -> Option<Refused> {
-        view.mirror_error(self.mirror?)
+        view.settings.mirror_error(self.mirror?)
     }
 
     /// Returns the error if an existing subscription of the same id conflicts with this request.
     fn conflict(&self, view: &View, found: &Subscription) -> Option<Refused> {
         let id = || found.id.clone();
-        match (self.group.is_some(), view.is_group(&found.id)) {
+        match (self.group.is_some(), view.settings.is_group(&found.id)) {
             (false, false) => {
                 self.mismatch(found).map(|what| Refused::SubscriptionDiffers(id(), what))
             }
@@ -166,10 +166,11 @@ impl Control {
             };
             let is_fixed = |partition: &Partition| {
                 fixed.has(found, partition.id)
-                    || !view.is_up(partition.leader) && start_is_time_independent(found, partition)
+                    || !view.nodes.is_up(partition.leader)
+                        && start_is_time_independent(found, partition)
             };
             pending.conflict(view, found).is_some()
-                || view.has_started(found)
+                || view.settings.has_started(found)
                 || view.partitions_of(found).all(|partition| is_fixed(partition))
         };
         let ready: Vec<_> =
@@ -219,7 +220,7 @@ impl Control {
         if !self.view.subscriptions.contains_key(&id) {
             self.check_group(&GroupConfig::default())?;
             self.check_subscriptions([&id])?;
-        } else if !self.view.is_group(&id) {
+        } else if !self.view.settings.is_group(&id) {
             return Err(Refused::Group(GroupError::NotAGroup(id)));
         }
         Ok(Change::ExtendGroup { id, topics, at: self.clock.at(now) })

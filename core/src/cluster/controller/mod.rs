@@ -382,9 +382,9 @@ impl Controller {
     /// Retires each decommissioned node that is no longer needed: it is not a voter, and either has
     /// no data that other nodes lack or was given up by the operator.
     fn retire(&mut self, view: &View, now: Now, effects: &mut Vec<ControlEffect>) {
-        for (&disk, node) in &view.nodes {
+        for (&disk, node) in view.nodes.iter() {
             let may_retire = node.leaving.is_some_and(|how| match how {
-                Leaving::Empty => view.partitions_held(disk) == 0,
+                Leaving::Empty => view.partitions.count_held_by(disk) == 0,
                 Leaving::AtOnce => self.isr_peers_are_fresh(view, disk, now),
                 Leaving::GivenUp => true,
             });
@@ -403,8 +403,8 @@ impl Controller {
     /// Returns whether all live nodes that share an ISR with `disk` have a fresh heartbeat. A node
     /// without one may have lost its disk; it will soon send a heartbeat or be declared failed.
     fn isr_peers_are_fresh(&self, view: &View, disk: DiskId, now: Now) -> bool {
-        let members = view.held_by(disk).flat_map(|partition| partition.members());
-        let mut peers = members.filter(|peer| *peer != disk && view.is_up(*peer));
+        let members = view.partitions.held_by(disk).flat_map(|partition| partition.members());
+        let mut peers = members.filter(|peer| *peer != disk && view.nodes.is_up(*peer));
         peers.all(|peer| peer == self.me || self.sessions.is_fresh(peer, now))
     }
 
@@ -458,7 +458,8 @@ impl Controller {
 
     /// Removes a learner that is not a node of the cluster.
     fn learner_to_remove(&self, view: &View) -> Option<RaftChange> {
-        let is_node = |id: &NodeId| view.disk_of(*id).is_some_and(|d| view.nodes.contains_key(&d));
+        let is_node =
+            |id: &NodeId| view.nodes.disk_of(*id).is_some_and(|d| view.nodes.contains_key(&d));
         let unknown = self.status.learners.keys().find(|id| !is_node(id));
         unknown.map(|id| RaftChange::Remove(*id))
     }
@@ -484,7 +485,8 @@ impl Controller {
                 is_leader: is_me,
             }
         });
-        let retired = view.retired.values().filter(|old| self.status.voters.contains(&old.id));
+        let retired =
+            view.nodes.retired().values().filter(|old| self.status.voters.contains(&old.id));
         let retired: Vec<Peer> = retired
             .map(|old| Peer {
                 id: old.id,

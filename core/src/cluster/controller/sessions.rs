@@ -73,7 +73,7 @@ impl Sessions {
     /// Matches the sessions to the nodes in `view`. A new session's timeout starts now.
     pub(super) fn sync_with_view(&mut self, view: &View, now: Now) {
         self.sessions.retain(|disk, _| view.nodes.contains_key(disk));
-        for (disk, node) in &view.nodes {
+        for (disk, node) in view.nodes.iter() {
             let known = self.sessions.get(disk);
             if known.is_none_or(|session| session.boot < node.boot) {
                 let session = Session {

@@ -1,6 +1,6 @@
 //! The access policy in the settings map. Each record is one setting of the cluster.
 
-use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
+use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, Settings, View};
 use crate::cluster::access::{AccessChange, AccessEdit, AccessKey, AccessPolicy};
 use crate::error::{AccessError, Refused, SettingsError};
 use crate::ids::ChangeIndex;
@@ -10,18 +10,12 @@ use crate::limits::SETTING_BYTES_MAX;
 const REVISION_SETTING: &str = "access.revision";
 
 impl View {
-    /// Returns the roles, users, tokens and quotas.
-    #[must_use]
-    pub fn access(&self) -> &AccessPolicy {
-        &self.access
-    }
-
     /// Returns the writes to the settings map that a change of the access policy causes.
     pub(crate) fn plan_access(&self, change: &AccessChange) -> Result<Vec<SettingUpdate>, Refused> {
-        if change.revision != self.access.revision {
+        if change.revision != self.settings.access.revision {
             return Err(Refused::Access(AccessError::Concurrent));
         }
-        let writes = self.access.plan(&change.edit).map_err(Refused::Access)?;
+        let writes = self.settings.access.plan(&change.edit).map_err(Refused::Access)?;
         let updates: Vec<SettingUpdate> = (writes.into_iter())
             .map(|(key, record)| {
                 (setting_key(&key), record.map(Box::new).map(SettingValue::Access))
@@ -43,9 +37,18 @@ impl View {
     pub(super) fn change_access(&mut self, change: &AccessChange) {
         let Ok(updates) = self.plan_access(change) else { return };
         for (key, value) in updates {
-            self.put_setting(key, value);
+            self.settings.put(key, value);
         }
-        self.put_setting(cluster_key(REVISION_SETTING), Some(SettingValue::Number(self.version.0)));
+        let revision = SettingValue::Number(self.version.0);
+        self.settings.put(cluster_key(REVISION_SETTING), Some(revision));
+    }
+}
+
+impl Settings {
+    /// Returns the roles, users, tokens and quotas.
+    #[must_use]
+    pub fn access(&self) -> &AccessPolicy {
+        &self.access
     }
 
     /// Updates the policy for a setting that is about to be written or removed.
@@ -53,7 +56,7 @@ impl View {
         if key.scope != SettingScope::Cluster {
             return;
         }
-        if let Some(SettingValue::Access(old)) = self.settings.get(key).map(|old| &**old) {
+        if let Some(SettingValue::Access(old)) = self.get(key).cloned().as_deref() {
             self.access.remove(old);
         }
         if let Some(SettingValue::Access(new)) = value {

@@ -35,14 +35,14 @@ impl View {
     /// Creates the record for a cluster that has just reached the level that has it.
     pub(super) fn migrate_authentication(&mut self) {
         if self.has_signs_of_authentication() {
-            self.put_setting(key(), Some(SettingValue::Flag(true)));
+            self.settings.put(key(), Some(SettingValue::Flag(true)));
         }
     }
 
     /// Earlier levels have no record. An open cluster can have these signs too, but the mistake
     /// then only costs its operator a flag.
     fn has_signs_of_authentication(&self) -> bool {
-        let policy = self.access();
+        let policy = self.settings.access();
         let has_credentials = !policy.users.is_empty() || !policy.tokens.is_empty();
         has_credentials || self.topics.keys().any(|name| name.as_str() == AUDIT_TOPIC)
     }

@@ -78,7 +78,7 @@ impl Candidates {
             let disk = *disk;
             let zone = node.zone.clone();
             let weight = node.capacity;
-            Candidate { disk, zone, weight, held: view.partitions_held(disk) as u64 }
+            Candidate { disk, zone, weight, held: view.partitions.count_held_by(disk) as u64 }
         };
         Self::new(nodes.map(candidate).collect())
     }

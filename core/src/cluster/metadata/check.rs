@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use imbl::{OrdMap, OrdSet};
-
-use super::{ExpiryIndex, NODES_MAX, RETIRED_MAX, View};
-use crate::ids::{DiskId, PartitionId, SubscriptionId, TopicName};
+use super::{IsrState, Partition, REPLICAS_MAX, View};
+use crate::cluster::layout::Layout;
+use crate::ids::DiskId;
 
 impl View {
     /// Checks the invariants of [`View`].
@@ -14,88 +13,81 @@ impl View {
     ///
     /// Describes the violated invariant.
     pub fn check(&self) -> Result<(), String> {
-        self.check_nodes()?;
-        let mut held: OrdMap<DiskId, OrdSet<PartitionId>> = OrdMap::new();
-        let mut led: OrdMap<DiskId, u64> = OrdMap::new();
+        self.nodes.check(self.level)?;
         for partition in self.partitions.values() {
-            self.check_partition(partition)?;
-            *led.entry(partition.leader).or_default() += 1;
-            for disk in &partition.replicas {
-                held.entry(*disk).or_default().insert(partition.id);
-            }
+            check_partition(self, partition)?;
         }
-        if held != self.held || led != self.led {
-            return Err(
-                "(7) the index of replicas by node does not match the partitions".to_owned()
-            );
-        }
+        self.partitions.check()?;
         if let Some(key) = self.settings.keys().find(|key| !self.has_scope(&key.scope)) {
             return Err(format!(
                 "(11) setting {key:?} belongs to a topic or subscription that does not exist"
             ));
         }
-        self.check_layouts()?;
-        self.check_subscriptions()
+        check_layouts(self)?;
+        self.subscriptions.check()
     }
+}
 
-    fn check_nodes(&self) -> Result<(), String> {
-        let names: BTreeSet<&str> = self.nodes.values().map(|node| &*node.name).collect();
-        if names.len() != self.nodes.len() {
-            return Err("(4) two nodes have the same name".to_owned());
-        }
-        let both = self.nodes.keys().find(|disk| self.retired.contains_key(*disk));
-        if let Some(disk) = both {
-            return Err(format!("(4) {disk} is both registered and retired"));
-        }
-        let nodes = self.nodes.iter().map(|(disk, node)| (node.id, *disk));
-        let retired = self.retired.iter().map(|(disk, retired)| (retired.id, *disk));
-        let by_id: OrdMap<_, _> = nodes.chain(retired).collect();
-        if by_id != self.by_id || by_id.len() != self.nodes.len() + self.retired.len() {
-            return Err("(4, 7) the Raft id index does not match the registered and retired nodes"
-                .to_owned());
-        }
-        if self.nodes.len() > NODES_MAX || self.retired.len() > RETIRED_MAX {
-            let nodes = self.nodes.len();
-            let retired = self.retired.len();
-            return Err(format!(
-                "(5) {nodes} nodes and {retired} retired disk ids exceed the limits"
-            ));
-        }
-        match self.nodes.values().find(|node| node.level < self.level) {
-            Some(node) => {
-                let name = &node.name;
-                let level = self.level;
-                Err(format!("(6) node {name} does not support feature level {level}"))
-            }
-            None => Ok(()),
-        }
+fn check_partition(view: &View, partition: &Partition) -> Result<(), String> {
+    let Partition { id, leader, replicas, in_sync, min_in_sync, .. } = partition;
+    if partition.member(*leader).is_none() {
+        return Err(format!("(1) the leader of partition {id} is not in its ISR"));
     }
+    if !partition.members().all(|member| replicas.contains(&member)) {
+        return Err(format!("(1) partition {id} has an ISR member that is not a replica"));
+    }
+    let distinct: BTreeSet<&DiskId> = replicas.iter().collect();
+    let members: BTreeSet<DiskId> = partition.members().collect();
+    let known =
+        |disk: &&DiskId| view.nodes.contains_key(*disk) || view.nodes.retired().contains_key(*disk);
+    if distinct.len() != replicas.len()
+        || members.len() != in_sync.len()
+        || replicas.len() > REPLICAS_MAX
+        || !replicas.iter().all(|disk| known(&disk))
+    {
+        return Err(format!(
+            "(2) partition {id} has duplicate, unknown or too many replicas: {replicas:?}"
+        ));
+    }
+    let listed = view.partition_number(&partition.topic, partition.number);
+    if listed.map(|held| held.id) != Some(*id) || *id > view.partitions.last_id {
+        return Err(format!("(3) partition {id} does not match its topic's partition list"));
+    }
+    let gone = in_sync
+        .iter()
+        .find(|member| member.state != IsrState::Lost && !view.nodes.contains_key(&member.disk));
+    if let Some(gone) = gone {
+        return Err(format!(
+            "(8) ISR member {gone:?} of partition {id} is not a node and not marked as lost"
+        ));
+    }
+    let wanted = view.min_in_sync_wanted(&partition.config);
+    if *min_in_sync == 0 || *min_in_sync > wanted || (*min_in_sync as usize) > in_sync.len() {
+        let size = in_sync.len();
+        return Err(format!(
+            "(9) partition {id} has {size} ISR members, a minimum of {min_in_sync} and a \
+             configured minimum of {wanted}"
+        ));
+    }
+    let has_dead_member = in_sync.iter().any(|member| !view.nodes.is_live(member));
+    if partition.frozen && !has_dead_member {
+        return Err(format!("(10) partition {id} is frozen although all ISR members are live"));
+    }
+    Ok(())
+}
 
-    fn check_subscriptions(&self) -> Result<(), String> {
-        let mut subscribers: OrdMap<&TopicName, Vec<&SubscriptionId>> = OrdMap::new();
-        let mut plain = OrdSet::new();
-        let mut patterned = OrdSet::new();
-        let mut expiry = ExpiryIndex::default();
-        for (id, subscription) in &self.subscriptions {
-            expiry.insert(subscription);
-            for topic in &subscription.matched {
-                subscribers.entry(topic).or_default().push(id);
-            }
-            for pattern in &subscription.topics {
-                match pattern.plain() {
-                    Some(name) => drop(plain.insert((name, id.clone()))),
-                    None => drop(patterned.insert(id.clone())),
-                }
-            }
-        }
-        let same = subscribers.len() == self.subscribers.len()
-            && subscribers.iter().zip(&self.subscribers).all(|((topic, ids), (held, stored))| {
-                *topic == held && ids.iter().copied().eq(stored.iter())
-            });
-        if same && plain == self.plain && patterned == self.patterned && expiry == self.expiry {
-            Ok(())
-        } else {
-            Err("(7) the subscription indexes do not match the subscriptions".to_owned())
+/// Checks invariant 12 of [`View`].
+fn check_layouts(view: &View) -> Result<(), String> {
+    for name in view.settings.layouts.keys() {
+        let count = view.topics.get(name).map_or(0, |topic| topic.partitions.len() as u32);
+        let is_valid = match view.settings.layout(name) {
+            Some(Layout::Ranges(table)) => table.is_valid(count),
+            Some(Layout::Grown(growth)) => growth.is_valid(count),
+            Some(Layout::Modulo) | None => true,
+        };
+        if !is_valid {
+            return Err(format!("(12) the key ranges of topic '{name}' are inconsistent"));
         }
     }
+    Ok(())
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::catalog::revision_key;
-use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, Topic, View};
+use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, Settings, Topic, View};
 use crate::cluster::remote::Origin;
 use crate::cluster::subscription::Subscription;
 use crate::ids::{ChangeIndex, PartitionId, TopicName};
@@ -59,7 +59,77 @@ impl ClusterRestore {
     }
 
     pub(in crate::cluster) fn is_applied_in(&self, view: &View) -> bool {
-        view.restored_mark() == Some(self.mark.as_str())
+        view.settings.restored_mark() == Some(self.mark.as_str())
+    }
+
+    pub(super) fn apply_to(&self, view: &mut View) {
+        let is_possible = view.restore_obstacle().is_none() && !view.nodes.is_empty();
+        let source = View::restore(&self.snapshot).ok();
+        let Some(mut source) = source.filter(|it| is_possible && it.level <= view.level) else {
+            return;
+        };
+        if view.level >= SAFE_DEFAULTS_LEVEL {
+            source.migrate_defaults();
+        }
+        let skipped = source.version.next().0.saturating_sub(view.version.0);
+        let base = SettingValue::Number(view.settings.index_base() + skipped);
+        view.version = ChangeIndex(view.version.0 + skipped);
+        view.settings.put(INDEX_BASE.clone(), Some(base));
+        view.settings.put(RESTORED.clone(), Some(SettingValue::Text(self.mark.clone())));
+        view.settings.put(revision_key(), Some(SettingValue::Number(view.version.0)));
+        self.replace_all_topics(view, &source);
+        for subscription in source.subscriptions.values() {
+            // The time without a cluster must not expire it.
+            let used = self.at;
+            view.insert_subscription(Subscription { used, ..Subscription::clone(subscription) });
+        }
+        // The restored topics have inherited from the defaults of the backup.
+        let own_defaults: Vec<_> =
+            view.settings.keys().filter(|it| is_default(it)).cloned().collect();
+        for key in own_defaults {
+            view.settings.put(key, None);
+        }
+        for (key, value) in source.settings.iter() {
+            let is_schedule = key.name.as_str().starts_with(SCHEDULES);
+            if !is_own_setting(key) || is_schedule && !view.settings.contains_key(key) {
+                view.settings.put(key.clone(), Some(SettingValue::clone(value)));
+            }
+        }
+        for topic in source.topics.keys() {
+            view.record_restore_time(topic, self.at);
+        }
+        for (key, value) in &self.updates {
+            if view.has_scope(&key.scope) {
+                view.settings.put(key.clone(), value.clone());
+            }
+        }
+    }
+
+    /// Replaces the cluster's own topics with those of `source`, which await their data.
+    fn replace_all_topics(&self, view: &mut View, source: &View) {
+        let replaced = view.partitions.clone();
+        replaced.values().for_each(|one| view.delete_topic(&one.topic, one.id));
+        let last_partition = view.partitions.last_id.max(source.partitions.last_id);
+        for topic in source.topics.values() {
+            let mut topic = Topic::clone(topic);
+            if let Some(retention) = self.retention
+                && !topic.name.is_internal()
+            {
+                topic.config.retention = retention;
+            }
+            let config = Arc::new(topic.config.clone());
+            for old in topic.partitions.iter().map(|range| &source.partitions[&range.partition]) {
+                view.partitions.last_id = PartitionId(old.id.0 - 1);
+                let id = view.create_partition(&topic.name, old.number, &config);
+                // The epoch tells a replica of a replaced partition from one of this one.
+                let epoch = replaced.get(&id).map_or(old.epoch, |it| it.epoch.max(old.epoch));
+                view.set_origin(id, Origin::in_backup(id, epoch, source.version));
+                let new = view.partitions.get_mut(&id).expect("the partition was just created");
+                new.created = old.created;
+            }
+            view.topics.insert(topic.name.clone(), Arc::new(topic));
+        }
+        view.partitions.last_id = last_partition;
     }
 }
 
@@ -67,19 +137,19 @@ impl View {
     /// Returns the index of the change in an entry of the Raft log.
     #[must_use]
     pub fn change_index(&self, log_index: u64) -> ChangeIndex {
-        ChangeIndex(log_index + self.index_base())
+        ChangeIndex(log_index + self.settings.index_base())
     }
 
     /// Returns the index in the Raft log of the last applied change.
     #[must_use]
     pub fn log_index(&self) -> u64 {
-        self.version.0 - self.index_base()
+        self.version.0 - self.settings.index_base()
     }
 
     /// Returns whether this cluster was restored from the backup with the metadata `source`.
     #[must_use]
     pub fn is_restored_from(&self, source: &Self) -> bool {
-        self.restored_mark() == Some(mark_of(source).as_str())
+        self.settings.restored_mark() == Some(mark_of(source).as_str())
     }
 
     /// Describes something of a client that the restore of a whole cluster would destroy.
@@ -109,84 +179,16 @@ impl View {
             || self.subscriptions.values().any(is_new_subscription)
             || settings.any(|(key, value)| earlier.settings.get(key) != Some(value))
     }
+}
 
-    pub(super) fn restore_cluster(&mut self, restore: &ClusterRestore) {
-        let is_possible = self.restore_obstacle().is_none() && !self.nodes.is_empty();
-        let source = Self::restore(&restore.snapshot).ok();
-        let Some(mut source) = source.filter(|it| is_possible && it.level <= self.level) else {
-            return;
-        };
-        if self.level >= SAFE_DEFAULTS_LEVEL {
-            source.migrate_defaults();
-        }
-        let skipped = source.version.next().0.saturating_sub(self.version.0);
-        let base = SettingValue::Number(self.index_base() + skipped);
-        self.version = ChangeIndex(self.version.0 + skipped);
-        self.put_setting(INDEX_BASE.clone(), Some(base));
-        self.put_setting(RESTORED.clone(), Some(SettingValue::Text(restore.mark.clone())));
-        self.put_setting(revision_key(), Some(SettingValue::Number(self.version.0)));
-        self.replace_all_topics(&source, restore.retention);
-        for subscription in source.subscriptions.values() {
-            // The time without a cluster must not expire it.
-            let used = restore.at;
-            self.insert_subscription(Subscription { used, ..Subscription::clone(subscription) });
-        }
-        // The restored topics have inherited from the defaults of the backup.
-        let own_defaults: Vec<_> =
-            self.settings.keys().filter(|it| is_default(it)).cloned().collect();
-        for key in own_defaults {
-            self.put_setting(key, None);
-        }
-        for (key, value) in &source.settings {
-            let is_schedule = key.name.as_str().starts_with(SCHEDULES);
-            if !is_own_setting(key) || is_schedule && !self.settings.contains_key(key) {
-                self.put_setting(key.clone(), Some(SettingValue::clone(value)));
-            }
-        }
-        for topic in source.topics.keys() {
-            self.record_restore_time(topic, restore.at);
-        }
-        for (key, value) in &restore.updates {
-            if self.has_scope(&key.scope) {
-                self.put_setting(key.clone(), value.clone());
-            }
-        }
-    }
-
-    /// Replaces this cluster's own topics with those of `source`, which await their data.
-    fn replace_all_topics(&mut self, source: &Self, retention: Option<Option<Duration>>) {
-        let replaced = self.partitions.clone();
-        replaced.values().for_each(|one| self.delete_topic(&one.topic, one.id));
-        let last_partition = self.last_partition.max(source.last_partition);
-        for topic in source.topics.values() {
-            let mut topic = Topic::clone(topic);
-            if let Some(retention) = retention
-                && !topic.name.is_internal()
-            {
-                topic.config.retention = retention;
-            }
-            let config = Arc::new(topic.config.clone());
-            for old in topic.partitions.iter().map(|range| &source.partitions[&range.partition]) {
-                self.last_partition = PartitionId(old.id.0 - 1);
-                let id = self.create_partition(&topic.name, old.number, &config);
-                // The epoch tells a replica of a replaced partition from one of this one.
-                let epoch = replaced.get(&id).map_or(old.epoch, |it| it.epoch.max(old.epoch));
-                self.set_origin(id, Origin::in_backup(id, epoch, source.version));
-                let new = self.partitions.get_mut(&id).expect("the partition was just created");
-                Arc::make_mut(new).created = old.created;
-            }
-            self.topics.insert(topic.name.clone(), Arc::new(topic));
-        }
-        self.last_partition = last_partition;
-    }
-
+impl Settings {
     fn index_base(&self) -> u64 {
-        let value = self.settings.get(&*INDEX_BASE).map(|value| &**value);
+        let value = self.get(&*INDEX_BASE).map(|value| &**value);
         if let Some(SettingValue::Number(base)) = value { *base } else { 0 }
     }
 
     fn restored_mark(&self) -> Option<&str> {
-        let value = &**self.settings.get(&*RESTORED)?;
+        let value = &**self.get(&*RESTORED)?;
         if let SettingValue::Text(mark) = value { Some(mark) } else { None }
     }
 }
@@ -253,7 +255,9 @@ mod tests {
         assert_eq!(identity(&view), identity(&source));
         assert!(view.partitions.values().all(|one| one.origin.is_some_and(|it| it.is_in_backup())));
         assert!(view.topics.values().all(|topic| topic.config.retention.is_none()));
-        assert!(view.topics.keys().all(|topic| view.restore_time(topic) == Some(WallTime(9))));
+        assert!(
+            view.topics.keys().all(|topic| view.settings.restore_time(topic) == Some(WallTime(9)))
+        );
         let view = View::restore(&view.snapshot()).expect("the view is consistent");
         assert_eq!((view.log_index(), view.change_index(21)), (20, ChangeIndex(503)));
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
+use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, Settings};
 use crate::cluster::subscription::{Delivery, EXPIRES_NEVER, EXPIRES_TEMPORARY};
 use crate::cluster::topic::TopicConfig;
 use crate::ids::TopicName;
@@ -135,13 +135,13 @@ impl ClusterDefaults {
     }
 }
 
-impl View {
+impl Settings {
     /// Returns the cluster's defaults.
     #[must_use]
     pub fn defaults(&self) -> ClusterDefaults {
         let mut defaults = ClusterDefaults::default();
         for setting in ClusterDefault::ALL {
-            if let Some(value) = self.settings.get(&setting.key()) {
+            if let Some(value) = self.get(&setting.key()) {
                 defaults.0.insert(setting, number(value));
             }
         }

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use imbl::OrdSet;
 
-use super::View;
+use super::Subscriptions;
 use crate::cluster::subscription::Subscription;
 use crate::ids::SubscriptionId;
 use crate::time::WallTime;
 
 /// An index of the subscriptions that can expire, ordered by lifetime and by expiry time. It is
 /// derived from the subscriptions, and not stored in snapshots.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ExpiryIndex {
     by_lifetime: OrdSet<(Duration, SubscriptionId)>,
     by_deadline: OrdSet<(WallTime, SubscriptionId)>,
@@ -39,7 +39,7 @@ fn keys(subscription: &Subscription) -> Option<(Duration, WallTime)> {
     Some((lifetime, WallTime(subscription.used.0.saturating_add(lifetime.as_millis() as u64))))
 }
 
-impl View {
+impl Subscriptions {
     /// The shortest lifetime of any subscription; `None` if none can expire.
     pub(crate) fn shortest_lifetime(&self) -> Option<Duration> {
         self.expiry.by_lifetime.get_min().map(|(lifetime, _)| *lifetime)
@@ -48,6 +48,6 @@ impl View {
     /// The subscriptions whose last recorded use is more than their lifetime before `now`.
     pub(crate) fn expired_by(&self, now: WallTime) -> impl Iterator<Item = &Arc<Subscription>> {
         let due = self.expiry.by_deadline.iter().take_while(move |(deadline, _)| *deadline < now);
-        due.filter_map(|(_, id)| self.subscriptions.get(id))
+        due.filter_map(|(_, id)| self.get(id))
     }
 }

@@ -28,14 +28,14 @@ impl Fingerprint {
     pub fn of(&mut self, view: &View) -> u64 {
         let [nodes, retired, topics, partitions, subscriptions, settings] = &mut self.sums;
         update_sum(nodes, &self.view.nodes, &view.nodes);
-        update_sum(retired, &self.view.retired, &view.retired);
+        update_sum(retired, self.view.nodes.retired(), view.nodes.retired());
         update_sum(topics, &self.view.topics, &view.topics);
         update_sum(partitions, &self.view.partitions, &view.partitions);
         update_sum(subscriptions, &self.view.subscriptions, &view.subscriptions);
         update_sum(settings, &self.view.settings, &view.settings);
         self.view = view.clone();
-        let head = (view.version, view.cluster, view.level, view.store, view.last_partition);
-        hash_of(&(head, &view.skipped_ids, &view.replacements, self.sums))
+        let head = (view.version, view.cluster, view.level, view.store, view.partitions.last_id);
+        hash_of(&(head, &view.partitions.skipped_ids, &view.partitions.replacements, self.sums))
     }
 }
 

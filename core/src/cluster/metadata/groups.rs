@@ -1,7 +1,7 @@
 //! Consumer group metadata. A group is a subscription that has the setting `group`.
 
 use super::subscriptions::RequestedTopics;
-use super::{Change, SettingKey, SettingScope, SettingUpdate, SettingValue, View};
+use super::{Change, SettingKey, SettingScope, SettingUpdate, SettingValue, Settings, View};
 use crate::cluster::group::{GroupConfig, groups_topic, groups_topic_config};
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{Delivery, DeliveryPatch, StartFrom};
@@ -15,25 +15,6 @@ use crate::wire;
 const GROUP_SETTING: &str = "group";
 
 impl View {
-    /// Returns the settings of a consumer group; `None` for a plain or missing subscription.
-    #[must_use]
-    pub fn group(&self, id: &SubscriptionId) -> Option<GroupConfig> {
-        let key = config_key(SettingScope::Subscription(id.clone()));
-        let SettingValue::Bytes(bytes) = &**self.settings.get(&key)? else { return None };
-        wire::decode(bytes).ok()
-    }
-
-    /// Returns whether `id` names a consumer group. It does not allocate.
-    #[must_use]
-    pub fn is_group(&self, id: &SubscriptionId) -> bool {
-        self.groups.contains(id)
-    }
-
-    /// Returns the ids of the consumer groups, sorted.
-    pub fn groups(&self) -> impl Iterator<Item = &SubscriptionId> {
-        self.groups.iter()
-    }
-
     /// Returns the number of topics, without the internal ones.
     #[must_use]
     pub fn public_topic_count(&self) -> usize {
@@ -57,7 +38,7 @@ impl View {
         config: GroupConfig,
         at: WallTime,
     ) -> Option<Change> {
-        if !self.is_group(id) {
+        if !self.settings.is_group(id) {
             return None;
         }
         let created = self.subscriptions.get(id)?.created;
@@ -83,7 +64,7 @@ impl View {
     ) {
         if !self.subscriptions.contains_key(id) && self.validate_group(config).is_ok() {
             self.subscribe(id, topics, from, delivery, at);
-            self.put_group_config(id, config);
+            self.settings.put_group_config(id, config);
         }
     }
 
@@ -97,16 +78,44 @@ impl View {
         at: WallTime,
     ) {
         let is_target = self.subscriptions.get(id).is_some_and(|found| found.created == created);
-        if is_target && self.is_group(id) && self.validate_group(config).is_ok() {
-            self.update_subscription(id, created, delivery, at);
+        if is_target && self.settings.is_group(id) && self.validate_group(config).is_ok() {
+            self.subscriptions.update(id, created, delivery, at);
             self.replace_topics(id, topics);
-            self.put_group_config(id, config);
+            self.settings.put_group_config(id, config);
         }
+    }
+
+    /// Creates the coordinators' topic once there is a group, whether created or restored.
+    pub(super) fn ensure_groups_topic(&mut self) {
+        if !self.settings.groups.is_empty() && self.level >= GROUPS_LEVEL {
+            self.create_topic(&groups_topic(), &groups_topic_config());
+        }
+    }
+}
+
+impl Settings {
+    /// Returns the settings of a consumer group; `None` for a plain or missing subscription.
+    #[must_use]
+    pub fn group(&self, id: &SubscriptionId) -> Option<GroupConfig> {
+        let key = config_key(SettingScope::Subscription(id.clone()));
+        let SettingValue::Bytes(bytes) = &**self.get(&key)? else { return None };
+        wire::decode(bytes).ok()
+    }
+
+    /// Returns whether `id` names a consumer group. It does not allocate.
+    #[must_use]
+    pub fn is_group(&self, id: &SubscriptionId) -> bool {
+        self.groups.contains(id)
+    }
+
+    /// Returns the ids of the consumer groups, sorted.
+    pub fn groups(&self) -> impl Iterator<Item = &SubscriptionId> {
+        self.groups.iter()
     }
 
     fn put_group_config(&mut self, id: &SubscriptionId, config: &GroupConfig) {
         let (key, value) = config_update(SettingScope::Subscription(id.clone()), config);
-        self.put_setting(key, value);
+        self.put(key, value);
     }
 
     /// Updates the index of groups for a setting that is written or removed.
@@ -119,13 +128,6 @@ impl View {
             } else {
                 self.groups.remove(id);
             }
-        }
-    }
-
-    /// Creates the coordinators' topic once there is a group, whether created or restored.
-    pub(super) fn ensure_groups_topic(&mut self) {
-        if !self.groups.is_empty() && self.level >= GROUPS_LEVEL {
-            self.create_topic(&groups_topic(), &groups_topic_config());
         }
     }
 }

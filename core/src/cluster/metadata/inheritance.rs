@@ -10,14 +10,20 @@
 use std::time::Duration;
 
 use super::{
-    ClusterDefault, ClusterDefaults, SettingKey, SettingScope, SettingUpdate, SettingValue, View,
-    WriteMode,
+    ClusterDefault, ClusterDefaults, SettingKey, SettingScope, SettingUpdate, SettingValue,
+    Settings, View, WriteMode,
 };
 use crate::cluster::subscription::DeliveryPatch;
 use crate::cluster::topic::{ConfigPatch, Routing, Topic, dead_letters};
 use crate::ids::{SettingName, SubscriptionId, TopicName};
 use crate::level::{DEFAULTS_LEVEL, SAFE_DEFAULTS_LEVEL};
 use crate::time::WallTime;
+
+/// A change of the cluster's defaults.
+pub(super) struct DefaultsChange {
+    pub(super) old: ClusterDefaults,
+    pub(super) new: ClusterDefaults,
+}
 
 /// The effect of a change of the defaults on one topic.
 struct Inheritance {
@@ -32,7 +38,7 @@ impl View {
     #[must_use]
     pub fn own_limits(&self, name: &TopicName, patch: &ConfigPatch) -> Vec<SettingUpdate> {
         let replication = self.topics.get(name).map(|topic| topic.config.replication);
-        let default = self.defaults().topic(patch.replication.or(replication));
+        let default = self.settings.defaults().topic(patch.replication.or(replication));
         let is_same = |given: Option<Option<u32>>, default: Option<u32>| {
             default.is_some() && given == Some(default)
         };
@@ -59,13 +65,6 @@ impl View {
         marks
     }
 
-    /// Returns the write that makes a topic's setting count as inherited again, if it is marked.
-    #[must_use]
-    pub fn mark_removal(&self, name: &TopicName, setting: ClusterDefault) -> Option<SettingUpdate> {
-        let key = config_key(name, setting.topic_config()?);
-        self.settings.contains_key(&key).then_some((key, None))
-    }
-
     /// Returns the change that makes a topic follow the current defaults, if it was created or
     /// configured from the older defaults `basis`. A node that lags does that.
     #[must_use]
@@ -74,78 +73,65 @@ impl View {
         name: &TopicName,
         basis: &ClusterDefaults,
     ) -> Option<ConfigPatch> {
-        let current = self.defaults();
+        let current = self.settings.defaults();
         if current == *basis {
             return None;
         }
-        let topic = self.topics.get(name).filter(|topic| self.follows_defaults(topic))?;
-        let patch = self.inheritance(topic, basis, &current).patch;
+        let topic = self.topics.get(name).filter(|topic| self.settings.follows_defaults(topic))?;
+        let change = DefaultsChange { old: basis.clone(), new: current };
+        let patch = change.inheritance(self, topic).patch;
         (patch.apply(&topic.config) != topic.config).then_some(patch)
     }
 
     /// Records that a new topic has marks for its own limits. A topic that is restored or mirrored
     /// has this record only if its source had it.
     pub(super) fn start_inheriting(&mut self, name: &TopicName) {
-        if self.level >= DEFAULTS_LEVEL && self.is_kafka_topic(name) {
-            self.put_setting(inheritance_key(name), Some(SettingValue::Flag(true)));
+        if self.level >= DEFAULTS_LEVEL && self.settings.is_kafka_topic(name) {
+            self.settings.put(inheritance_key(name), Some(SettingValue::Flag(true)));
         }
     }
+}
 
-    /// Updates the settings that were inherited from the defaults `old`.
-    pub(super) fn pass_on_defaults(&mut self, old: &ClusterDefaults, at: WallTime) {
-        let new = self.defaults();
-        let topics = self.topics.clone();
+impl DefaultsChange {
+    /// Updates the settings that were inherited from the old defaults.
+    pub(super) fn pass_on(&self, view: &mut View, at: WallTime) {
+        let topics = view.topics.clone();
         for topic in topics.values() {
-            if self.follows_defaults(topic) {
-                self.pass_on_to_topic(topic, old, &new);
+            if view.settings.follows_defaults(topic) {
+                self.pass_on_to_topic(view, topic);
             }
         }
-        if old.group() != new.group() {
-            let groups: Vec<_> =
-                self.groups().filter(|id| self.is_kafka_group(id)).cloned().collect();
+        if self.old.group() != self.new.group() {
+            let groups: Vec<_> = view
+                .settings
+                .groups()
+                .filter(|id| view.settings.is_kafka_group(id))
+                .cloned()
+                .collect();
             for id in &groups {
-                self.pass_on_to_group(id, old, &new, at);
+                self.pass_on_to_group(view, id, at);
             }
         }
     }
 
-    /// Whether a Kafka client has created the topic. Below level 11, any request that named modulo
-    /// routing counted as one.
-    fn is_kafka_topic(&self, name: &TopicName) -> bool {
-        let inherits = self.settings.get(&inheritance_key(name)).map(|value| &**value);
-        self.routing(name) == Routing::Modulo && inherits != Some(&SettingValue::Flag(false))
-    }
-
-    fn follows_defaults(&self, topic: &Topic) -> bool {
-        // A mirror has the settings of its source.
-        self.is_kafka_topic(&topic.name)
-            && self.write_mode(&topic.name) == WriteMode::Writable
-            && !topic.name.is_internal()
-    }
-
-    fn pass_on_to_topic(&mut self, topic: &Topic, old: &ClusterDefaults, new: &ClusterDefaults) {
-        let Inheritance { patch, marks } = self.inheritance(topic, old, new);
+    fn pass_on_to_topic(&self, view: &mut View, topic: &Topic) {
+        let Inheritance { patch, marks } = self.inheritance(view, topic);
         for (key, value) in marks {
-            self.put_setting(key, value);
+            view.settings.put(key, value);
         }
-        self.configure_topic(&topic.name, &patch, false);
+        view.configure_topic(&topic.name, &patch, false);
         if let Some(retention) = patch.retention {
             for target in dead_letters(&topic.name).iter().chain(&topic.config.dead_letter_topic) {
-                self.extend_dead_letters(target, topic.config.retention, retention);
+                extend_dead_letters(view, target, topic.config.retention, retention);
             }
         }
     }
 
-    fn inheritance(
-        &self,
-        topic: &Topic,
-        old: &ClusterDefaults,
-        new: &ClusterDefaults,
-    ) -> Inheritance {
-        let old = old.topic(Some(topic.config.replication));
-        let new = new.topic(Some(topic.config.replication));
-        let deletes = self.has_delete_policy(topic);
-        let has_marks = self.settings.contains_key(&inheritance_key(&topic.name));
+    fn inheritance(&self, view: &View, topic: &Topic) -> Inheritance {
+        let old = self.old.topic(Some(topic.config.replication));
+        let new = self.new.topic(Some(topic.config.replication));
+        let deletes = has_delete_policy(view, topic);
+        let has_marks = view.settings.contains_key(&inheritance_key(&topic.name));
         let mut inherited = Vec::new();
         let mut marks = Vec::new();
         for setting in ClusterDefault::ALL {
@@ -153,7 +139,7 @@ impl View {
             let key = config_key(&topic.name, config);
             let is_retention =
                 matches!(setting, ClusterDefault::Retention | ClusterDefault::RetentionBytes);
-            if self.settings.contains_key(&key) || is_retention && !deletes {
+            if view.settings.contains_key(&key) || is_retention && !deletes {
                 continue;
             }
             let value = setting.of_topic(&topic.config);
@@ -181,55 +167,73 @@ impl View {
         Inheritance { patch, marks }
     }
 
-    /// Keeps dead letters as long as the messages of their topic, unless they had a shorter
-    /// retention already.
-    fn extend_dead_letters(
-        &mut self,
-        name: &TopicName,
-        old: Option<Duration>,
-        new: Option<Duration>,
-    ) {
-        let Some(current) = self.topics.get(name).and_then(|dead| dead.config.retention) else {
-            return;
-        };
-        if old.is_some_and(|old| old <= current) && new.is_none_or(|new| current < new) {
-            let patch = ConfigPatch { retention: Some(new), ..ConfigPatch::default() };
-            self.configure_topic(name, &patch, false);
-        }
-    }
-
-    /// Returns whether retention applies to a topic. One that holds rows has no limits,
-    /// whatever the defaults are.
-    fn has_delete_policy(&self, topic: &Topic) -> bool {
-        let policy = self.settings.get(&config_key(&topic.name, "cleanup.policy"));
-        let Some(SettingValue::Text(policy)) = policy.map(|value| &**value) else {
-            let is_of_source =
-                self.level >= SAFE_DEFAULTS_LEVEL && self.holds_rows(&topic.name, &topic.config);
-            return !topic.config.compaction && !is_of_source;
-        };
-        policy.contains("delete") && policy.contains("compact") == topic.config.compaction
-    }
-
-    fn pass_on_to_group(
-        &mut self,
-        id: &SubscriptionId,
-        old: &ClusterDefaults,
-        new: &ClusterDefaults,
-        at: WallTime,
-    ) {
-        let Some(group) = self.subscriptions.get(id).cloned() else { return };
+    fn pass_on_to_group(&self, view: &mut View, id: &SubscriptionId, at: WallTime) {
+        let Some(group) = view.subscriptions.get(id).cloned() else { return };
         let name = "own-expiry".parse().expect("a valid name");
         let key = SettingKey { scope: SettingScope::Subscription(id.clone()), name };
-        let expires = new.group().expires;
+        let expires = self.new.group().expires;
         if group.delivery.expires == expires {
-            self.put_setting(key, Some(SettingValue::Flag(true)));
-        } else if group.delivery.expires == old.group().expires && !self.settings.contains_key(&key)
+            view.settings.put(key, Some(SettingValue::Flag(true)));
+        } else if group.delivery.expires == self.old.group().expires
+            && !view.settings.contains_key(&key)
         {
             // This counts as a use. The recorded use of a busy group may be older than a shorter
             // lifetime.
             let patch = DeliveryPatch { expires: Some(expires), ..DeliveryPatch::default() };
-            self.update_subscription(id, group.created, &patch, at);
+            view.subscriptions.update(id, group.created, &patch, at);
         }
+    }
+}
+
+/// Keeps dead letters as long as the messages of their topic, unless they had a shorter
+/// retention already.
+fn extend_dead_letters(
+    view: &mut View,
+    name: &TopicName,
+    old: Option<Duration>,
+    new: Option<Duration>,
+) {
+    let Some(current) = view.topics.get(name).and_then(|dead| dead.config.retention) else {
+        return;
+    };
+    if old.is_some_and(|old| old <= current) && new.is_none_or(|new| current < new) {
+        let patch = ConfigPatch { retention: Some(new), ..ConfigPatch::default() };
+        view.configure_topic(name, &patch, false);
+    }
+}
+
+/// Returns whether retention applies to a topic. One that holds rows has no limits,
+/// whatever the defaults are.
+fn has_delete_policy(view: &View, topic: &Topic) -> bool {
+    let policy = view.settings.get(&config_key(&topic.name, "cleanup.policy"));
+    let Some(SettingValue::Text(policy)) = policy.map(|value| &**value) else {
+        let is_of_source = view.level >= SAFE_DEFAULTS_LEVEL
+            && view.settings.holds_rows(&topic.name, &topic.config);
+        return !topic.config.compaction && !is_of_source;
+    };
+    policy.contains("delete") && policy.contains("compact") == topic.config.compaction
+}
+
+impl Settings {
+    /// Returns the write that makes a topic's setting count as inherited again, if it is marked.
+    #[must_use]
+    pub fn mark_removal(&self, name: &TopicName, setting: ClusterDefault) -> Option<SettingUpdate> {
+        let key = config_key(name, setting.topic_config()?);
+        self.contains_key(&key).then_some((key, None))
+    }
+
+    /// Whether a Kafka client has created the topic. Below level 11, any request that named modulo
+    /// routing counted as one.
+    fn is_kafka_topic(&self, name: &TopicName) -> bool {
+        let inherits = self.get(&inheritance_key(name)).map(|value| &**value);
+        self.routing(name) == Routing::Modulo && inherits != Some(&SettingValue::Flag(false))
+    }
+
+    fn follows_defaults(&self, topic: &Topic) -> bool {
+        // A mirror has the settings of its source.
+        self.is_kafka_topic(&topic.name)
+            && self.write_mode(&topic.name) == WriteMode::Writable
+            && !topic.name.is_internal()
     }
 }
 
@@ -277,7 +281,7 @@ mod tests {
     }
 
     fn set(view: &mut View, setting: ClusterDefault, value: Option<u64>) {
-        let mut defaults = view.defaults();
+        let mut defaults = view.settings.defaults();
         defaults.0.insert(setting, value);
         apply(view, Change::Set { updates: defaults.updates(NOW) });
     }
@@ -332,7 +336,7 @@ mod tests {
     #[test]
     fn topic_from_older_defaults_misses_only_what_it_inherits() {
         let mut view = cluster();
-        let basis = view.defaults();
+        let basis = view.settings.defaults();
         let earlier = create_modulo(&mut view, "earlier", basis.topic(None));
         let week = ConfigPatch { retention: Some(Some(RETENTION_DEFAULT)), ..Default::default() };
         let marks = view.own_limits(&"marked".parse().expect("a name"), &week);
@@ -380,7 +384,7 @@ mod tests {
         apply(&mut view, Change::ExtendGroup { id: id.clone(), topics: vec![], at: WallTime(1) });
         set(&mut view, ClusterDefault::GroupExpiry, Some(3_600_000));
         assert_eq!(view.subscriptions[&id].delivery.expires, HOUR);
-        assert_eq!(view.expired_by(NOW).count(), 0);
+        assert_eq!(view.subscriptions.expired_by(NOW).count(), 0);
     }
 
     #[test]
@@ -391,6 +395,6 @@ mod tests {
         set(&mut view, ClusterDefault::Partitions, Some(3));
         let restore = ClusterRestore::new(&source, None, Vec::new(), NOW);
         apply(&mut view, Change::RestoreCluster(Box::new(restore)));
-        assert_eq!(view.defaults(), source.defaults());
+        assert_eq!(view.settings.defaults(), source.settings.defaults());
     }
 }

@@ -2,7 +2,7 @@
 //! its members subscribes to it or commits an offset for it.
 
 use super::subscriptions::RequestedTopics;
-use super::{SettingKey, SettingScope, SettingValue, View};
+use super::{SettingKey, SettingScope, SettingValue, Settings, View};
 use crate::cluster::group::{GROUP_TOPICS_MAX, GroupConfig};
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{StartFrom, Subscription};
@@ -10,24 +10,18 @@ use crate::ids::{SubscriptionId, TopicName};
 use crate::time::WallTime;
 
 impl View {
-    /// Returns whether a Kafka client created this group.
-    #[must_use]
-    pub fn is_kafka_group(&self, id: &SubscriptionId) -> bool {
-        self.settings.contains_key(&kafka_key(id))
-    }
-
     /// Creates a group unless the name is taken, and adds those of the topics that exist.
     pub(super) fn extend_group(&mut self, id: &SubscriptionId, topics: &[TopicName], at: WallTime) {
         if !self.subscriptions.contains_key(id) {
-            let delivery = self.defaults().group();
+            let delivery = self.settings.defaults().group();
             let config = GroupConfig::default();
             let no_topics = RequestedTopics::new(&[], None);
             self.create_group(id, no_topics, StartFrom::Earliest, &delivery, &config, at);
-            if self.is_group(id) {
-                self.put_setting(kafka_key(id), Some(SettingValue::Flag(true)));
+            if self.settings.is_group(id) {
+                self.settings.put(kafka_key(id), Some(SettingValue::Flag(true)));
             }
         }
-        if !self.is_group(id) {
+        if !self.settings.is_group(id) {
             return;
         }
         let Some(old) = self.subscriptions.get(id).cloned() else { return };
@@ -39,7 +33,7 @@ impl View {
         if patterns.is_empty() {
             return;
         }
-        let is_kafka = self.is_kafka_group(id);
+        let is_kafka = self.settings.is_kafka_group(id);
         let is_deleted = |pattern: &TopicPattern| {
             is_kafka && pattern.plain().is_some_and(|name| !self.topics.contains_key(&name))
         };
@@ -54,6 +48,14 @@ impl View {
                 Subscription { topics, from: StartFrom::Earliest, ..(*old).clone() },
             );
         }
+    }
+}
+
+impl Settings {
+    /// Returns whether a Kafka client created this group.
+    #[must_use]
+    pub fn is_kafka_group(&self, id: &SubscriptionId) -> bool {
+        self.contains_key(&kafka_key(id))
     }
 }
 

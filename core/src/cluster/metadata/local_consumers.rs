@@ -5,18 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, View, WriteMode};
+use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, Settings, View, WriteMode};
 use crate::ids::SubscriptionId;
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::zoo::is_planted;
 
 impl View {
-    /// Whether the mirror with this token must leave a subscription or group alone.
-    #[must_use]
-    pub fn is_local_consumer(&self, id: &SubscriptionId, token: u64) -> bool {
-        self.settings.contains_key(&key(id, token)) && !is_planted("mirror-moves-local-consumer")
-    }
-
     /// Returns the write that makes a consumer local for one mirror, unless it is, or the feature
     /// level is too low.
     #[must_use]
@@ -29,14 +23,22 @@ impl View {
     /// Returns the writes that make a consumer local for the mirrors of all topics that it reads.
     #[must_use]
     pub fn local_consumer_marks(&self, id: &SubscriptionId) -> Vec<SettingUpdate> {
-        let consumer = self.subscriptions.get(id).filter(|_| self.has_mirrored_topics());
+        let consumer = self.subscriptions.get(id).filter(|_| self.settings.has_mirrored_topics());
         let mut tokens = BTreeSet::new();
         for topic in consumer.iter().flat_map(|consumer| consumer.matched.iter()) {
-            if let WriteMode::Mirror(token) = self.write_mode(topic) {
+            if let WriteMode::Mirror(token) = self.settings.write_mode(topic) {
                 tokens.insert(token);
             }
         }
         tokens.into_iter().filter_map(|token| self.local_consumer_mark(id, token)).collect()
+    }
+}
+
+impl Settings {
+    /// Whether the mirror with this token must leave a subscription or group alone.
+    #[must_use]
+    pub fn is_local_consumer(&self, id: &SubscriptionId, token: u64) -> bool {
+        self.contains_key(&key(id, token)) && !is_planted("mirror-moves-local-consumer")
     }
 
     /// Whether any topic follows a mirror.

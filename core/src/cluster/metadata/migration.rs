@@ -48,9 +48,10 @@ impl View {
         }
         let Subscription { id, delivery, .. } = subscription;
         let is_built_in = delivery.expires == EXPIRES_TEMPORARY;
-        if self.is_group(id) {
-            let is_default = is_built_in || delivery.expires == self.defaults().group().expires;
-            return is_default && !self.is_kafka_group(id);
+        if self.settings.is_group(id) {
+            let is_default =
+                is_built_in || delivery.expires == self.settings.defaults().group().expires;
+            return is_default && !self.settings.is_kafka_group(id);
         }
         let is_of_mqtt = matches!(delivery.filter.key, Some(Condition::Mqtt(_)));
         is_built_in && !is_of_mqtt && !is_generated(id)
@@ -63,7 +64,7 @@ impl View {
         }
         for topic in self.topics.clone().values() {
             for (key, value) in self.missing_marks(&topic.name) {
-                self.put_setting(key, Some(value));
+                self.settings.put(key, Some(value));
             }
             let patch = self.topic_migration(&topic.name, &topic.config);
             self.configure_topic(&topic.name, &patch, false);
@@ -72,7 +73,7 @@ impl View {
         for subscription in self.subscriptions.clone().values() {
             if self.has_outdated_expiry(subscription) {
                 let Subscription { id, created, used, .. } = &**subscription;
-                self.update_subscription(id, *created, &never, *used);
+                self.subscriptions.update(id, *created, &never, *used);
             }
         }
     }
@@ -83,7 +84,7 @@ impl View {
         let mut marks = Vec::new();
         let Some(topic) = self.topics.get(name) else { return marks };
         // A mirror has the settings of its source.
-        let is_own = !name.is_system() && self.write_mode(name) == WriteMode::Writable;
+        let is_own = !name.is_system() && self.settings.write_mode(name) == WriteMode::Writable;
         if self.level >= SAFE_DEFAULTS_LEVEL || !is_own {
             return marks;
         }
@@ -91,7 +92,7 @@ impl View {
             let key = limit_key(name, limit);
             let value = limit.of_topic(&topic.config);
             if value.is_some()
-                && !self.has_default_value(&topic.config, limit)
+                && !self.settings.has_default_value(&topic.config, limit)
                 && !self.settings.contains_key(&key)
             {
                 marks.push((key, mark(value)));
@@ -101,11 +102,12 @@ impl View {
     }
 
     fn topic_migration(&self, name: &TopicName, config: &TopicConfig) -> ConfigPatch {
-        if self.level >= SAFE_DEFAULTS_LEVEL || !self.holds_rows(name, config) {
+        if self.level >= SAFE_DEFAULTS_LEVEL || !self.settings.holds_rows(name, config) {
             return ConfigPatch::default();
         }
         removal_of(|limit: ClusterDefault| {
-            self.has_default_value(config, limit) && !self.is_stated(name, config, limit)
+            self.settings.has_default_value(config, limit)
+                && !self.settings.is_stated(name, config, limit)
         })
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Change, View, WriteMode};
+use super::{Change, Settings, View, WriteMode};
 use crate::error::{AppendError, Refused};
 use crate::wire;
 
@@ -36,19 +36,21 @@ impl Change {
 }
 
 impl View {
+    pub(super) fn execute_mirrored(&mut self, mirrored: &MirroredChange) {
+        if self.settings.mirror_error(mirrored.token).is_none()
+            && let Some(change) = mirrored.open()
+        {
+            self.execute(&change);
+        }
+    }
+}
+
+impl Settings {
     /// Returns an error if no topic follows the mirror. A promotion takes the token from all of the
     /// mirror's topics in one change.
     pub(in crate::cluster) fn mirror_error(&self, token: u64) -> Option<Refused> {
         let is_followed = self.write_modes.values().any(|mode| *mode == WriteMode::Mirror(token));
         if is_followed { None } else { Some(Refused::Append(AppendError::NotMirrored)) }
-    }
-
-    pub(super) fn execute_mirrored(&mut self, mirrored: &MirroredChange) {
-        if self.mirror_error(mirrored.token).is_none()
-            && let Some(change) = mirrored.open()
-        {
-            self.execute(&change);
-        }
     }
 }
 

@@ -27,8 +27,10 @@ mod kafka_groups;
 mod local_consumers;
 mod migration;
 mod mirrored;
+mod node_table;
 mod nodes;
 mod owners;
+mod partition_table;
 mod partitions;
 mod pins;
 mod resize;
@@ -37,19 +39,19 @@ mod restored;
 mod retention;
 mod settings;
 mod snapshot;
+mod subscription_table;
 mod subscriptions;
 mod topic_configs;
 mod topics;
 mod unclean;
 mod unsafe_recovery;
 mod write_mode;
-mod zones;
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use imbl::{OrdMap, OrdSet};
+use imbl::OrdMap;
 
 pub use catalog::CatalogChange;
 pub use change::{
@@ -61,12 +63,15 @@ pub use cluster_restore::{ClusterRestore, is_own_topic};
 pub use defaults::{ClusterDefault, ClusterDefaults};
 pub use fingerprint::Fingerprint;
 pub use mirrored::MirroredChange;
+pub use node_table::Nodes;
+pub use partition_table::Partitions;
 pub use pins::{PINS_MAX, Pins};
 pub use restore_cut::RestoreCut;
 pub use restored::RestoreAborts;
 pub(crate) use retention::source_table_key;
-pub use settings::{SettingKey, SettingScope, SettingUpdate, SettingValue};
+pub use settings::{SettingKey, SettingScope, SettingUpdate, SettingValue, Settings};
 pub use snapshot::{BadSnapshot, snapshot_level};
+pub use subscription_table::Subscriptions;
 pub use topic_configs::{DeletionRule, compression_update};
 pub use write_mode::WriteMode;
 
@@ -75,16 +80,17 @@ pub use nodes::{CAPACITY_MAX, NODES_MAX, Node, RETIRED_MAX, RegistrationError, R
 pub use candidates::{is_even, leads, preferred, unpinned_leads};
 pub use partitions::{IsrMember, IsrState, Partition, REPLICAS_MAX, REPLICATION_LEVEL};
 
-use super::access::AccessPolicy;
 use super::remote::StoreMark;
 use super::subscription::Subscription;
 use super::topic::Topic;
-use crate::ids::{ChangeIndex, ClusterId, DiskId, NodeId, PartitionId, SubscriptionId, TopicName};
+use crate::ids::{ChangeIndex, ClusterId, TopicName};
 use crate::level::Versioned as _;
-use expiry::ExpiryIndex;
 use subscriptions::RequestedTopics;
 
 /// The metadata after the change at `version`. A published view is immutable.
+///
+/// Each part keeps its own indexes, and answers the questions that concern only it. The view has
+/// the rules that span several parts.
 ///
 /// Invariants, checked by [`View::check`]:
 ///
@@ -94,7 +100,7 @@ use subscriptions::RequestedTopics;
 /// 4. No disk id is both registered and retired, and node names and Raft ids are unique.
 /// 5. The numbers of nodes and retired disk ids are within their limits.
 /// 6. Every node supports the feature level.
-/// 7. The indexes (`by_id`, `held`, `subscribers`, `plain`, `patterned`, `expiry`) are accurate.
+/// 7. The indexes of the nodes, partitions and subscriptions are accurate.
 /// 8. An ISR member that is no longer a node is marked as lost.
 /// 9. An ISR has at least `min_in_sync` members, which is at most the configured minimum.
 /// 10. A partition is frozen only if an ISR member is not live.
@@ -106,10 +112,8 @@ pub struct View {
     pub version: ChangeIndex,
     /// The cluster id, once bootstrapped.
     pub cluster: Option<ClusterId>,
-    /// The registered nodes, up or down.
-    pub nodes: OrdMap<DiskId, Arc<Node>>,
-    /// The disk ids that have permanently left the cluster.
-    pub retired: OrdMap<DiskId, Arc<Retired>>,
+    /// The registered and retired nodes.
+    pub nodes: Nodes,
     /// The feature level. Every node supports the features up to it.
     pub level: u32,
     /// The marker of the object store that the cluster archives to.
@@ -117,42 +121,11 @@ pub struct View {
     /// The topics.
     pub topics: OrdMap<TopicName, Arc<Topic>>,
     /// The partitions.
-    pub partitions: OrdMap<PartitionId, Arc<Partition>>,
+    pub partitions: Partitions,
     /// The subscriptions.
-    pub subscriptions: OrdMap<SubscriptionId, Arc<Subscription>>,
-    /// The subscriptions of each topic, sorted.
-    pub subscribers: OrdMap<TopicName, Arc<Vec<SubscriptionId>>>,
+    pub subscriptions: Subscriptions,
     /// Options of the cluster, of topics and of subscriptions that have no field of their own.
-    pub settings: OrdMap<SettingKey, Arc<SettingValue>>,
-    /// The encoded size of `settings`.
-    settings_bytes: usize,
-    /// The roles, users, tokens and quotas in `settings`.
-    access: AccessPolicy,
-    /// The setting that holds the layout of each topic that has one.
-    layouts: OrdMap<TopicName, Arc<SettingValue>>,
-    /// The topics that clients cannot write; an index of `settings`.
-    write_modes: OrdMap<TopicName, WriteMode>,
-    /// The subscriptions that name a topic without wildcards, whether or not the topic exists.
-    plain: OrdSet<(TopicName, SubscriptionId)>,
-    /// The subscriptions that have a wildcard pattern.
-    patterned: OrdSet<SubscriptionId>,
-    /// The subscriptions that are consumer groups.
-    groups: OrdSet<SubscriptionId>,
-    /// The subscriptions that can expire.
-    expiry: ExpiryIndex,
-    /// The disk id of each Raft id, including retired ones.
-    by_id: OrdMap<NodeId, DiskId>,
-    /// The partitions that have a replica on each node.
-    held: OrdMap<DiskId, OrdSet<PartitionId>>,
-    /// The number of partitions that name each node as their leader.
-    led: OrdMap<DiskId, u64>,
-    /// The highest partition id assigned so far.
-    last_partition: PartitionId,
-    /// Inclusive ranges of partition ids that unsafe recoveries skipped, because the lost nodes may
-    /// have assigned them.
-    skipped_ids: Arc<Vec<(PartitionId, PartitionId)>>,
-    /// Pairs of a lost partition and the partition that replaced it.
-    replacements: Arc<Vec<(PartitionId, PartitionId)>>,
+    pub settings: Settings,
 }
 
 impl View {
@@ -185,7 +158,7 @@ impl View {
             Change::Retire { disk, boot } => self.retire(*disk, *boot),
             Change::Decommission { disk, mode } => self.decommission(*disk, *mode),
             Change::Fail { nodes, at, changes } => {
-                self.fail(nodes, *at);
+                self.nodes.fail(nodes, *at);
                 self.apply_partition_changes(changes);
             }
             Change::Revive { nodes } => self.revive(nodes),
@@ -204,12 +177,14 @@ impl View {
             Change::Unsubscribe { id, created, unused_since, .. } => {
                 self.unsubscribe(id, *created, *unused_since);
             }
-            Change::RecordUse { subscriptions, at } => self.record_uses(subscriptions, *at),
+            Change::RecordUse { subscriptions, at } => {
+                self.subscriptions.record_uses(subscriptions, *at)
+            }
             Change::ChangePartitions { changes } => self.apply_partition_changes(changes),
             Change::ChangeIsr { by: (leader, boot), changes } => {
                 self.apply_isr_changes(*leader, *boot, changes)
             }
-            Change::SetDiskFull { nodes, is_full } => self.set_disk_full(nodes, *is_full),
+            Change::SetDiskFull { nodes, is_full } => self.nodes.set_disk_full(nodes, *is_full),
             Change::ForceRecovery { lost } => self.force_recover(lost),
             Change::ReplaceLostPartitions { topic, partitions } => {
                 self.replace_lost_partitions(topic, partitions)
@@ -221,7 +196,7 @@ impl View {
             }
             Change::Resize { name, resize, basis, .. } => self.resize_topic(name, *resize, *basis),
             Change::SwitchRange(transfer) => self.switch_range(transfer),
-            Change::RestoreCluster(restore) => self.restore_cluster(restore),
+            Change::RestoreCluster(restore) => restore.apply_to(self),
             Change::Set { updates } => self.apply_settings(updates),
             Change::ReserveOffsets { partition, epoch, until } => {
                 self.reserve_offsets(*partition, *epoch, *until);
@@ -231,7 +206,7 @@ impl View {
             Change::Catalog { basis, change, .. } => self.change_catalog(*basis, change),
             Change::ExtendGroup { id, topics, at } => self.extend_group(id, topics, *at),
             Change::UpdateSubscription { id, created, patch, at } => {
-                self.update_subscription(id, *created, patch, *at);
+                self.subscriptions.update(id, *created, patch, *at);
             }
             Change::Subscribe { id, topics, from, delivery, at, group, creatable } => {
                 let topics = RequestedTopics::new(topics, creatable.as_deref());
@@ -272,30 +247,6 @@ impl View {
         let ranges = topics.flat_map(|topic| &topic.partitions);
         ranges.filter_map(|range| self.partitions.get(&range.partition))
     }
-
-    /// Returns the highest partition id assigned so far.
-    #[must_use]
-    pub fn last_partition(&self) -> PartitionId {
-        self.last_partition
-    }
-
-    /// Returns whether the partition with this id once existed and was deleted. Ids are never
-    /// reused.
-    #[must_use]
-    pub fn has_deleted(&self, id: PartitionId) -> bool {
-        self.has_known(id) && !self.partitions.contains_key(&id)
-    }
-
-    /// Returns whether this partition was lost, and another has replaced it.
-    pub(crate) fn has_replaced(&self, id: PartitionId) -> bool {
-        self.replacements.iter().any(|(lost, _)| *lost == id)
-    }
-
-    /// Returns whether this partition id was ever assigned.
-    #[must_use]
-    pub fn has_known(&self, id: PartitionId) -> bool {
-        id <= self.last_partition
-    }
 }
 
 impl Hash for View {
@@ -325,7 +276,7 @@ pub(crate) fn single_node_view() -> View {
 pub(crate) fn restarted(boot: u64) -> Change {
     let address = core::net::SocketAddr::from(([127, 0, 0, 1], 7946));
     Change::Register(Registration {
-        disk: DiskId(1),
+        disk: crate::ids::DiskId(1),
         boot: crate::ids::Boot(boot),
         run: boot,
         name: "a".to_owned(),

@@ -9,7 +9,7 @@ use super::{Leaving, Registration, View};
 use crate::ids::{Boot, ChangeIndex, DiskId, NAME_BYTES_MAX, NodeId};
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::time::WallTime;
-use crate::zoo::{is_planted, node_salt_if_planted};
+use crate::zoo::is_planted;
 
 /// The maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 1_000;
@@ -100,12 +100,6 @@ pub enum RegistrationError {
 }
 
 impl View {
-    /// Returns whether a node's disk is marked as full.
-    #[must_use]
-    pub fn is_full(&self, disk: DiskId) -> bool {
-        self.nodes.get(&disk).is_some_and(|node| node.is_full)
-    }
-
     /// Returns the reason why a registration would be rejected now, or `None` if it would be
     /// accepted.
     #[must_use]
@@ -116,12 +110,12 @@ impl View {
         let known = self.nodes.get(&registration.disk);
         if self.cluster.is_none() {
             Some(RegistrationError::Unfounded)
-        } else if self.retired.contains_key(&registration.disk) {
+        } else if self.nodes.retired().contains_key(&registration.disk) {
             Some(RegistrationError::Retired)
         } else if let Some(node) = known.filter(|node| node.boot >= registration.boot) {
             Some(RegistrationError::Boot(node.boot))
         } else if let Some(other) =
-            self.named(&registration.name).filter(|other| *other != registration.disk)
+            self.nodes.named(&registration.name).filter(|other| *other != registration.disk)
         {
             Some(RegistrationError::Name(other))
         } else if known.is_none() && self.nodes.len() >= NODES_MAX {
@@ -131,30 +125,6 @@ impl View {
         } else {
             (!fits).then_some(RegistrationError::Range)
         }
-    }
-
-    /// Returns the node with this name.
-    #[must_use]
-    pub fn named(&self, name: &str) -> Option<DiskId> {
-        self.nodes.iter().find(|(_, node)| node.name == name).map(|(disk, _)| *disk)
-    }
-
-    /// Returns the registered or retired disk id that has this Raft id.
-    #[must_use]
-    pub fn disk_of(&self, id: NodeId) -> Option<DiskId> {
-        self.by_id.get(&id).copied()
-    }
-
-    /// Returns whether `boot` is the currently registered boot of node `disk`.
-    #[must_use]
-    pub fn has_registered(&self, disk: DiskId, boot: Boot) -> bool {
-        self.nodes.get(&disk).is_some_and(|node| node.boot == boot)
-    }
-
-    /// Returns the number of partitions that have a replica on a node.
-    #[must_use]
-    pub fn partitions_held(&self, disk: DiskId) -> usize {
-        self.held.get(&disk).map_or(0, |held| held.len())
     }
 
     pub(super) fn register(&mut self, registration: &Registration) {
@@ -173,7 +143,7 @@ impl View {
         let known = self.nodes.get(&disk);
         let id = match known {
             Some(node) => node.id,
-            None if self.by_id.is_empty() => NodeId(0),
+            None if self.nodes.is_empty() && self.nodes.retired().is_empty() => NodeId(0),
             None => NodeId(self.version.0),
         };
         let Registration { name, zone, address, http, .. } = registration.clone();
@@ -196,7 +166,6 @@ impl View {
             is_full,
         };
         self.nodes.insert(disk, Arc::new(node));
-        self.by_id.insert(id, disk);
         if is_planted("epoch-resumed") {
             self.unfreeze(disk);
         } else {
@@ -206,7 +175,7 @@ impl View {
 
     /// Retires a node, unless its partitions still need it; see [`View::can_spare`].
     pub(super) fn retire(&mut self, disk: DiskId, boot: Boot) {
-        if self.has_registered(disk, boot) && self.can_spare(disk) {
+        if self.nodes.has_registered(disk, boot) && self.can_spare(disk) {
             self.force_retire(disk);
         }
     }
@@ -215,9 +184,9 @@ impl View {
     pub(super) fn force_retire(&mut self, disk: DiskId) {
         if self.nodes.contains_key(&disk)
             && self.nodes.len() > 1
-            && self.retired.len() < RETIRED_MAX
+            && self.nodes.retired().len() < RETIRED_MAX
         {
-            self.move_to_retired(disk);
+            self.nodes.move_to_retired(disk, self.version);
             self.remove_retired_replicas(disk);
             self.refresh_all_min_isr();
         }
@@ -228,13 +197,13 @@ impl View {
         let is_former = |node: &Arc<Node>| node.boot == boot && node.name == by.name;
         if self.nodes.contains_key(&by.disk)
             || !self.nodes.get(&disk).is_some_and(is_former)
-            || self.retired.len() >= RETIRED_MAX
+            || self.nodes.retired().len() >= RETIRED_MAX
             || self.partitions_lost_with(disk) > 0
         {
             return;
         }
         let mut next = self.clone();
-        next.move_to_retired(disk);
+        next.nodes.move_to_retired(disk, self.version);
         if next.unfit(by).is_none() {
             next.insert_node(by);
             // Do this after the new node is counted: the minimum ISR drops when a node is
@@ -245,52 +214,26 @@ impl View {
         }
     }
 
-    pub(super) fn move_to_retired(&mut self, disk: DiskId) {
-        let node = self.nodes.remove(&disk).expect("the node is registered");
-        let Node { id, name, zone, boot, .. } = Node::clone(&node);
-        let retired = Retired { id, name, zone, boot, at: self.version };
-        self.retired.insert(disk, Arc::new(retired));
-    }
-
     /// Starts decommissioning a node, unless all other nodes are leaving too. For a node that is
     /// up, [`Leaving::GivenUp`] is reduced to [`Leaving::AtOnce`].
     pub(super) fn decommission(&mut self, disk: DiskId, how: Leaving) {
-        let how = if self.is_up(disk) { how.min(Leaving::AtOnce) } else { how };
+        let how = if self.nodes.is_up(disk) { how.min(Leaving::AtOnce) } else { how };
         let stays = |(other, node): (&DiskId, &Arc<Node>)| *other != disk && node.leaving.is_none();
         if self.nodes.iter().any(stays) {
-            self.update_node(disk, |node| node.leaving = node.leaving.max(Some(how)));
+            self.nodes.update_node(disk, |node| node.leaving = node.leaving.max(Some(how)));
             self.refresh_all_min_isr();
-        }
-    }
-
-    /// Marks each node as down, if the given boot is still its registered boot.
-    pub(super) fn fail(&mut self, nodes: &[(DiskId, Boot)], at: WallTime) {
-        let at = WallTime(at.0 ^ node_salt_if_planted("down-by-own-clock") as u64);
-        for &(disk, boot) in nodes {
-            if self.has_registered(disk, boot) {
-                self.update_node(disk, |node| node.down = node.down.or(Some(at)));
-            }
         }
     }
 
     /// Marks each node as up, if the given boot is still its registered boot.
     pub(super) fn revive(&mut self, nodes: &[(DiskId, Boot)]) {
         for &(disk, boot) in nodes {
-            if self.has_registered(disk, boot) {
-                self.update_node(disk, |node| {
+            if self.nodes.has_registered(disk, boot) {
+                self.nodes.update_node(disk, |node| {
                     node.down = None;
                     node.leaving = node.leaving.map(|how| how.min(Leaving::AtOnce));
                 });
                 self.unfreeze(disk);
-            }
-        }
-    }
-
-    /// Sets or clears each node's disk-full flag, if the given boot is still its registered boot.
-    pub(super) fn set_disk_full(&mut self, nodes: &[(DiskId, Boot)], is_full: bool) {
-        for &(disk, boot) in nodes {
-            if self.has_registered(disk, boot) {
-                self.update_node(disk, |node| node.is_full = is_full);
             }
         }
     }
@@ -308,12 +251,6 @@ impl View {
                 self.migrate_authentication();
             }
             self.refresh_all_min_isr();
-        }
-    }
-
-    fn update_node(&mut self, disk: DiskId, how: impl FnOnce(&mut Node)) {
-        if let Some(node) = self.nodes.get_mut(&disk) {
-            how(Arc::make_mut(node));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
+use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, Settings};
 use crate::cluster::access::Owner;
 use crate::ids::TopicName;
 use crate::wire;
@@ -29,11 +29,11 @@ impl SettingKey {
     }
 }
 
-impl View {
+impl Settings {
     /// Returns the owner that is stored under a key.
     #[must_use]
     pub fn owner_at(&self, key: &SettingKey) -> Option<Owner> {
-        let SettingValue::Bytes(bytes) = &**self.settings.get(key)? else { return None };
+        let SettingValue::Bytes(bytes) = &**self.get(key)? else { return None };
         wire::decode(bytes).ok().map(|Stored::V1(owner)| owner)
     }
 }

@@ -13,15 +13,14 @@
 //! - A new leader gets a new epoch, and so does a leader that has restarted.
 //! - A removal leaves at least `min_in_sync` live members, one of which is complete.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::View;
 use super::change::{
     ISR_CHANGES_MAX, IsrAddition, IsrChange, PARTITION_CHANGES_MAX, PartitionChange,
 };
+use super::{Nodes, View};
 use crate::cluster::placement::OWNERS_MAX;
 use crate::cluster::remote::Origin;
 use crate::cluster::topic::TopicConfig;
@@ -142,7 +141,15 @@ impl Partition {
         self.in_sync.iter().map(|member| member.disk)
     }
 
-    fn set_member_state(&mut self, disk: DiskId, state: IsrState) {
+    /// Returns whether the partition needs an election on trust: no member is certain to have all
+    /// acknowledged entries, but one has all committed entries.
+    #[must_use]
+    pub fn is_forsaken(&self) -> bool {
+        let members = || self.in_sync.iter();
+        !members().any(IsrMember::is_electable) && members().any(IsrMember::holds_committed)
+    }
+
+    pub(super) fn set_member_state(&mut self, disk: DiskId, state: IsrState) {
         if let Some(member) = self.in_sync.iter_mut().find(|member| member.disk == disk) {
             member.state = state;
         }
@@ -156,7 +163,7 @@ impl View {
         if self.level < REPLICATION_LEVEL {
             return 1;
         }
-        (config.replication as usize).clamp(1, OWNERS_MAX).min(self.staying_nodes().max(1))
+        (config.replication as usize).clamp(1, OWNERS_MAX).min(self.nodes.staying_count().max(1))
     }
 
     /// Returns the minimum ISR size for a topic with this configuration. The default is half of the
@@ -167,41 +174,11 @@ impl View {
         config.min_in_sync.map_or(replicas.div_ceil(2), |least| least.clamp(1, replicas))
     }
 
-    /// Returns whether a member can acknowledge entries: its node is up, and its replica counts for
-    /// commits.
-    #[must_use]
-    pub fn is_live(&self, member: &IsrMember) -> bool {
-        member.counts() && self.is_up(member.disk)
-    }
-
-    /// Returns whether `set` would be a valid ISR after a removal: it has at least `min_in_sync`
-    /// live members, and one of those has a complete replica.
-    #[must_use]
-    pub fn is_enough(&self, set: &[IsrMember], min_in_sync: u32) -> bool {
-        let live = || set.iter().filter(|member| self.is_live(member));
-        let is_large = live().count() >= min_in_sync as usize || is_planted("set-below-min");
-        is_large && live().any(IsrMember::is_electable)
-    }
-
-    /// Returns whether a partition needs an election on trust: no member is certain to have all
-    /// acknowledged entries, but one has all committed entries.
-    #[must_use]
-    pub fn is_forsaken(&self, partition: &Partition) -> bool {
-        let members = || partition.in_sync.iter();
-        !members().any(IsrMember::is_electable) && members().any(IsrMember::holds_committed)
-    }
-
-    /// Returns whether a node is registered and not marked as down.
-    #[must_use]
-    pub fn is_up(&self, disk: DiskId) -> bool {
-        self.nodes.get(&disk).is_some_and(|node| node.down.is_none())
-    }
-
     /// Returns whether a partition has no live leader.
     #[must_use]
     pub fn is_leaderless(&self, partition: &Partition) -> bool {
         let leader = partition.led_by().and_then(|disk| partition.member(disk));
-        leader.is_none_or(|leader| !self.is_live(&leader))
+        leader.is_none_or(|leader| !self.nodes.is_live(&leader))
     }
 
     /// Returns whether a partition has fewer live, complete ISR members than its replication
@@ -210,14 +187,8 @@ impl View {
     pub fn is_under_replicated(&self, partition: &Partition) -> bool {
         let topic = self.topics.get(&partition.topic);
         let wanted = topic.map_or(1, |topic| self.replicas_wanted(&topic.config));
-        let whole = |member: &&IsrMember| member.is_electable() && self.is_live(member);
+        let whole = |member: &&IsrMember| member.is_electable() && self.nodes.is_live(member);
         partition.in_sync.iter().filter(whole).count() < wanted
-    }
-
-    /// Returns the partitions that have a replica on a node.
-    pub fn held_by(&self, disk: DiskId) -> impl Iterator<Item = &Arc<Partition>> {
-        let held = self.held.get(&disk).into_iter().flat_map(|held| held.iter());
-        held.filter_map(|id| self.partitions.get(id))
     }
 
     /// Applies the controller's partition changes.
@@ -225,88 +196,13 @@ impl View {
         for change in changes.iter().take(PARTITION_CHANGES_MAX) {
             let choice = self.partitions.get(&change.partition).zip(change.leader);
             let is_unclean = choice.is_some_and(|(it, leader)| self.is_unclean_choice(it, leader));
-            if let Some(next) = self.with_partition_change(change, is_unclean) {
+            if let Some(next) = change.applied_to(self, is_unclean) {
                 if is_unclean {
-                    self.record_unclean_election(&next);
+                    self.settings.record_unclean_election(&next);
                 }
                 self.store_partition(next);
             }
         }
-    }
-
-    /// Returns the partition after a change, or `None` if the change is stale or invalid.
-    fn with_partition_change(
-        &self,
-        change: &PartitionChange,
-        is_unclean: bool,
-    ) -> Option<Partition> {
-        let PartitionChange { partition, epoch, version, leader, filled, removed, .. } = change;
-        let PartitionChange { lost, placed, dropped, .. } = change;
-        let before = self.partitions.get(partition)?;
-        if (before.epoch, before.version) != (*epoch, *version) {
-            return None;
-        }
-
-        // Finished backfills come first, so that such a member counts as complete below.
-        let mut next = Partition::clone(before);
-        let is_backfilling =
-            |disk| next.member(disk).is_some_and(|one| one.state == IsrState::Tail);
-        if !filled.iter().all(|disk| is_backfilling(*disk)) {
-            return None;
-        }
-        filled.iter().for_each(|disk| next.set_member_state(*disk, IsrState::Whole));
-
-        // A node can be marked as down without a new partition version, so the remaining members
-        // are counted again here.
-        next.in_sync.retain(|member| !removed.contains(&member.disk));
-        lost.iter().for_each(|disk| next.set_member_state(*disk, IsrState::Lost));
-        if removed.iter().chain(lost).any(|disk| before.member(*disk).is_none())
-            || !removed.is_empty() && !self.is_enough(&next.in_sync, next.min_in_sync)
-        {
-            return None;
-        }
-
-        // A new replica starts outside the ISR. Its leader adds it once it has caught up.
-        next.replicas.retain(|disk| !dropped.contains(disk));
-        for disk in placed {
-            if next.replicas.contains(disk) || !self.nodes.contains_key(disk) {
-                return None;
-            }
-            next.replicas.push(*disk);
-            if is_planted("moved-before-in-sync") {
-                next.in_sync.push(IsrMember::whole(*disk));
-            }
-        }
-
-        if let Some(leader) = leader {
-            if is_unclean {
-                // The log now continues from the new leader's, which the members may not match.
-                next.in_sync.iter_mut().for_each(|member| member.state = IsrState::Lost);
-            }
-            if is_unclean || self.is_forsaken(before) && self.is_up(*leader) {
-                // The new leader may have been removed from the ISR while other members were
-                // believed to be live.
-                next.in_sync.retain(|member| member.disk != *leader);
-                next.in_sync.push(IsrMember::whole(*leader));
-                next.trusted += 1;
-            }
-            let member = next.member(*leader)?;
-            if !member.is_electable() || !self.is_live(&member) {
-                return None;
-            }
-            next.leader = *leader;
-        }
-
-        // A new epoch fences the deposed leader from members that do not know of the change yet.
-        let is_new_leader = leader.is_some() || next.led_by() != before.led_by();
-        if is_new_leader && !is_planted("epoch-inherited") {
-            next.epoch = next.epoch.next();
-        }
-
-        let fits = next.members().all(|disk| next.replicas.contains(&disk))
-            && next.member(next.leader).is_some()
-            && next.replicas.len() <= REPLICAS_MAX;
-        fits.then_some(next)
     }
 
     /// Applies a leader's ISR changes.
@@ -323,48 +219,16 @@ impl View {
             if is_stale
                 || before.epoch != isr_change.epoch
                 || before.led_by() != Some(leader)
-                || !self.has_registered(leader, boot)
+                || !self.nodes.has_registered(leader, boot)
             {
                 continue;
             }
 
-            let next = self.with_isr_change(before, isr_change);
+            let next = isr_change.applied_to(before, &self.nodes);
             // An invalid change still increments the version, so that the leader stops waiting for
             // it.
             self.store_partition(next.unwrap_or_else(|| Partition::clone(before)));
         }
-    }
-
-    /// Returns the partition after its leader's change, or `None` if the change is invalid.
-    fn with_isr_change(&self, before: &Partition, isr_change: &IsrChange) -> Option<Partition> {
-        let IsrChange { added, removed, .. } = isr_change;
-        let mut next = Partition::clone(before);
-        if removed.contains(&before.leader) {
-            return None;
-        }
-        next.in_sync.retain(|member| !removed.contains(&member.disk));
-        for IsrAddition { disk, boot, state } in added {
-            let member = IsrMember { disk: *disk, state: *state };
-
-            // The leader saw this boot catch up. A later boot may have lost unsynced entries.
-            let known = self.has_registered(*disk, *boot) && self.is_live(&member);
-            // The change was proposed before early acknowledgements were enabled, so the replica
-            // may lack some acknowledged messages.
-            let is_late = before.early && *state == IsrState::Tail;
-            if !known || is_late || !before.replicas.contains(disk) || removed.contains(disk) {
-                return None;
-            }
-            match next.in_sync.iter_mut().find(|member| member.disk == *disk) {
-                // A complete replica never goes back to backfilling without first being marked as
-                // lost.
-                Some(held) if held.state == IsrState::Whole && *held != member => return None,
-                Some(held) => *held = member,
-                None => next.in_sync.push(member),
-            }
-        }
-
-        let fits = removed.is_empty() || self.is_enough(&next.in_sync, next.min_in_sync);
-        fits.then_some(next)
     }
 
     /// Stores a changed partition and increments its version.
@@ -381,18 +245,14 @@ impl View {
 
         next.version = before.version + 1;
         self.refresh_isr_status(&mut next);
-        if next.replicas != before.replicas || next.leader != before.leader {
-            self.unindex_replicas(&before);
-            self.index_replicas(&next);
-        }
-        self.partitions.insert(id, Arc::new(next));
+        self.partitions.insert(next);
     }
 
     /// Recomputes `min_in_sync` and `frozen`. The minimum drops at once, but rises only when the
     /// ISR has that many live members.
     fn refresh_isr_status(&self, next: &mut Partition) {
         let wanted = self.min_in_sync_wanted(&next.config);
-        let live = next.in_sync.iter().filter(|member| self.is_live(member)).count();
+        let live = next.in_sync.iter().filter(|member| self.nodes.is_live(member)).count();
         if wanted < next.min_in_sync || live >= wanted as usize {
             next.min_in_sync = wanted;
         }
@@ -413,17 +273,10 @@ impl View {
         }
     }
 
-    /// Returns the number of nodes that are not being decommissioned, capped just above the maximum
-    /// replication factor.
-    fn staying_nodes(&self) -> usize {
-        let staying = self.nodes.values().filter(|node| node.leaving.is_none());
-        staying.take(OWNERS_MAX + 1).count()
-    }
-
     /// Recomputes every partition's minimum ISR size after a node has joined or started leaving.
     /// Does nothing if the cluster is too large for the node count to cap any replication factor.
     pub(super) fn refresh_all_min_isr(&mut self) {
-        if self.staying_nodes() <= OWNERS_MAX && self.level >= REPLICATION_LEVEL {
+        if self.nodes.staying_count() <= OWNERS_MAX && self.level >= REPLICATION_LEVEL {
             let ids: Vec<PartitionId> = self.partitions.keys().copied().collect();
             self.refresh_min_isr(&ids);
         }
@@ -436,7 +289,8 @@ impl View {
     /// that acknowledge before syncing, its replica becomes `Unsure`. It leaves the ISR only once a
     /// remaining member has responded, because all other members and their disks may be gone.
     pub(super) fn on_node_boot(&mut self, disk: DiskId, clean: bool) {
-        let held: Vec<Partition> = self.held_by(disk).map(|held| Partition::clone(held)).collect();
+        let held: Vec<Partition> =
+            self.partitions.held_by(disk).map(|held| Partition::clone(held)).collect();
         for mut next in held {
             // The leader may have sent entries that it had not synced. In the same epoch, it could
             // now write different ones at their indexes (rule P2).
@@ -455,25 +309,10 @@ impl View {
         }
     }
 
-    /// Removes a member from the ISR if enough members remain, and otherwise marks it as lost.
-    /// Returns whether it is out of the ISR.
-    fn remove_or_mark_lost(&self, next: &mut Partition, disk: DiskId) -> bool {
-        let others = next.in_sync.iter().filter(|member| member.disk != disk).copied();
-        let others: Vec<IsrMember> = others.collect();
-        let can_remove = others.len() == next.in_sync.len()
-            || next.leader != disk && self.is_enough(&others, next.min_in_sync);
-        if can_remove {
-            next.in_sync = others;
-        } else {
-            next.set_member_state(disk, IsrState::Lost);
-        }
-        can_remove
-    }
-
     /// Unfreezes the partitions that could not commit only because this node was down.
     pub(super) fn unfreeze(&mut self, disk: DiskId) {
-        let whole = |held: &Partition| held.in_sync.iter().all(|member| self.is_live(member));
-        let frozen = self.held_by(disk).filter(|held| held.frozen && whole(held));
+        let whole = |held: &Partition| held.in_sync.iter().all(|member| self.nodes.is_live(member));
+        let frozen = self.partitions.held_by(disk).filter(|held| held.frozen && whole(held));
         let held: Vec<Partition> = frozen.map(|held| Partition::clone(held)).collect();
         held.into_iter().for_each(|next| self.store_partition(next));
     }
@@ -481,12 +320,13 @@ impl View {
     /// Removes a retired node from each ISR that has enough members without it, and marks it as
     /// lost in the others.
     pub(super) fn remove_retired_replicas(&mut self, disk: DiskId) {
-        let held: Vec<Partition> = self.held_by(disk).map(|held| Partition::clone(held)).collect();
+        let held: Vec<Partition> =
+            self.partitions.held_by(disk).map(|held| Partition::clone(held)).collect();
         for mut next in held {
             let wanted = self.min_in_sync_wanted(&next.config);
             next.min_in_sync = next.min_in_sync.min(wanted);
             let old_leader = next.led_by();
-            if self.remove_or_mark_lost(&mut next, disk) {
+            if self.nodes.remove_or_mark_lost(&mut next, disk) {
                 next.replicas.retain(|held| *held != disk);
             }
             if next.led_by() != old_leader {
@@ -495,52 +335,111 @@ impl View {
             self.store_partition(next);
         }
     }
+}
 
-    pub(super) fn check_partition(&self, partition: &Partition) -> Result<(), String> {
-        let Partition { id, leader, replicas, in_sync, min_in_sync, .. } = partition;
-        if partition.member(*leader).is_none() {
-            return Err(format!("(1) the leader of partition {id} is not in its ISR"));
+impl PartitionChange {
+    /// Returns the partition after this change, or `None` if the change is stale or invalid.
+    fn applied_to(&self, view: &View, is_unclean: bool) -> Option<Partition> {
+        let PartitionChange { partition, epoch, version, leader, filled, removed, .. } = self;
+        let PartitionChange { lost, placed, dropped, .. } = self;
+        let before = view.partitions.get(partition)?;
+        if (before.epoch, before.version) != (*epoch, *version) {
+            return None;
         }
-        if !partition.members().all(|member| replicas.contains(&member)) {
-            return Err(format!("(1) partition {id} has an ISR member that is not a replica"));
+
+        // Finished backfills come first, so that such a member counts as complete below.
+        let mut next = Partition::clone(before);
+        let is_backfilling =
+            |disk| next.member(disk).is_some_and(|one| one.state == IsrState::Tail);
+        if !filled.iter().all(|disk| is_backfilling(*disk)) {
+            return None;
         }
-        let distinct: BTreeSet<&DiskId> = replicas.iter().collect();
-        let members: BTreeSet<DiskId> = partition.members().collect();
-        let known =
-            |disk: &&DiskId| self.nodes.contains_key(*disk) || self.retired.contains_key(*disk);
-        if distinct.len() != replicas.len()
-            || members.len() != in_sync.len()
-            || replicas.len() > REPLICAS_MAX
-            || !replicas.iter().all(|disk| known(&disk))
+        filled.iter().for_each(|disk| next.set_member_state(*disk, IsrState::Whole));
+
+        // A node can be marked as down without a new partition version, so the remaining members
+        // are counted again here.
+        next.in_sync.retain(|member| !removed.contains(&member.disk));
+        lost.iter().for_each(|disk| next.set_member_state(*disk, IsrState::Lost));
+        if removed.iter().chain(lost).any(|disk| before.member(*disk).is_none())
+            || !removed.is_empty() && !view.nodes.is_enough(&next.in_sync, next.min_in_sync)
         {
-            return Err(format!(
-                "(2) partition {id} has duplicate, unknown or too many replicas: {replicas:?}"
-            ));
+            return None;
         }
-        let listed = self.partition_number(&partition.topic, partition.number);
-        if listed.map(|held| held.id) != Some(*id) || *id > self.last_partition {
-            return Err(format!("(3) partition {id} does not match its topic's partition list"));
+
+        // A new replica starts outside the ISR. Its leader adds it once it has caught up.
+        next.replicas.retain(|disk| !dropped.contains(disk));
+        for disk in placed {
+            if next.replicas.contains(disk) || !view.nodes.contains_key(disk) {
+                return None;
+            }
+            next.replicas.push(*disk);
+            if is_planted("moved-before-in-sync") {
+                next.in_sync.push(IsrMember::whole(*disk));
+            }
         }
-        let gone = in_sync.iter().find(|member| {
-            member.state != IsrState::Lost && !self.nodes.contains_key(&member.disk)
-        });
-        if let Some(gone) = gone {
-            return Err(format!(
-                "(8) ISR member {gone:?} of partition {id} is not a node and not marked as lost"
-            ));
+
+        if let Some(leader) = leader {
+            if is_unclean {
+                // The log now continues from the new leader's, which the members may not match.
+                next.in_sync.iter_mut().for_each(|member| member.state = IsrState::Lost);
+            }
+            if is_unclean || before.is_forsaken() && view.nodes.is_up(*leader) {
+                // The new leader may have been removed from the ISR while other members were
+                // believed to be live.
+                next.in_sync.retain(|member| member.disk != *leader);
+                next.in_sync.push(IsrMember::whole(*leader));
+                next.trusted += 1;
+            }
+            let member = next.member(*leader)?;
+            if !member.is_electable() || !view.nodes.is_live(&member) {
+                return None;
+            }
+            next.leader = *leader;
         }
-        let wanted = self.min_in_sync_wanted(&partition.config);
-        if *min_in_sync == 0 || *min_in_sync > wanted || (*min_in_sync as usize) > in_sync.len() {
-            let size = in_sync.len();
-            return Err(format!(
-                "(9) partition {id} has {size} ISR members, a minimum of {min_in_sync} and a \
-                 configured minimum of {wanted}"
-            ));
+
+        // A new epoch fences the deposed leader from members that do not know of the change yet.
+        let is_new_leader = leader.is_some() || next.led_by() != before.led_by();
+        if is_new_leader && !is_planted("epoch-inherited") {
+            next.epoch = next.epoch.next();
         }
-        let has_dead_member = in_sync.iter().any(|member| !self.is_live(member));
-        if partition.frozen && !has_dead_member {
-            return Err(format!("(10) partition {id} is frozen although all ISR members are live"));
+
+        let fits = next.members().all(|disk| next.replicas.contains(&disk))
+            && next.member(next.leader).is_some()
+            && next.replicas.len() <= REPLICAS_MAX;
+        fits.then_some(next)
+    }
+}
+
+impl IsrChange {
+    /// Returns the partition after its leader's change, or `None` if the change is invalid.
+    fn applied_to(&self, before: &Partition, nodes: &Nodes) -> Option<Partition> {
+        let IsrChange { added, removed, .. } = self;
+        let mut next = Partition::clone(before);
+        if removed.contains(&before.leader) {
+            return None;
         }
-        Ok(())
+        next.in_sync.retain(|member| !removed.contains(&member.disk));
+        for IsrAddition { disk, boot, state } in added {
+            let member = IsrMember { disk: *disk, state: *state };
+
+            // The leader saw this boot catch up. A later boot may have lost unsynced entries.
+            let known = nodes.has_registered(*disk, *boot) && nodes.is_live(&member);
+            // The change was proposed before early acknowledgements were enabled, so the replica
+            // may lack some acknowledged messages.
+            let is_late = before.early && *state == IsrState::Tail;
+            if !known || is_late || !before.replicas.contains(disk) || removed.contains(disk) {
+                return None;
+            }
+            match next.in_sync.iter_mut().find(|member| member.disk == *disk) {
+                // A complete replica never goes back to backfilling without first being marked as
+                // lost.
+                Some(held) if held.state == IsrState::Whole && *held != member => return None,
+                Some(held) => *held = member,
+                None => next.in_sync.push(member),
+            }
+        }
+
+        let fits = removed.is_empty() || nodes.is_enough(&next.in_sync, next.min_in_sync);
+        fits.then_some(next)
     }
 }

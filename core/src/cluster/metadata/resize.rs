@@ -9,7 +9,7 @@ use std::sync::Arc;
 use imbl::ordmap::DiffItem;
 
 use super::inheritance::not_inheriting;
-use super::{Change, Requester, SettingKey, SettingScope, SettingValue, View, WriteMode};
+use super::{Change, Requester, SettingKey, SettingScope, SettingValue, Settings, View, WriteMode};
 use crate::cluster::layout::growth::{Growth, modulo_hash, receivers, remainder};
 use crate::cluster::layout::{KeyOwners, Layout, MovedKeys, PendingMove, RangeTable, Transfer};
 use crate::cluster::topic::{
@@ -42,7 +42,7 @@ impl View {
             return Some(only.partition);
         }
         let count = ranges.len() as u32;
-        let number = match self.layout(topic) {
+        let number = match self.settings.layout(topic) {
             None => initial_owner(ranges, slot())?,
             Some(Layout::Ranges(table)) => table.owner(slot())? as usize,
             Some(Layout::Modulo) => remainder(modulo_hash(key, slot), count) as usize,
@@ -59,7 +59,7 @@ impl View {
         key: Option<&[u8]>,
         slot: impl FnOnce() -> u64,
     ) -> Option<PartitionId> {
-        match self.layout(topic) {
+        match self.settings.layout(topic) {
             None | Some(Layout::Ranges(_)) => self.initial_partition(topic, slot()),
             Some(Layout::Modulo) => self.partition_for(topic, key, slot),
             Some(Layout::Grown(growth)) => {
@@ -74,22 +74,13 @@ impl View {
         Some(ranges.get(initial_owner(ranges, slot)?)?.partition)
     }
 
-    /// Returns the routing mode of a topic; `Range` if the topic does not exist.
-    #[must_use]
-    pub fn routing(&self, topic: &TopicName) -> Routing {
-        match self.layout(topic) {
-            Some(Layout::Modulo | Layout::Grown(_)) => Routing::Modulo,
-            Some(Layout::Ranges(_)) | None => Routing::Range,
-        }
-    }
-
     /// Returns the slots that are routed to a partition. Returns `None` if the partition does not
     /// exist, was emptied by a merge, has yet to receive its range, or uses modulo routing.
     ///
     /// While a topic with uneven ranges grows, a partition can have several; this is the largest.
     #[must_use]
     pub fn key_range(&self, topic: &TopicName, number: u32) -> Option<RangeInclusive<u64>> {
-        match self.layout(topic) {
+        match self.settings.layout(topic) {
             Some(Layout::Modulo | Layout::Grown(_)) => None,
             Some(Layout::Ranges(table)) => table.range_of(number),
             None => {
@@ -107,17 +98,11 @@ impl View {
         table.ranges().filter(|(_, owner)| *owner == number).map(|(range, _)| range).collect()
     }
 
-    /// Returns the unfinished moves of a topic.
-    #[must_use]
-    pub fn range_moves(&self, topic: &TopicName) -> Vec<RangeMove> {
-        self.pending_moves(topic).iter().map(|one| one.range).collect()
-    }
-
     /// Returns the current owners of a topic's slots; `None` if it has no key ranges.
     fn slot_owners(&self, topic: &TopicName) -> Option<RangeTable> {
-        let mut table = self.range_table(self.topics.get(topic)?);
+        let mut table = self.settings.range_table(self.topics.get(topic)?);
         table.forget_moves();
-        (self.routing(topic) == Routing::Range).then_some(table)
+        (self.settings.routing(topic) == Routing::Range).then_some(table)
     }
 
     /// Returns the owners by which a task routes its results (rule V11). With modulo routing, they
@@ -127,15 +112,9 @@ impl View {
             return Some(KeyOwners::Ranges(table));
         }
         let count = self.topics.get(topic)?.partitions.len() as u32;
-        let unfinished = self.growth(topic).filter(|growth| !growth.moves().is_empty());
+        let unfinished = self.settings.growth(topic).filter(|growth| !growth.moves().is_empty());
         let owners = KeyOwners::Modulo(unfinished.map_or(count, Growth::before));
         (self.level >= SAFE_DEFAULTS_LEVEL).then_some(owners)
-    }
-
-    /// Returns whether any keys of the topic have moved or are moving, which leaves barriers.
-    #[must_use]
-    pub fn has_moved_ranges(&self, topic: &TopicName) -> bool {
-        matches!(self.layout(topic), Some(Layout::Ranges(_) | Layout::Grown(_)))
     }
 
     /// Returns whether the topic has more partitions than it was created with.
@@ -145,21 +124,11 @@ impl View {
         last.is_some_and(|last| last.slot == NO_INITIAL_RANGE)
     }
 
-    /// Returns the topics whose layout was added or changed since the `old` view.
-    pub fn topics_with_new_layout<'a>(
-        &'a self,
-        old: &'a Self,
-    ) -> impl Iterator<Item = &'a TopicName> {
-        old.layouts.diff(&self.layouts).filter_map(|item| match item {
-            DiffItem::Add(name, _) | DiffItem::Update { new: (name, _), .. } => Some(name),
-            DiffItem::Remove(..) => None,
-        })
-    }
-
     /// Returns the move that a partition is to perform now, as the donor.
     #[must_use]
     pub fn transfer_from(&self, topic: &TopicName, number: u32) -> Option<Transfer> {
-        let pending = *self.pending_moves(topic).iter().find(|one| one.range.from == number)?;
+        let pending =
+            *self.settings.pending_moves(topic).iter().find(|one| one.range.from == number)?;
         let donor = self.partition_number(topic, number)?.id;
         let receiver = self.partition_number(topic, pending.range.to)?.id;
         Some(Transfer { topic: topic.clone(), pending, donor, receiver })
@@ -174,7 +143,7 @@ impl View {
     /// Returns the keys that a current transfer moves.
     pub(crate) fn moved_keys(&self, transfer: &Transfer) -> MovedKeys {
         let RangeMove { from, first, last, .. } = transfer.pending.range;
-        match self.growth(&transfer.topic).zip(self.topics.get(&transfer.topic)) {
+        match self.settings.growth(&transfer.topic).zip(self.topics.get(&transfer.topic)) {
             Some((growth, topic)) => {
                 let count = topic.partitions.len() as u32;
                 MovedKeys::Remainder { donor: from, before: growth.before(), count }
@@ -210,10 +179,10 @@ impl View {
         if name.is_internal() {
             return refuse(ResizeError::SystemTopic);
         }
-        if self.write_mode(name) != WriteMode::Writable {
+        if self.settings.write_mode(name) != WriteMode::Writable {
             return Err(Refused::Append(AppendError::ReadOnly));
         }
-        match (*resize, self.routing(name)) {
+        match (*resize, self.settings.routing(name)) {
             (Resize::Grow { partitions }, _) if partitions < count => {
                 return Err(Refused::PartitionsFixed(name.clone(), count));
             }
@@ -230,7 +199,7 @@ impl View {
             }
             (_, Routing::Range) => {}
         }
-        let planner = Planner { name, table: self.range_table(topic), count };
+        let planner = Planner { name, table: self.settings.range_table(topic), count };
         match *resize {
             Resize::Grow { partitions } => planner.grow(partitions),
             Resize::Split { partition } => planner.split(partition).map(|one| vec![one]),
@@ -298,7 +267,7 @@ impl View {
         let scope = SettingScope::Topic(name.clone());
         if self.has_scope(&scope) {
             for (name, value) in self.default_routing_settings(name) {
-                self.put_setting(SettingKey { scope: scope.clone(), name }, Some(value));
+                self.settings.put(SettingKey { scope: scope.clone(), name }, Some(value));
             }
         }
     }
@@ -324,18 +293,9 @@ impl View {
         if self.level < SAFE_DEFAULTS_LEVEL {
             return Ok(Vec::new());
         }
-        match self.pending_moves(name).first() {
+        match self.settings.pending_moves(name).first() {
             Some(one) => Err(Refused::Resize(ResizeError::Moving(name.clone(), one.range.from))),
             None => Ok(Growth::plan(before, count)),
-        }
-    }
-
-    /// Returns the unfinished moves of a topic, each with the change that recorded it.
-    pub(in crate::cluster) fn pending_moves(&self, topic: &TopicName) -> &[PendingMove] {
-        match self.layout(topic) {
-            Some(Layout::Ranges(table)) => table.moves(),
-            Some(Layout::Grown(growth)) => growth.moves(),
-            Some(Layout::Modulo) | None => &[],
         }
     }
 
@@ -371,48 +331,118 @@ impl View {
 
     fn begin_moves(&mut self, name: &TopicName, moves: &[RangeMove]) {
         let topic = &self.topics[name];
-        let layout = match self.routing(name) {
+        let layout = match self.settings.routing(name) {
             Routing::Range => {
-                let mut table = self.range_table(topic);
+                let mut table = self.settings.range_table(topic);
                 table.begin(moves, self.version);
                 Layout::Ranges(table)
             }
             Routing::Modulo => {
                 let before = topic.partitions.len() as u32;
-                Layout::Grown(Growth::begin(self.growth(name), before, moves, self.version))
+                Layout::Grown(Growth::begin(
+                    self.settings.growth(name),
+                    before,
+                    moves,
+                    self.version,
+                ))
             }
         };
-        self.put_layout(name, layout);
+        self.settings.put_layout(name, layout);
     }
 
     /// Routes moved keys to their receivers (rule V5).
     pub(super) fn switch_range(&mut self, transfer: &Transfer) {
-        let layout = self.layout(&transfer.topic).filter(|_| self.is_transferring(transfer));
+        let layout =
+            self.settings.layout(&transfer.topic).filter(|_| self.is_transferring(transfer));
         let Some(mut layout) = layout.cloned() else { return };
         match &mut layout {
             Layout::Ranges(table) => table.switch(&transfer.pending),
             Layout::Grown(growth) => growth.switch(&transfer.pending),
             Layout::Modulo => {}
         }
-        self.put_layout(&transfer.topic, layout);
+        self.settings.put_layout(&transfer.topic, layout);
     }
 
     /// Adapts the layout of a restored topic to this cluster. Drops moves that do not fit.
     pub(super) fn adopt_layout(&mut self, name: &TopicName) {
         let Some(topic) = self.topics.get(name) else { return };
         let count = topic.partitions.len() as u32;
-        match self.layout(name).cloned() {
+        match self.settings.layout(name).cloned() {
             Some(Layout::Ranges(mut table)) if table.is_valid(count) => {
                 table.renew(self.version);
-                self.put_layout(name, Layout::Ranges(table));
+                self.settings.put_layout(name, Layout::Ranges(table));
             }
-            Some(Layout::Ranges(_)) => self.put_setting(layout_key(name), None),
+            Some(Layout::Ranges(_)) => self.settings.put(layout_key(name), None),
             Some(Layout::Grown(mut growth)) if growth.is_valid(count) => {
                 growth.renew(self.version);
-                self.put_layout(name, Layout::Grown(growth));
+                self.settings.put_layout(name, Layout::Grown(growth));
             }
-            Some(Layout::Grown(_)) => self.put_layout(name, Layout::Modulo),
+            Some(Layout::Grown(_)) => self.settings.put_layout(name, Layout::Modulo),
             Some(Layout::Modulo) | None => {}
+        }
+    }
+
+    /// Raises the partition count of a topic to `count`, if it is lower.
+    pub(super) fn add_partitions(&mut self, name: &TopicName, count: u32) {
+        let mut topic = Topic::clone(&self.topics[name]);
+        let before = topic.partitions.len() as u32;
+        if count <= before {
+            return;
+        }
+        topic.config.partitions = count;
+        let config = Arc::new(topic.config.clone());
+        for range in &topic.partitions {
+            if let Some(partition) = self.partitions.get_mut(&range.partition) {
+                partition.config = config.clone();
+            }
+        }
+        for number in before..count {
+            let partition = self.create_partition(name, number, &config);
+            topic.partitions.push(KeyRange { slot: NO_INITIAL_RANGE, partition });
+        }
+        self.topics.insert(name.clone(), Arc::new(topic));
+    }
+}
+
+impl Settings {
+    /// Returns the routing mode of a topic; `Range` if the topic does not exist.
+    #[must_use]
+    pub fn routing(&self, topic: &TopicName) -> Routing {
+        match self.layout(topic) {
+            Some(Layout::Modulo | Layout::Grown(_)) => Routing::Modulo,
+            Some(Layout::Ranges(_)) | None => Routing::Range,
+        }
+    }
+
+    /// Returns the unfinished moves of a topic.
+    #[must_use]
+    pub fn range_moves(&self, topic: &TopicName) -> Vec<RangeMove> {
+        self.pending_moves(topic).iter().map(|one| one.range).collect()
+    }
+
+    /// Returns whether any keys of the topic have moved or are moving, which leaves barriers.
+    #[must_use]
+    pub fn has_moved_ranges(&self, topic: &TopicName) -> bool {
+        matches!(self.layout(topic), Some(Layout::Ranges(_) | Layout::Grown(_)))
+    }
+
+    /// Returns the topics whose layout was added or changed since the `old` view.
+    pub fn topics_with_new_layout<'a>(
+        &'a self,
+        old: &'a Self,
+    ) -> impl Iterator<Item = &'a TopicName> {
+        old.layouts.diff(&self.layouts).filter_map(|item| match item {
+            DiffItem::Add(name, _) | DiffItem::Update { new: (name, _), .. } => Some(name),
+            DiffItem::Remove(..) => None,
+        })
+    }
+
+    /// Returns the unfinished moves of a topic, each with the change that recorded it.
+    pub(in crate::cluster) fn pending_moves(&self, topic: &TopicName) -> &[PendingMove] {
+        match self.layout(topic) {
+            Some(Layout::Ranges(table)) => table.moves(),
+            Some(Layout::Grown(growth)) => growth.moves(),
+            Some(Layout::Modulo) | None => &[],
         }
     }
 
@@ -421,30 +451,14 @@ impl View {
         if let SettingScope::Topic(topic) = &key.scope
             && key.name.as_str() == LAYOUT
         {
-            match self.settings.get(key) {
-                Some(value) => self.layouts.insert(topic.clone(), value.clone()),
+            match self.get(key).cloned() {
+                Some(value) => self.layouts.insert(topic.clone(), value),
                 None => self.layouts.remove(topic),
             };
         }
     }
 
-    /// Checks invariant 12 of [`View`].
-    pub(super) fn check_layouts(&self) -> Result<(), String> {
-        for name in self.layouts.keys() {
-            let count = self.topics.get(name).map_or(0, |topic| topic.partitions.len() as u32);
-            let is_valid = match self.layout(name) {
-                Some(Layout::Ranges(table)) => table.is_valid(count),
-                Some(Layout::Grown(growth)) => growth.is_valid(count),
-                Some(Layout::Modulo) | None => true,
-            };
-            if !is_valid {
-                return Err(format!("(12) the key ranges of topic '{name}' are inconsistent"));
-            }
-        }
-        Ok(())
-    }
-
-    fn layout(&self, topic: &TopicName) -> Option<&Layout> {
+    pub(super) fn layout(&self, topic: &TopicName) -> Option<&Layout> {
         let SettingValue::Layout(layout) = &**self.layouts.get(topic)? else { return None };
         Some(layout)
     }
@@ -462,28 +476,7 @@ impl View {
     }
 
     fn put_layout(&mut self, name: &TopicName, layout: Layout) {
-        self.put_setting(layout_key(name), Some(SettingValue::Layout(layout)));
-    }
-
-    /// Raises the partition count of a topic to `count`, if it is lower.
-    pub(super) fn add_partitions(&mut self, name: &TopicName, count: u32) {
-        let mut topic = Topic::clone(&self.topics[name]);
-        let before = topic.partitions.len() as u32;
-        if count <= before {
-            return;
-        }
-        topic.config.partitions = count;
-        let config = Arc::new(topic.config.clone());
-        for range in &topic.partitions {
-            if let Some(partition) = self.partitions.get_mut(&range.partition) {
-                Arc::make_mut(partition).config = config.clone();
-            }
-        }
-        for number in before..count {
-            let partition = self.create_partition(name, number, &config);
-            topic.partitions.push(KeyRange { slot: NO_INITIAL_RANGE, partition });
-        }
-        self.topics.insert(name.clone(), Arc::new(topic));
+        self.put(layout_key(name), Some(SettingValue::Layout(layout)));
     }
 }
 

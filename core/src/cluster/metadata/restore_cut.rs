@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{SettingKey, SettingScope, SettingValue, View};
+use super::{SettingKey, SettingScope, SettingValue, Settings};
 use crate::cluster::remote::RemotePartition;
 use crate::ids::{Offset, TopicName};
 use crate::time::WallTime;
@@ -39,11 +39,11 @@ impl RestoreCut {
     }
 }
 
-impl View {
+impl Settings {
     /// Returns the cut with which a topic was restored.
     #[must_use]
     pub fn restore_cut(&self, topic: &TopicName) -> Option<RestoreCut> {
-        let SettingValue::Bytes(bytes) = &**self.settings.get(&key(topic))? else { return None };
+        let SettingValue::Bytes(bytes) = &**self.get(&key(topic))? else { return None };
         wire::decode(bytes).ok().map(|StoredCut::V1(cut)| cut)
     }
 }

@@ -11,7 +11,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{SettingKey, SettingScope, SettingValue, View};
+use super::{SettingKey, SettingScope, SettingValue, Settings, View};
 use crate::cluster::remote::RemotePartition;
 use crate::ids::{Offset, TopicName};
 use crate::level::SAFE_DEFAULTS_LEVEL;
@@ -63,29 +63,31 @@ impl RestoreAborts {
 }
 
 impl View {
-    /// Returns the time at which a topic was restored, from which its retention counts.
-    #[must_use]
-    pub fn restore_time(&self, topic: &TopicName) -> Option<WallTime> {
-        let value = &**self.settings.get(&key(topic, TIME))?;
-        if let SettingValue::Number(time) = value { Some(WallTime(*time)) } else { None }
-    }
-
-    /// Returns the messages that the restore of a topic aborts.
-    #[must_use]
-    pub fn restore_aborts(&self, topic: &TopicName) -> RestoreAborts {
-        let value = self.settings.get(&key(topic, ABORTS)).map(|value| &**value);
-        let Some(SettingValue::Bytes(bytes)) = value else { return RestoreAborts::default() };
-        wire::decode_state(bytes).map(|StoredAborts::V1(aborts)| aborts).unwrap_or_default()
-    }
-
     /// Records the time of a topic's restore.
     pub(super) fn record_restore_time(&mut self, topic: &TopicName, at: WallTime) {
         if self.level >= SAFE_DEFAULTS_LEVEL
             && self.topics.contains_key(topic)
             && !is_planted("restored-messages-keep-their-age")
         {
-            self.put_setting(key(topic, TIME), Some(SettingValue::Number(at.0)));
+            self.settings.put(key(topic, TIME), Some(SettingValue::Number(at.0)));
         }
+    }
+}
+
+impl Settings {
+    /// Returns the time at which a topic was restored, from which its retention counts.
+    #[must_use]
+    pub fn restore_time(&self, topic: &TopicName) -> Option<WallTime> {
+        let value = &**self.get(&key(topic, TIME))?;
+        if let SettingValue::Number(time) = value { Some(WallTime(*time)) } else { None }
+    }
+
+    /// Returns the messages that the restore of a topic aborts.
+    #[must_use]
+    pub fn restore_aborts(&self, topic: &TopicName) -> RestoreAborts {
+        let value = self.get(&key(topic, ABORTS)).map(|value| &**value);
+        let Some(SettingValue::Bytes(bytes)) = value else { return RestoreAborts::default() };
+        wire::decode_state(bytes).map(|StoredAborts::V1(aborts)| aborts).unwrap_or_default()
     }
 }
 

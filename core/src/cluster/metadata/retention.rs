@@ -10,7 +10,7 @@
 //! *Without it:* a table of prices forgets each price that has not changed for a week.
 
 use super::inheritance::{config_key, mark};
-use super::{ClusterDefault, SettingKey, SettingScope, SettingValue, View, WriteMode};
+use super::{ClusterDefault, SettingKey, SettingScope, SettingValue, Settings, View, WriteMode};
 use crate::cluster::topic::{ConfigPatch, TopicConfig};
 use crate::ids::TopicName;
 use crate::level::SAFE_DEFAULTS_LEVEL;
@@ -26,11 +26,62 @@ impl View {
     pub fn patched_config(&self, name: &TopicName, patch: &ConfigPatch) -> TopicConfig {
         let base = match self.topics.get(name) {
             Some(topic) if !is_planted("omitted-settings-reset") => topic.config.clone(),
-            Some(_) | None => self.topic_defaults(name, patch.replication),
+            Some(_) | None => self.settings.topic_defaults(name, patch.replication),
         };
         self.patch_over(name, patch, base)
     }
 
+    /// Applies a patch to `base`. One that turns compaction on lifts the unstated limits.
+    pub(super) fn patch_over(
+        &self,
+        name: &TopicName,
+        patch: &ConfigPatch,
+        mut base: TopicConfig,
+    ) -> TopicConfig {
+        let starts_compaction = patch.compaction == Some(true) && !base.compaction;
+        if starts_compaction
+            && self.level >= SAFE_DEFAULTS_LEVEL
+            && !is_planted("compaction-keeps-default-retention")
+        {
+            base = self.settings.lifting(name, &base).apply(&base);
+        }
+        patch.apply(&base)
+    }
+
+    /// Marks the limits that an applied patch has stated.
+    ///
+    /// A patch also names the default when it makes a topic follow that. So a client's own value
+    /// that equals the default gets its mark from [`View::own_limits`] instead.
+    pub(super) fn mark_stated_limits(&mut self, name: &TopicName, patch: &ConfigPatch) {
+        let Some(topic) = self.topics.get(name).cloned() else { return };
+        if self.level < SAFE_DEFAULTS_LEVEL || patch.apply(&topic.config) != topic.config {
+            return;
+        }
+        let default = self.settings.topic_defaults(name, None);
+        let stated = patch.apply(&default);
+        for limit in LIMITS {
+            let value = limit.of_topic(&stated);
+            if value.is_some() && value != limit.of_topic(&default) {
+                self.settings.put(limit_key(name, limit), Some(mark(value)));
+            }
+        }
+    }
+
+    /// Lifts the unstated limits of an existing topic in which a job or source is to keep rows.
+    pub(super) fn adopt_for_rows(&mut self, name: &TopicName) {
+        let Some(topic) = self.topics.get(name) else { return };
+        // A mirror has the settings of its source.
+        if self.level >= SAFE_DEFAULTS_LEVEL
+            && self.settings.write_mode(name) == WriteMode::Writable
+            && !is_planted("source-keeps-default-retention")
+        {
+            let patch = self.settings.lifting(name, &topic.config);
+            self.configure_topic(name, &patch, false);
+        }
+    }
+}
+
+impl Settings {
     /// Returns the settings that a topic has if no client states any, apart from `compaction`.
     #[must_use]
     pub fn unstated_config(
@@ -48,56 +99,7 @@ impl View {
 
     /// Returns whether a topic with this configuration holds the rows of a table.
     pub(super) fn holds_rows(&self, name: &TopicName, config: &TopicConfig) -> bool {
-        config.compaction || self.settings.contains_key(&source_table_key(name))
-    }
-
-    /// Applies a patch to `base`. One that turns compaction on lifts the unstated limits.
-    pub(super) fn patch_over(
-        &self,
-        name: &TopicName,
-        patch: &ConfigPatch,
-        mut base: TopicConfig,
-    ) -> TopicConfig {
-        let starts_compaction = patch.compaction == Some(true) && !base.compaction;
-        if starts_compaction
-            && self.level >= SAFE_DEFAULTS_LEVEL
-            && !is_planted("compaction-keeps-default-retention")
-        {
-            base = self.lifting(name, &base).apply(&base);
-        }
-        patch.apply(&base)
-    }
-
-    /// Marks the limits that an applied patch has stated.
-    ///
-    /// A patch also names the default when it makes a topic follow that. So a client's own value
-    /// that equals the default gets its mark from [`View::own_limits`] instead.
-    pub(super) fn mark_stated_limits(&mut self, name: &TopicName, patch: &ConfigPatch) {
-        let Some(topic) = self.topics.get(name).cloned() else { return };
-        if self.level < SAFE_DEFAULTS_LEVEL || patch.apply(&topic.config) != topic.config {
-            return;
-        }
-        let default = self.topic_defaults(name, None);
-        let stated = patch.apply(&default);
-        for limit in LIMITS {
-            let value = limit.of_topic(&stated);
-            if value.is_some() && value != limit.of_topic(&default) {
-                self.put_setting(limit_key(name, limit), Some(mark(value)));
-            }
-        }
-    }
-
-    /// Lifts the unstated limits of an existing topic in which a job or source is to keep rows.
-    pub(super) fn adopt_for_rows(&mut self, name: &TopicName) {
-        let Some(topic) = self.topics.get(name) else { return };
-        // A mirror has the settings of its source.
-        if self.level >= SAFE_DEFAULTS_LEVEL
-            && self.write_mode(name) == WriteMode::Writable
-            && !is_planted("source-keeps-default-retention")
-        {
-            let patch = self.lifting(name, &topic.config);
-            self.configure_topic(name, &patch, false);
-        }
+        config.compaction || self.contains_key(&source_table_key(name))
     }
 
     /// Returns whether a client has stated the value that a limit has in `config`.
@@ -109,13 +111,13 @@ impl View {
     ) -> bool {
         // With `compact,delete`, a Kafka client asks for the default limits.
         if let Some(SettingValue::Text(policy)) =
-            self.settings.get(&config_key(name, "cleanup.policy")).map(|value| &**value)
+            self.get(&config_key(name, "cleanup.policy")).map(|value| &**value)
             && policy.contains("compact")
             && policy.contains("delete")
         {
             return true;
         }
-        let Some(found) = self.settings.get(&limit_key(name, limit)) else { return false };
+        let Some(found) = self.get(&limit_key(name, limit)) else { return false };
         // The text differs if it is out of range, or if an earlier release has reset the limit.
         **found == mark(limit.of_topic(config)) || !self.has_default_value(config, limit)
     }

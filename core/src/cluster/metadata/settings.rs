@@ -3,14 +3,17 @@
 //! Stored structs cannot gain fields, because bincode is positional. New options of the cluster, of
 //! a topic or of a subscription are entries of this map instead.
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
+use super::inheritance::DefaultsChange;
 use super::write_mode::WRITE_MODE;
-use super::{DeletionRule, View};
-use crate::cluster::access::AccessRecord;
+use super::{DeletionRule, View, WriteMode};
+use crate::cluster::access::{AccessPolicy, AccessRecord};
 use crate::cluster::layout::Layout;
 use crate::cluster::topic::TopicConfig;
 use crate::error::SettingsError;
@@ -95,6 +98,32 @@ fn size(key: &SettingKey, value: &SettingValue) -> usize {
     wire::length(&(key, value))
 }
 
+/// The settings map, with indexes of the settings that are read often.
+///
+/// It reads as the map itself. Each kind of setting has typed readers, beside its definition.
+#[derive(Clone, Default)]
+pub struct Settings {
+    entries: OrdMap<SettingKey, Arc<SettingValue>>,
+    /// The encoded size of `entries`.
+    bytes: usize,
+    /// The roles, users, tokens and quotas.
+    pub(super) access: AccessPolicy,
+    /// The setting that holds the layout of each topic that has one.
+    pub(super) layouts: OrdMap<TopicName, Arc<SettingValue>>,
+    /// The topics that clients cannot write.
+    pub(super) write_modes: OrdMap<TopicName, WriteMode>,
+    /// The subscriptions that are consumer groups.
+    pub(super) groups: OrdSet<SubscriptionId>,
+}
+
+impl Deref for Settings {
+    type Target = OrdMap<SettingKey, Arc<SettingValue>>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.entries
+    }
+}
+
 impl View {
     /// Checks that the updates can be applied to this view.
     ///
@@ -107,7 +136,7 @@ impl View {
             return Err(SettingsError::ChangeTooLarge(change_bytes));
         }
         // An upper bound: replaced values are not subtracted.
-        let mut total = self.settings_bytes;
+        let mut total = self.settings.bytes;
         for (key, value) in updates {
             if !self.has_scope(&key.scope) {
                 return Err(SettingsError::NoOwner(key.name.clone()));
@@ -126,35 +155,13 @@ impl View {
         if self.validate_settings(updates).is_err() {
             return;
         }
-        let replaced = super::defaults::changed_at(updates).map(|at| (self.defaults(), at));
+        let replaced =
+            super::defaults::changed_at(updates).map(|at| (self.settings.defaults(), at));
         for (key, value) in updates {
-            self.put_setting(key.clone(), value.clone());
+            self.settings.put(key.clone(), value.clone());
         }
         if let Some((old, at)) = replaced {
-            self.pass_on_defaults(&old, at);
-        }
-    }
-
-    /// Writes or removes one setting, without validation.
-    pub(super) fn put_setting(&mut self, key: SettingKey, value: Option<SettingValue>) {
-        let is_removal = value.is_none();
-        self.index_group(&key, !is_removal);
-        self.index_access(&key, value.as_ref());
-        if let Some(old) = self.settings.remove(&key) {
-            self.settings_bytes -= size(&key, &old);
-        }
-        if let Some(value) = value {
-            self.settings_bytes += size(&key, &value);
-            self.settings.insert(key.clone(), Arc::new(value));
-        }
-        self.index_layout(&key);
-        self.index_write_mode(&key);
-        if let SettingScope::Topic(topic) = &key.scope
-            && is_removal
-            && (key.name == *DeletionRule::UncleanElection.name()
-                || key.name.as_str() == WRITE_MODE)
-        {
-            self.drop_reservations(topic);
+            DefaultsChange { old, new: self.settings.defaults() }.pass_on(self, at);
         }
     }
 
@@ -188,30 +195,55 @@ impl View {
         }
     }
 
-    /// Removes the settings of a deleted topic or subscription.
-    pub(super) fn remove_settings(&mut self, scope: &SettingScope) {
-        let owned = self.settings_of(scope.clone()).map(|(key, _)| key.clone());
-        for key in owned.collect::<Vec<_>>() {
-            self.put_setting(key, None);
-        }
-    }
-
-    /// Returns the settings of one owner.
-    pub(super) fn settings_of(
-        &self,
-        scope: SettingScope,
-    ) -> impl Iterator<Item = (&SettingKey, &Arc<SettingValue>)> {
-        let name = "-".parse().expect("the smallest valid name");
-        let from_first = self.settings.range(SettingKey { scope: scope.clone(), name }..);
-        from_first.take_while(move |(key, _)| key.scope == scope)
-    }
-
     pub(super) fn has_scope(&self, scope: &SettingScope) -> bool {
         match scope {
             SettingScope::Cluster => true,
             SettingScope::Topic(name) => self.topics.contains_key(name),
             SettingScope::Subscription(id) => self.subscriptions.contains_key(id),
         }
+    }
+}
+
+impl Settings {
+    /// Writes or removes one setting, without validation.
+    pub fn put(&mut self, key: SettingKey, value: Option<SettingValue>) {
+        let is_removal = value.is_none();
+        self.index_group(&key, !is_removal);
+        self.index_access(&key, value.as_ref());
+        if let Some(old) = self.entries.remove(&key) {
+            self.bytes -= size(&key, &old);
+        }
+        if let Some(value) = value {
+            self.bytes += size(&key, &value);
+            self.entries.insert(key.clone(), Arc::new(value));
+        }
+        self.index_layout(&key);
+        self.index_write_mode(&key);
+        if let SettingScope::Topic(topic) = &key.scope
+            && is_removal
+            && (key.name == *DeletionRule::UncleanElection.name()
+                || key.name.as_str() == WRITE_MODE)
+        {
+            self.drop_reservations(topic);
+        }
+    }
+
+    /// Removes the settings of a deleted topic or subscription.
+    pub(super) fn remove_scope(&mut self, scope: &SettingScope) {
+        let owned = self.of_scope(scope.clone()).map(|(key, _)| key.clone());
+        for key in owned.collect::<Vec<_>>() {
+            self.put(key, None);
+        }
+    }
+
+    /// Returns the settings of one owner.
+    pub(super) fn of_scope(
+        &self,
+        scope: SettingScope,
+    ) -> impl Iterator<Item = (&SettingKey, &Arc<SettingValue>)> {
+        let name = "-".parse().expect("the smallest valid name");
+        let from_first = self.range(SettingKey { scope: scope.clone(), name }..);
+        from_first.take_while(move |(key, _)| key.scope == scope)
     }
 }
 
@@ -268,7 +300,7 @@ mod tests {
         apply(&mut view, Change::Set { updates: vec![good.clone()] });
         assert_eq!(view.settings.get(&good.0).map(|value| (**value).clone()), good.1);
         apply(&mut view, Change::Set { updates: vec![(good.0, None)] });
-        assert!(view.settings.is_empty() && view.settings_bytes == 0);
+        assert!(view.settings.is_empty() && view.settings.bytes == 0);
     }
 
     #[test]
@@ -296,7 +328,7 @@ mod tests {
 
         let deletion = view.deletion(&"b".parse().expect("a name"), None).expect("it exists");
         apply(&mut view, deletion);
-        let removal = view.unsubscription(&id, None, None).expect("it exists");
+        let removal = view.subscriptions.unsubscription(&id, None, None).expect("it exists");
         apply(&mut view, removal);
         let left = ["a", "c"].map(|name| SettingScope::Topic(name.parse().expect("a name")));
         assert!(view.settings.keys().map(|key| &key.scope).eq(&left));

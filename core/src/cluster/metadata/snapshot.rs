@@ -143,7 +143,7 @@ impl View {
     /// Encodes the view as a snapshot.
     #[must_use]
     pub fn snapshot(&self) -> Vec<u8> {
-        let View { version, cluster, level, store, last_partition, .. } = *self;
+        let View { version, cluster, level, store, .. } = *self;
         let is_tagged = level >= SAFE_DEFAULTS_LEVEL || is_planted("snapshot-ahead-of-level");
         let mut writer = ChunkWriter { bytes: Vec::new(), is_tagged };
         let head = Chunk::Head {
@@ -151,14 +151,15 @@ impl View {
             cluster,
             level,
             store,
-            last_partition,
-            skipped_ids: self.skipped_ids.to_vec(),
-            replacements: self.replacements.to_vec(),
+            last_partition: self.partitions.last_id,
+            skipped_ids: self.partitions.skipped_ids.to_vec(),
+            replacements: self.partitions.replacements.to_vec(),
         };
         writer.push(&head);
         let nodes = self.nodes.iter().map(|(disk, node)| (*disk, Node::clone(node)));
         writer.push_all(nodes, CHUNK_ITEMS_MAX, Chunk::Nodes);
-        let retired = self.retired.iter().map(|(disk, retired)| (*disk, Retired::clone(retired)));
+        let retired =
+            self.nodes.retired().iter().map(|(disk, retired)| (*disk, Retired::clone(retired)));
         writer.push_all(retired, CHUNK_ITEMS_MAX, Chunk::Retired);
         let topics = self.topics.values().map(|topic| Topic::clone(topic));
         writer.push_all(topics, CHUNK_ITEMS_MAX, Chunk::Topics);
@@ -191,7 +192,11 @@ impl View {
                 Some(Trailer::Crc(_)) => return Err(BadSnapshot::Checksum),
                 Some(Trailer::LegacyDigest(digest)) => {
                     let view = builder.finish(left)?;
-                    let actual = snapshot_digest::of(&view, &view.skipped_ids, &view.replacements);
+                    let actual = snapshot_digest::of(
+                        &view,
+                        &view.partitions.skipped_ids,
+                        &view.partitions.replacements,
+                    );
                     let is_intact = view.settings.is_empty() && actual == digest;
                     return if is_intact { Ok(view) } else { Err(BadSnapshot::Checksum) };
                 }
@@ -325,21 +330,19 @@ impl ViewBuilder {
                 skipped_ids,
                 replacements,
             } => {
-                let skipped_ids = Arc::new(skipped_ids);
-                let replacements = Arc::new(replacements);
-                let view = View { version, cluster, level, last_partition, ..View::default() };
-                self.view = View { store, skipped_ids, replacements, ..view };
+                self.view = View { version, cluster, level, store, ..View::default() };
+                self.view.partitions.last_id = last_partition;
+                self.view.partitions.skipped_ids = Arc::new(skipped_ids);
+                self.view.partitions.replacements = Arc::new(replacements);
             }
             Chunk::Nodes(nodes) => {
                 for (disk, node) in nodes {
-                    self.view.by_id.insert(node.id, disk);
                     self.view.nodes.insert(disk, Arc::new(node));
                 }
             }
             Chunk::Retired(retired) => {
                 for (disk, retired) in retired {
-                    self.view.by_id.insert(retired.id, disk);
-                    self.view.retired.insert(disk, Arc::new(retired));
+                    self.view.nodes.insert_retired(disk, Arc::new(retired));
                 }
             }
             Chunk::Topics(topics) => {
@@ -352,7 +355,7 @@ impl ViewBuilder {
             Chunk::Subscriptions(mut held) => self.subscriptions.append(&mut held),
             Chunk::Settings(settings) => {
                 for (key, value) in settings {
-                    self.view.put_setting(key, Some(value));
+                    self.view.settings.put(key, Some(value));
                 }
             }
             Chunk::End { digest } => return Some(Trailer::LegacyDigest(digest)),
@@ -402,8 +405,7 @@ impl ViewBuilder {
                     trusted: stored.trusted,
                     origin: stored.origin,
                 };
-                self.view.index_replicas(&partition);
-                self.view.partitions.insert(id, Arc::new(partition));
+                self.view.partitions.insert(partition);
             }
         }
         match self.partitions.keys().next() {
@@ -542,11 +544,9 @@ mod tests {
             view.apply(ChangeIndex(100), &again);
         }
         assert_eq!(second.fingerprint(), first.fingerprint());
-        assert_eq!(second.subscribers, first.subscribers);
-        assert_eq!(second.plain, first.plain);
-        assert_eq!(second.patterned, first.patterned);
-        assert_eq!(second.by_id, first.by_id);
-        assert_eq!(second.held, first.held);
+        assert_eq!(second.subscriptions, first.subscriptions);
+        assert_eq!(second.nodes, first.nodes);
+        assert_eq!(second.partitions, first.partitions);
     }
 
     #[test]

@@ -1,13 +1,13 @@
-//! Subscription metadata: creation, updates, deletion, and the index of matching topics.
+//! Subscription metadata: creation, deletion, and the topics that subscriptions match.
 
 use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::OrdSet;
 
-use super::{Change, Requester, SettingKey, SettingScope, SettingValue, View};
+use super::{Change, SettingKey, SettingScope, SettingValue, Settings, View};
 use crate::cluster::pattern::TopicPattern;
-use crate::cluster::subscription::{Delivery, DeliveryPatch, StartFrom, Subscription};
+use crate::cluster::subscription::{Delivery, StartFrom, Subscription};
 use crate::ids::{ChangeIndex, SubscriptionId, TopicName};
 use crate::level::{SAFE_DEFAULTS_LEVEL, Versioned as _};
 use crate::time::WallTime;
@@ -71,24 +71,9 @@ impl View {
 
     /// Adds a subscription to the view and its indexes, and fills in the topics that it matches.
     pub(super) fn insert_subscription(&mut self, mut subscription: Subscription) {
-        let id = subscription.id.clone();
-        for pattern in &subscription.topics {
-            match pattern.plain() {
-                Some(name) => drop(self.plain.insert((name, id.clone()))),
-                None => drop(self.patterned.insert(id.clone())),
-            }
-        }
         let matching = subscription.topics.iter().flat_map(|pattern| self.topics_matching(pattern));
         subscription.matched = matching.collect();
-        for name in &subscription.matched {
-            // In place unless an older view shares the list: a restore copies nothing.
-            let ids = Arc::make_mut(self.subscribers.entry(name.clone()).or_default());
-            if let Err(at) = ids.binary_search(&id) {
-                ids.insert(at, id.clone());
-            }
-        }
-        self.expiry.insert(&subscription);
-        self.subscriptions.insert(id, Arc::new(subscription));
+        self.subscriptions.insert(subscription);
     }
 
     /// Returns the existing topics that a pattern matches. Visits only those with its literal
@@ -104,20 +89,6 @@ impl View {
         let names = self.topics.range((first, Bound::Unbounded)).map(|(name, _)| name);
         let candidates = names.take_while(|name| name.as_str().starts_with(prefix));
         candidates.filter(|name| pattern.matches(name)).cloned().collect()
-    }
-
-    /// Returns the change that deletes this subscription, but not a later one with the same id.
-    /// With `unused_since`, the change applies only if the subscription has not been used after
-    /// that time.
-    #[must_use]
-    pub fn unsubscription(
-        &self,
-        id: &SubscriptionId,
-        unused_since: Option<WallTime>,
-        requester: Option<Requester>,
-    ) -> Option<Change> {
-        let created = self.subscriptions.get(id)?.created;
-        Some(Change::Unsubscribe { id: id.clone(), created, unused_since, requester })
     }
 
     pub(super) fn unsubscribe(
@@ -138,8 +109,8 @@ impl View {
         else {
             return;
         };
-        self.remove_subscription(&subscription);
-        self.remove_settings(&SettingScope::Subscription(id.clone()));
+        self.subscriptions.remove(&subscription);
+        self.settings.remove_scope(&SettingScope::Subscription(id.clone()));
     }
 
     /// Replaces the topics of a subscription, and creates the missing ones without wildcards.
@@ -160,89 +131,19 @@ impl View {
 
     /// Replaces a subscription with a version that has other topics.
     pub(super) fn replace_subscription(&mut self, old: &Subscription, new: Subscription) {
-        self.remove_subscription(old);
+        self.subscriptions.remove(old);
         self.insert_subscription(new);
         // The added topics have no cursors yet (rule S1).
-        self.put_setting(started_key(&old.id), None);
+        self.settings.put(started_key(&old.id), None);
     }
 
     fn create_named_topics(&mut self, requested: RequestedTopics<'_>) {
         for name in requested.patterns.iter().filter_map(TopicPattern::plain) {
             if requested.creatable.is_none_or(|names| names.contains(&name)) {
-                let config = self.topic_defaults(&name, None);
+                let config = self.settings.topic_defaults(&name, None);
                 self.create_with_default_routing(&name, &config);
             }
         }
-    }
-
-    /// Removes a subscription from the view and its indexes. Its settings stay.
-    fn remove_subscription(&mut self, subscription: &Subscription) {
-        let id = &subscription.id;
-        self.subscriptions.remove(id);
-        self.patterned.remove(id);
-        self.expiry.remove(subscription);
-        for name in subscription.topics.iter().filter_map(TopicPattern::plain) {
-            self.plain.remove(&(name, id.clone()));
-        }
-        for name in &subscription.matched {
-            let Some(ids) = self.subscribers.get_mut(name).map(Arc::make_mut) else { continue };
-            if let Ok(at) = ids.binary_search(id) {
-                ids.remove(at);
-            }
-            if ids.is_empty() {
-                self.subscribers.remove(name);
-            }
-        }
-    }
-
-    pub(super) fn record_uses(&mut self, subscriptions: &[SubscriptionId], at: WallTime) {
-        for id in subscriptions {
-            self.update_with_expiry(id, |subscription| {
-                subscription.used = subscription.used.max(at)
-            });
-        }
-    }
-
-    /// Returns the change that updates this subscription, but not a later one with the same id.
-    pub(crate) fn update_of(
-        &self,
-        id: &SubscriptionId,
-        patch: DeliveryPatch,
-        at: WallTime,
-    ) -> Option<Change> {
-        let created = self.subscriptions.get(id)?.created;
-        Some(Change::UpdateSubscription { id: id.clone(), created, patch, at })
-    }
-
-    pub(super) fn update_subscription(
-        &mut self,
-        id: &SubscriptionId,
-        created: ChangeIndex,
-        patch: &DeliveryPatch,
-        at: WallTime,
-    ) {
-        if self.subscriptions.get(id).is_some_and(|existing| existing.created == created) {
-            self.update_with_expiry(id, |subscription| {
-                subscription.delivery = patch.over(&subscription.delivery);
-                subscription.used = subscription.used.max(at);
-            });
-        }
-    }
-
-    /// Changes a subscription's lifetime or last-use time, and updates the expiry index to match.
-    fn update_with_expiry(&mut self, id: &SubscriptionId, update: impl FnOnce(&mut Subscription)) {
-        if let Some(subscription) = self.subscriptions.get_mut(id) {
-            self.expiry.remove(subscription);
-            update(Arc::make_mut(subscription));
-            self.expiry.insert(subscription);
-        }
-    }
-
-    /// Whether the metadata records that a client was already told that this subscription has
-    /// started (rule S1).
-    pub(crate) fn has_started(&self, subscription: &Subscription) -> bool {
-        let recorded = self.settings.get(&started_key(&subscription.id));
-        recorded.is_some_and(|value| **value == SettingValue::Number(subscription.created.0))
     }
 
     /// Returns the change that records that a subscription has started; `None` if that is already
@@ -251,17 +152,16 @@ impl View {
         // The value keeps a late change from applying to a re-created subscription.
         let value = SettingValue::Number(subscription.created.0);
         let change = Change::Set { updates: vec![(started_key(&subscription.id), Some(value))] };
-        (change.level() <= self.level && !self.has_started(subscription)).then_some(change)
+        (change.level() <= self.level && !self.settings.has_started(subscription)).then_some(change)
     }
+}
 
-    pub(super) fn modify_subscription(
-        &mut self,
-        id: &SubscriptionId,
-        update: impl FnOnce(&mut Subscription),
-    ) {
-        if let Some(subscription) = self.subscriptions.get_mut(id) {
-            update(Arc::make_mut(subscription));
-        }
+impl Settings {
+    /// Whether the metadata records that a client was already told that this subscription has
+    /// started (rule S1).
+    pub(crate) fn has_started(&self, subscription: &Subscription) -> bool {
+        let recorded = self.get(&started_key(&subscription.id));
+        recorded.is_some_and(|value| **value == SettingValue::Number(subscription.created.0))
     }
 }
 

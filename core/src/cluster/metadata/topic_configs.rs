@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
+use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, Settings};
 use crate::ids::{SettingName, TopicName};
 use crate::records::Compression;
 
@@ -34,8 +34,8 @@ pub enum DeletionRule {
 impl DeletionRule {
     /// Returns whether the rule is on for a topic.
     #[must_use]
-    pub fn is_on(self, view: &View, topic: &TopicName) -> bool {
-        view.settings.contains_key(&self.turn_on(topic).0)
+    pub fn is_on(self, settings: &Settings, topic: &TopicName) -> bool {
+        settings.contains_key(&self.turn_on(topic).0)
     }
 
     /// Returns the update that turns the rule on for a topic.
@@ -62,7 +62,7 @@ const DURATION_MAX: Duration = Duration::from_secs(36_500 * 86_400);
 const SEGMENT_AGE_DEFAULT: Duration = Duration::from_secs(7 * 86_400);
 const SEGMENT_BYTES_DEFAULT: u64 = 1 << 30;
 
-impl View {
+impl Settings {
     /// The compression of a topic's new batches; `None` stores each as its producer sent it.
     #[must_use]
     pub fn compression(&self, topic: &TopicName) -> Option<Compression> {
@@ -104,12 +104,12 @@ impl View {
     }
 
     fn config_text(&self, topic: &TopicName, name: &SettingName) -> Option<&str> {
-        let value = &**self.settings.get(&key(topic, name))?;
+        let value = &**self.get(&key(topic, name))?;
         if let SettingValue::Text(text) = value { Some(text) } else { None }
     }
 }
 
-/// The update that sets [`View::compression`].
+/// The update that sets [`Settings::compression`].
 #[must_use]
 pub fn compression_update(topic: &TopicName, compression: Option<Compression>) -> SettingUpdate {
     (key(topic, &COMPRESSION), compression.map(|it| SettingValue::Text(it.name().to_owned())))

@@ -13,7 +13,7 @@ use crate::cluster::remote::Origin;
 use crate::cluster::topic::{
     ConfigPatch, Durability, KeyRange, PARTITIONS_MAX, Topic, TopicConfig,
 };
-use crate::ids::{Epoch, PartitionId, SubscriptionId, TopicName};
+use crate::ids::{Epoch, PartitionId, TopicName};
 use crate::level::SETTINGS_LEVEL;
 use crate::time::WallTime;
 
@@ -42,7 +42,7 @@ impl View {
         let partitions = (0..count).map(&mut make).collect();
         let topic = Topic { name: name.clone(), config: config.clone(), partitions };
         self.topics.insert(name.clone(), Arc::new(topic));
-        self.match_topic(name);
+        self.subscriptions.match_topic(name);
     }
 
     /// Creates a partition, preferring live nodes with free disk space for its replicas.
@@ -65,11 +65,11 @@ impl View {
             });
             replicas.extend(fallback.choose_beside(key, &replicas, missing));
         }
-        let live = replicas.iter().filter(|disk| self.is_up(**disk)).count();
+        let live = replicas.iter().filter(|disk| self.nodes.is_up(**disk)).count();
         let leader = self.first_leader(&replicas);
-        self.last_partition = self.last_partition.next();
+        self.partitions.last_id = self.partitions.last_id.next();
         let partition = Partition {
-            id: self.last_partition,
+            id: self.partitions.last_id,
             topic: topic.clone(),
             config: config.clone(),
             number,
@@ -86,9 +86,8 @@ impl View {
             trusted: 0,
             origin: None,
         };
-        self.index_replicas(&partition);
-        self.partitions.insert(partition.id, Arc::new(partition));
-        self.last_partition
+        self.partitions.insert(partition);
+        self.partitions.last_id
     }
 
     /// Makes a new partition start from a checkpoint in the object store. The leader fetches the
@@ -99,8 +98,8 @@ impl View {
         next.epoch = origin.epoch.next();
         next.in_sync = vec![IsrMember::whole(next.leader)];
         next.min_in_sync = 1;
-        next.frozen = !self.is_up(next.leader);
-        self.partitions.insert(id, Arc::new(next));
+        next.frozen = !self.nodes.is_up(next.leader);
+        self.partitions.insert(next);
     }
 
     /// Creates a topic whose partitions start from another cluster's archive.
@@ -114,7 +113,7 @@ impl View {
                 self.subscribe_only(id, topics, *from, delivery, at);
             }
         }
-        self.last_partition = self.last_partition.max(*beyond);
+        self.partitions.last_id = self.partitions.last_id.max(*beyond);
         self.create_topic(name, config);
         let ranges = self.topics.get(name).map(|topic| topic.partitions.clone());
         for (range, origin) in ranges.into_iter().flatten().zip(origins) {
@@ -129,13 +128,13 @@ impl View {
     /// subscriptions.
     #[must_use]
     pub fn settings_to_restore(&self, name: &TopicName) -> Vec<(SettingKey, SettingValue)> {
-        let ids = self.subscribers.get(name).into_iter().flat_map(|ids| ids.iter());
+        let ids = self.subscriptions.by_topic().get(name).into_iter().flat_map(|ids| ids.iter());
         // A restored subscription starts anew (rule S1).
         let of_subscriptions = ids.flat_map(|id| {
             let started = started_key(id);
-            self.settings_of(started.scope.clone()).filter(move |(key, _)| **key != started)
+            self.settings.of_scope(started.scope.clone()).filter(move |(key, _)| **key != started)
         });
-        let own = self.settings_of(SettingScope::Topic(name.clone()));
+        let own = self.settings.of_scope(SettingScope::Topic(name.clone()));
         let own = own.filter(|(key, _)| !super::restored::is_of_one_restore(key));
         let all =
             own.filter(|(key, _)| !super::unclean::is_of_partition(key)).chain(of_subscriptions);
@@ -158,55 +157,10 @@ impl View {
         self.restore_topic(topic, at);
         for (key, value) in ownerless {
             if self.has_scope(&key.scope) {
-                self.put_setting(key.clone(), Some(value.clone()));
+                self.settings.put(key.clone(), Some(value.clone()));
             }
         }
         self.adopt_layout(&topic.name);
-    }
-
-    /// Adds a partition to the index of replicas by node.
-    pub(super) fn index_replicas(&mut self, partition: &Partition) {
-        *self.led.entry(partition.leader).or_default() += 1;
-        for disk in &partition.replicas {
-            self.held.entry(*disk).or_default().insert(partition.id);
-        }
-    }
-
-    /// Removes a partition from the index of replicas by node.
-    pub(super) fn unindex_replicas(&mut self, partition: &Partition) {
-        if let Some(count @ 2..) = self.led.remove(&partition.leader) {
-            self.led.insert(partition.leader, count - 1);
-        }
-        for disk in &partition.replicas {
-            if let Some(held) = self.held.get_mut(disk) {
-                held.remove(&partition.id);
-                if held.is_empty() {
-                    self.held.remove(disk);
-                }
-            }
-        }
-    }
-
-    /// Adds a new topic to the subscriptions that match it.
-    fn match_topic(&mut self, name: &TopicName) {
-        let first: SubscriptionId = "-".parse().expect("the smallest valid name");
-        let plain = self.plain.range((name.clone(), first)..);
-        let plain = plain.take_while(|(topic, _)| topic == name).map(|(_, id)| id);
-        let patterned = self.patterned.iter().filter(|id| {
-            let held = self.subscriptions.get(*id);
-            held.is_some_and(|held| held.topics.iter().any(|pattern| pattern.matches(name)))
-        });
-        let mut ids: Vec<SubscriptionId> = plain.chain(patterned).cloned().collect();
-        ids.sort();
-        ids.dedup();
-        for id in &ids {
-            self.modify_subscription(id, |subscription| {
-                subscription.matched.insert(name.clone());
-            });
-        }
-        if !ids.is_empty() {
-            self.subscribers.insert(name.clone(), Arc::new(ids));
-        }
     }
 
     /// Returns the resulting `(min_in_sync, replication)` if a patch would leave `min_in_sync`
@@ -223,7 +177,7 @@ impl View {
             return None;
         }
         let current = if reset { None } else { self.topics.get(name) };
-        let default = self.topic_defaults(name, patch.replication);
+        let default = self.settings.topic_defaults(name, patch.replication);
         let config = patch.apply(current.map_or(&default, |topic| &topic.config));
         let min_in_sync = config.min_in_sync.filter(|count| *count > config.replication)?;
         Some((min_in_sync, config.replication))
@@ -235,7 +189,7 @@ impl View {
             return;
         }
         let mut config = if reset {
-            self.patch_over(name, patch, self.topic_defaults(name, patch.replication))
+            self.patch_over(name, patch, self.settings.topic_defaults(name, patch.replication))
         } else {
             self.patched_config(name, patch)
         };
@@ -256,7 +210,6 @@ impl View {
         let shared = Arc::new(config);
         for range in &topic.partitions {
             if let Some(partition) = self.partitions.get_mut(&range.partition) {
-                let partition = Arc::make_mut(partition);
                 partition.config = shared.clone();
                 partition.early |= shared.durability != Durability::Fsync;
             }
@@ -280,17 +233,10 @@ impl View {
             return;
         };
         self.topics.remove(name);
-        self.remove_settings(&SettingScope::Topic(name.clone()));
+        self.settings.remove_scope(&SettingScope::Topic(name.clone()));
         for range in &topic.partitions {
-            if let Some(partition) = self.partitions.remove(&range.partition) {
-                self.unindex_replicas(&partition);
-            }
+            self.partitions.remove(range.partition);
         }
-        let ids = self.subscribers.remove(name).unwrap_or_default();
-        for id in ids.iter() {
-            self.modify_subscription(id, |subscription| {
-                subscription.matched.remove(name);
-            });
-        }
+        self.subscriptions.unmatch_topic(name);
     }
 }

@@ -26,13 +26,13 @@ impl View {
     /// Returns the number of partitions that would be lost if this node's disk were lost.
     pub(in crate::cluster) fn partitions_lost_with(&self, disk: DiskId) -> usize {
         let mut without = self.clone();
-        without.move_to_retired(disk);
+        without.nodes.move_to_retired(disk, self.version);
         without.remove_retired_replicas(disk);
         let is_lost = |one: &&Arc<Partition>| {
             let left = without.partitions.get(&one.id);
             !self.is_lost(one) && left.is_some_and(|left| without.is_lost(left))
         };
-        self.held_by(disk).filter(is_lost).count()
+        self.partitions.held_by(disk).filter(is_lost).count()
     }
 
     /// Returns whether a node may be retired: each of its partitions has another live member that
@@ -41,11 +41,12 @@ impl View {
     #[must_use]
     pub fn can_spare(&self, disk: DiskId) -> bool {
         let may_lead =
-            |one: &IsrMember| one.disk != disk && one.is_electable() && self.is_live(one);
+            |one: &IsrMember| one.disk != disk && one.is_electable() && self.nodes.is_live(one);
         let has_successor = |partition: &Partition| partition.in_sync.iter().any(may_lead);
         let node = self.nodes.get(&disk);
         node.is_some_and(|node| node.leaving == Some(Leaving::GivenUp))
             || self
+                .partitions
                 .held_by(disk)
                 .all(|partition| has_successor(partition) || self.is_lost(partition))
     }
@@ -54,9 +55,10 @@ impl View {
     /// ids and leader epochs that this node does not know, so both jump ahead to avoid collisions
     /// on disks and in the object store.
     pub(super) fn force_recover(&mut self, lost: &[DiskId]) {
-        let beyond = PartitionId(self.last_partition.0 + PARTITION_IDS_SKIPPED);
-        Arc::make_mut(&mut self.skipped_ids).push((self.last_partition.next(), beyond));
-        self.last_partition = beyond;
+        let beyond = PartitionId(self.partitions.last_id.0 + PARTITION_IDS_SKIPPED);
+        Arc::make_mut(&mut self.partitions.skipped_ids)
+            .push((self.partitions.last_id.next(), beyond));
+        self.partitions.last_id = beyond;
         for id in self.partitions.keys().copied().collect::<Vec<_>>() {
             let mut next = Partition::clone(&self.partitions[&id]);
             next.epoch = next.epoch.next_line();
@@ -83,46 +85,13 @@ impl View {
             else {
                 continue;
             };
-            self.partitions.remove(id);
-            self.unindex_replicas(&partition);
+            self.partitions.remove(*id);
             range.partition = self.create_partition(name, number, &partition.config);
-            Arc::make_mut(&mut self.replacements).push((*id, range.partition));
+            Arc::make_mut(&mut self.partitions.replacements).push((*id, range.partition));
             if let Some(origin) = origin {
                 self.set_origin(range.partition, *origin);
             }
         }
         self.topics.insert(name.clone(), Arc::new(topic));
-    }
-
-    /// Returns the existing partition that replaced a lost one, following repeated replacements.
-    #[must_use]
-    pub fn heir(&self, lost: PartitionId) -> Option<PartitionId> {
-        let (_, replacement) = self.replacements.iter().find(|(id, _)| *id == lost)?;
-        if self.partitions.contains_key(replacement) {
-            Some(*replacement)
-        } else {
-            self.heir(*replacement)
-        }
-    }
-
-    /// Returns whether a partition is the replacement of a lost one.
-    #[must_use]
-    pub fn is_heir(&self, id: PartitionId) -> bool {
-        self.replacements.iter().any(|(_, replacement)| *replacement == id)
-    }
-
-    /// Returns whether a removed partition's objects must stay in the object store: a replacement
-    /// starts from them, or the id was skipped and may belong to lost nodes.
-    #[must_use]
-    pub fn spares(&self, id: PartitionId) -> bool {
-        let others_may_have = |(first, last): &(_, _)| (first..=last).contains(&&id);
-        self.skipped_ids.iter().any(others_may_have) || self.heir(id).is_some()
-    }
-
-    /// Returns the number of unsafe recoveries in the cluster's history. In the object store,
-    /// metadata with a higher count supersedes all metadata with a lower one.
-    #[must_use]
-    pub fn successions(&self) -> u64 {
-        self.skipped_ids.len() as u64
     }
 }

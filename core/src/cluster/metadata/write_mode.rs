@@ -1,7 +1,7 @@
 //! The write mode of a topic: whether clients, a mirror or no one may add messages to it.
 
 use super::unclean::is_of_partition;
-use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
+use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, Settings, View};
 use crate::cluster::layout::Layout;
 use crate::cluster::topic::{ConfigPatch, PARTITIONS_MAX, TopicConfig};
 use crate::ids::{SettingName, TopicName};
@@ -36,34 +36,10 @@ impl WriteMode {
 }
 
 impl View {
-    /// Returns a topic's write mode.
-    #[must_use]
-    pub fn write_mode(&self, topic: &TopicName) -> WriteMode {
-        self.write_modes.get(topic).copied().unwrap_or_default()
-    }
-
-    /// Returns the settings that a mirror of this topic takes: all but the write mode, with the key
-    /// ranges as they are routed now. A growth with modulo routing counts as done.
-    #[must_use]
-    pub fn mirrored_settings(&self, topic: &TopicName) -> Vec<(SettingName, SettingValue)> {
-        let all = self.settings_of(SettingScope::Topic(topic.clone()));
-        let copy = |(key, value): (&SettingKey, &std::sync::Arc<SettingValue>)| {
-            let mut value = SettingValue::clone(value);
-            if let SettingValue::Layout(Layout::Ranges(table)) = &mut value {
-                table.forget_moves();
-            } else if let SettingValue::Layout(Layout::Grown(growth)) = &mut value {
-                growth.forget_moves();
-            }
-            (key.name.clone(), value)
-        };
-        let is_copied = |key: &SettingKey| key.name.as_str() != WRITE_MODE && !is_of_partition(key);
-        all.filter(|(key, _)| is_copied(key)).map(copy).collect()
-    }
-
     /// Gives a mirrored topic the configuration and the partitions of its source. No keys move
     /// between its partitions, because each is a copy.
     pub(super) fn reconfigure_mirror(&mut self, name: &TopicName, config: &TopicConfig) {
-        if !matches!(self.write_mode(name), WriteMode::Mirror(_)) {
+        if !matches!(self.settings.write_mode(name), WriteMode::Mirror(_)) {
             return;
         }
         self.add_partitions(name, config.partitions.min(PARTITIONS_MAX));
@@ -82,6 +58,32 @@ impl View {
         };
         self.configure_topic(name, &patch, false);
     }
+}
+
+impl Settings {
+    /// Returns a topic's write mode.
+    #[must_use]
+    pub fn write_mode(&self, topic: &TopicName) -> WriteMode {
+        self.write_modes.get(topic).copied().unwrap_or_default()
+    }
+
+    /// Returns the settings that a mirror of this topic takes: all but the write mode, with the key
+    /// ranges as they are routed now. A growth with modulo routing counts as done.
+    #[must_use]
+    pub fn for_mirror(&self, topic: &TopicName) -> Vec<(SettingName, SettingValue)> {
+        let all = self.of_scope(SettingScope::Topic(topic.clone()));
+        let copy = |(key, value): (&SettingKey, &std::sync::Arc<SettingValue>)| {
+            let mut value = SettingValue::clone(value);
+            if let SettingValue::Layout(Layout::Ranges(table)) = &mut value {
+                table.forget_moves();
+            } else if let SettingValue::Layout(Layout::Grown(growth)) = &mut value {
+                growth.forget_moves();
+            }
+            (key.name.clone(), value)
+        };
+        let is_copied = |key: &SettingKey| key.name.as_str() != WRITE_MODE && !is_of_partition(key);
+        all.filter(|(key, _)| is_copied(key)).map(copy).collect()
+    }
 
     /// Updates the index of write modes after a setting has changed.
     pub(super) fn index_write_mode(&mut self, key: &SettingKey) {
@@ -89,7 +91,7 @@ impl View {
         if key.name.as_str() != WRITE_MODE {
             return;
         }
-        match self.settings.get(key).map(|value| &**value) {
+        match self.get(key).map(|value| &**value) {
             None => self.write_modes.remove(topic),
             Some(value) => {
                 let mode = if let SettingValue::Number(token) = value {

@@ -20,7 +20,7 @@ impl AffectedGroups {
     pub(super) fn between(old: &View, new: &View) -> Self {
         let mut affected = Self::default();
         let subscribers = |topic: &TopicName| {
-            new.subscribers.get(topic).into_iter().flat_map(|ids| ids.iter().cloned())
+            new.subscriptions.by_topic().get(topic).into_iter().flat_map(|ids| ids.iter().cloned())
         };
         for item in old.subscriptions.diff(&new.subscriptions) {
             match item {

@@ -142,8 +142,8 @@ impl Groups {
         if !ctx.has_room_for(id.as_str(), 1) {
             return Err(Refused::Overloaded("the group coordinator has too many members"));
         }
-        let timeout =
-            timeout.unwrap_or_else(|| ctx.view.group(id).unwrap_or_default().session_timeout);
+        let timeout = timeout
+            .unwrap_or_else(|| ctx.view.settings.group(id).unwrap_or_default().session_timeout);
         let timeout = timeout.clamp(SESSION_TIMEOUT_MIN, SESSION_TIMEOUT_MAX);
         let new_group = || Group::new(id.clone(), created, Generation(0));
         let group = self.by_id.entry(id.clone()).or_insert_with(new_group);
@@ -237,7 +237,11 @@ impl Groups {
 fn check_group(request: &GroupRequest, view: &View) -> Result<(), GroupError> {
     let id = &request.group;
     if view.subscriptions.get(id).is_some_and(|found| found.created == request.created) {
-        return if view.is_group(id) { Ok(()) } else { Err(GroupError::NotAGroup(id.clone())) };
+        return if view.settings.is_group(id) {
+            Ok(())
+        } else {
+            Err(GroupError::NotAGroup(id.clone()))
+        };
     }
     Err(match request.action {
         GroupAction::Heartbeat(member) | GroupAction::Leave(member) => {

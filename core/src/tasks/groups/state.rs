@@ -74,7 +74,7 @@ impl Groups {
     pub(super) fn on_view(&mut self, view: &Arc<View>) {
         let old = std::mem::replace(&mut self.view, view.clone());
         let AffectedGroups { changed, mut unconfirmed } = AffectedGroups::between(&old, view);
-        self.offsets.on_groups_changed(changed.iter().filter(|id| old.is_group(id)));
+        self.offsets.on_groups_changed(changed.iter().filter(|id| old.settings.is_group(id)));
         self.classic.on_view(&changed, view);
         self.consumer.on_view(&changed);
         unconfirmed.retain(|id| self.by_id.contains_key(id));
@@ -225,7 +225,7 @@ impl Groups {
 /// The partitions that a group consumes; `None` if it was deleted or re-created.
 fn partitions_of(group: &Group, view: &View) -> Option<BTreeSet<PartitionId>> {
     let subscription = view.subscriptions.get(&group.id)?;
-    if subscription.created != group.created || !view.is_group(&group.id) {
+    if subscription.created != group.created || !view.settings.is_group(&group.id) {
         return None;
     }
     let mut partitions: BTreeSet<_> = view.partitions_of(subscription).map(|one| one.id).collect();

@@ -150,7 +150,13 @@ impl JobDefinition {
         let name = topic.as_str().strip_prefix(JOB_PREFIX).unwrap_or_default();
         let reads = self.sources().into_iter().cloned().collect();
         let writes = vec![self.output.clone(), self.errors.clone()];
-        Actor::new("job", name, view.owner_at(&SettingKey::task_owner(topic)), reads, writes)
+        Actor::new(
+            "job",
+            name,
+            view.settings.owner_at(&SettingKey::task_owner(topic)),
+            reads,
+            writes,
+        )
     }
 
     /// Returns the write that stores the definition in a cluster with this feature level.

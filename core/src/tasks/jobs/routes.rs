@@ -71,8 +71,8 @@ impl Routes {
             }
             None => None,
         };
-        let stored =
-            stored.filter(|stored| ctx.view.has_moved_ranges(topic) && stored.is_valid(count));
+        let stored = stored
+            .filter(|stored| ctx.view.settings.has_moved_ranges(topic) && stored.is_valid(count));
         let moves = stored.iter().zip(&wanted).flat_map(|(old, new)| old.changes_to(new)).collect();
         *self = Self { wanted, moves, suffix: self.suffix.clone(), ..Self::default() };
     }

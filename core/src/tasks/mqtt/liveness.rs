@@ -38,6 +38,6 @@ impl Liveness {
 pub(super) fn has_ended(run: NodeRun, view: &View) -> bool {
     match view.nodes.get(&run.disk) {
         Some(node) => node.boot > run.boot || (node.boot == run.boot && node.down.is_some()),
-        None => view.retired.contains_key(&run.disk),
+        None => view.nodes.retired().contains_key(&run.disk),
     }
 }

@@ -161,7 +161,7 @@ fn lowest_needed(
 ) -> Option<Offset> {
     if is_planted("mqtt-marks-swept-early") {
         None
-    } else if filter == FilterId::ANY || !ctx.view.has_known(partition) {
+    } else if filter == FilterId::ANY || !ctx.view.partitions.has_known(partition) {
         Some(Offset(0))
     } else {
         needed_from(filter, partition)

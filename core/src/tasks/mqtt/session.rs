@@ -195,7 +195,7 @@ impl Session {
         let owner = rows::read(&self.will_owner_key(), ctx);
         let writes = vec![will.topic.clone()];
         let actor = Actor::new("will", &self.client, owner, Vec::new(), writes);
-        let policy = ctx.view.access();
+        let policy = ctx.view.settings.access();
         let now = ctx.now.wall;
         let has_mqtt_grant = || {
             let granted = actor.owner.as_ref().and_then(|it| it.permissions(policy, now).ok());

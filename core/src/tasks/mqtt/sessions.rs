@@ -216,7 +216,7 @@ impl Sessions {
     pub(super) fn on_view(&mut self, ctx: &TaskContext<'_>) {
         let view = ctx.view;
         self.sweep.on_view(ctx);
-        if std::mem::replace(&mut self.policy, view.access().revision) != self.policy {
+        if std::mem::replace(&mut self.policy, view.settings.access().revision) != self.policy {
             let paused = self.by_id.values().filter(|one| one.will_pause.is_some());
             for id in paused.map(|one| one.row.id).collect::<Vec<_>>() {
                 let Some(mut session) = self.take(id) else { continue };

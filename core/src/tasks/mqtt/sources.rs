@@ -90,7 +90,7 @@ pub(super) fn read_below(position: &LogPosition, ctx: &TaskContext<'_>) -> Offse
 }
 
 pub(super) fn is_deleted(partition: PartitionId, ctx: &TaskContext<'_>) -> bool {
-    ctx.view.has_known(partition) && !ctx.view.partitions.contains_key(&partition)
+    ctx.view.partitions.has_known(partition) && !ctx.view.partitions.contains_key(&partition)
 }
 
 pub(super) fn has_deleted_input(ctx: &TaskContext<'_>) -> bool {

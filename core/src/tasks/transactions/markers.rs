@@ -134,7 +134,10 @@ impl PendingMarker {
         match &self.participant {
             Participant::Partition { id, topic, number } => {
                 let partition = view.partition_number(topic, *number)?;
-                if !view.has_known(*id) || partition.led_by().is_none() || partition.frozen {
+                if !view.partitions.has_known(*id)
+                    || partition.led_by().is_none()
+                    || partition.frozen
+                {
                     return None;
                 }
                 let topic = topic.clone();

@@ -207,7 +207,7 @@ impl Participant {
     /// Whether the participant was deleted. A view from before its creation does not say so.
     pub(super) fn is_deleted(&self, view: &View) -> bool {
         match self {
-            Self::Partition { id, .. } => view.has_deleted(*id),
+            Self::Partition { id, .. } => view.partitions.has_deleted(*id),
             Self::Group { id, created } => {
                 let found = view.subscriptions.get(id).map(|group| group.created);
                 view.version >= *created && found != Some(*created)

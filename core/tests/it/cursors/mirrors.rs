@@ -93,6 +93,6 @@ fn mirror_cannot_move_a_consumer_that_is_used_here() {
             assert_eq!(it.run(CursorAction::Read).committed, Offset(0));
         }
         // The mirror of a failback has another token.
-        assert!(!it.node.view.is_local_consumer(&subscription(), TOKEN + 1));
+        assert!(!it.node.view.settings.is_local_consumer(&subscription(), TOKEN + 1));
     }
 }

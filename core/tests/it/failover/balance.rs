@@ -16,7 +16,11 @@ impl Harness {
     /// Returns each node's replica count and leader count, in node order.
     pub(super) fn loads(&self) -> Vec<(usize, usize)> {
         let led = |disk| self.view.partitions.values().filter(|one| one.leader == disk).count();
-        self.view.nodes.keys().map(|disk| (self.view.partitions_held(*disk), led(*disk))).collect()
+        self.view
+            .nodes
+            .keys()
+            .map(|disk| (self.view.partitions.count_held_by(*disk), led(*disk)))
+            .collect()
     }
 
     /// Adds every new replica on a disk with free space to the ISR, as its leader would after
@@ -24,8 +28,9 @@ impl Harness {
     pub(super) fn catch_up(&mut self) {
         for partition in self.view.partitions.values().cloned().collect::<Vec<_>>() {
             let Partition { id, epoch, version, leader, .. } = *partition;
-            let joining =
-                |disk: &&DiskId| partition.member(**disk).is_none() && !self.view.is_full(**disk);
+            let joining = |disk: &&DiskId| {
+                partition.member(**disk).is_none() && !self.view.nodes.is_full(**disk)
+            };
             let joining = partition.replicas.iter().filter(joining);
             let state = IsrState::Whole;
             let boot = |disk: &DiskId| self.view.nodes[disk].boot;
@@ -125,7 +130,7 @@ fn decommissioning_node_is_drained() {
     harness.set_all_log_ends();
     harness.commit(&Change::Decommission { disk: DiskId(2), mode: Leaving::Empty });
     harness.tick(Duration::ZERO);
-    let held = harness.view.partitions_held(DiskId(2));
+    let held = harness.view.partitions.count_held_by(DiskId(2));
     assert!(held > 0, "replicas stay until they are replaced");
     harness.settle(20);
     assert_eq!(harness.loads()[1], (0, 0));

@@ -90,7 +90,7 @@ impl Cluster {
             return;
         }
         let pins = Pins::of(view);
-        for (id, partition) in &view.partitions {
+        for (id, partition) in view.partitions.iter() {
             let wanted = view.replicas_wanted(&partition.config);
             assert!(partition.in_sync.len() >= wanted, "the ISR of {id} shrank");
             if partition.leader != before.partitions[id].leader && pins.contains(*id) {
@@ -209,7 +209,7 @@ fn capacities_and_zones_hold() {
     let mut rates = cluster.zipf(3);
     // No partition may be too large for a small node.
     rates.values_mut().for_each(|rate| *rate = (*rate).min(HOTTEST / 3));
-    let small = cluster.harness.view.held_by(DiskId(2));
+    let small = cluster.harness.view.partitions.held_by(DiskId(2));
     small.for_each(|one| *rates.entry(one.id).or_default() += HOTTEST / 30);
     cluster.run_steady(400, &rates);
     cluster.assert_balanced(&rates);
@@ -300,7 +300,7 @@ fn pause_in_reports_and_new_controller_undo_nothing() {
 fn new_controller_finishes_a_replica_move_as_planned() {
     let mut cluster = Cluster::new(&SIX, 200, 3);
     let rates: Rates =
-        cluster.harness.view.held_by(DiskId(1)).map(|one| (one.id, 50_000)).collect();
+        cluster.harness.view.partitions.held_by(DiskId(1)).map(|one| (one.id, 50_000)).collect();
     for _ in 0..400 {
         cluster.harness.failover.report_load(&report(&rates, &Rates::new()), cluster.harness.now);
         cluster.tick();
@@ -399,7 +399,7 @@ fn step_starts_before_the_count_moves_that_its_pins_cause() {
 fn record_of_an_uncommitted_move_is_kept_for_the_cooldown() {
     let mut cluster = Cluster::new(&SIX, 200, 3);
     let mut rates: Rates = cluster.harness.view.partitions.keys().map(|id| (*id, 10_000)).collect();
-    rates.extend(cluster.harness.view.held_by(DiskId(1)).map(|one| (one.id, 50_000)));
+    rates.extend(cluster.harness.view.partitions.held_by(DiskId(1)).map(|one| (one.id, 50_000)));
     let planned = cluster.run_until_pinned(&rates).moves;
     let before_moves = cluster.harness.view.clone();
     cluster.run(1, || None);
@@ -423,12 +423,12 @@ fn failover_full_disks_and_decommissioning_override_pins() {
     assert_eq!((led(&cluster, 1), cluster.moves()), (0, moves), "the node may still return");
 
     let (mut cluster, rates) = Cluster::balanced();
-    let held = cluster.harness.view.partitions_held(DiskId(2));
+    let held = cluster.harness.view.partitions.count_held_by(DiskId(2));
     cluster.transfers.clear();
     cluster.harness.set_full(2, true);
     cluster.run_steady(300, &rates);
     assert_eq!(led(&cluster, 2), 0);
-    assert!(cluster.harness.view.partitions_held(DiskId(2)) <= held);
+    assert!(cluster.harness.view.partitions.count_held_by(DiskId(2)) <= held);
 
     let (mut cluster, rates) = Cluster::balanced();
     cluster.transfers.clear();

@@ -32,12 +32,13 @@ impl Harness {
 
     /// Returns the number of `large` partitions on each node.
     fn large_replicas(&self, large: &[PartitionId]) -> Vec<usize> {
-        let count = |disk| self.view.held_by(disk).filter(|one| large.contains(&one.id)).count();
+        let count =
+            |disk| self.view.partitions.held_by(disk).filter(|one| large.contains(&one.id)).count();
         self.view.nodes.keys().copied().map(count).collect()
     }
 
     fn first_partitions_of(&self, disk: u128, count: usize) -> Vec<PartitionId> {
-        self.view.held_by(DiskId(disk)).map(|one| one.id).take(count).collect()
+        self.view.partitions.held_by(DiskId(disk)).map(|one| one.id).take(count).collect()
     }
 }
 

@@ -180,7 +180,7 @@ fn node_without_a_replica_asks_the_follower_and_then_the_leader() {
 fn only_a_complete_isr_member_outside_the_leaders_zone_is_chosen() {
     let Cluster { nodes, leader, follower, other } = Cluster::new();
     let mut view = nodes.view(other).clone();
-    for (disk, node) in &nodes.view(other).nodes {
+    for (disk, node) in nodes.view(other).nodes.iter() {
         let zone = format!("z{}", disk.0);
         view.nodes.insert(*disk, Node { zone, ..Node::clone(node) }.into());
     }

@@ -84,13 +84,13 @@ fn switches(nodes: &mut BrokerCluster) -> Vec<Change> {
 /// Runs until every move is done.
 fn finish_moves(nodes: &mut BrokerCluster) {
     for _ in 0..1_000 {
-        if nodes.newest_view().range_moves(&topic()).is_empty() {
+        if nodes.newest_view().settings.range_moves(&topic()).is_empty() {
             return;
         }
         nodes.advance(Duration::from_millis(20));
         switches(nodes).into_iter().for_each(|change| nodes.commit(change));
     }
-    panic!("unfinished moves: {:?}", nodes.newest_view().range_moves(&topic()));
+    panic!("unfinished moves: {:?}", nodes.newest_view().settings.range_moves(&topic()));
 }
 
 fn resize(nodes: &mut BrokerCluster, resize: Resize) {

@@ -46,7 +46,7 @@ fn longest_log_is_elected_after_all_crashed_and_all_reported() {
         cluster.crash(at, 0);
         cluster.restart(at);
     }
-    assert!(cluster.view.is_forsaken(&cluster.partition()));
+    assert!(cluster.partition().is_forsaken());
     cluster.crash(leader, 0);
     cluster.advance(Duration::from_secs(3));
     let partition = cluster.partition();
@@ -115,7 +115,7 @@ fn unclean_election_picks_longest_log_when_crashes_are_noticed_late() {
     );
     cluster.restart(leader);
     cluster.restart(third);
-    assert!(cluster.view.is_forsaken(&cluster.partition()));
+    assert!(cluster.partition().is_forsaken());
     cluster.advance(Duration::from_secs(3));
     let partition = cluster.partition();
     assert_eq!((partition.led_by(), partition.trusted), (Some(disk), 1));

@@ -65,7 +65,7 @@ fn create_paused_job(cluster: &mut BrokerCluster) {
 }
 
 fn commit(cluster: &mut BrokerCluster, change: CatalogChange) {
-    let basis = cluster.view(1).catalog_revision();
+    let basis = cluster.view(1).settings.catalog_revision();
     cluster.commit(Change::Catalog { basis, change, requester: None });
     cluster.advance(SECOND * 2);
 }

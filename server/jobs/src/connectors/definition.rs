@@ -60,7 +60,7 @@ impl Definition {
             return None;
         };
         let StoredDefinition::V1(definition) = wire::decode(bytes).ok()?;
-        Some(Self { owner: view.owner_at(&SettingKey::task_owner(log)), ..definition })
+        Some(Self { owner: view.settings.owner_at(&SettingKey::task_owner(log)), ..definition })
     }
 
     /// Returns all connectors, sorted by name.

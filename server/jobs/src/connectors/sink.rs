@@ -261,7 +261,7 @@ impl<'a> Sink<'a> {
     /// Returns the source of a batch, or `None` if a wait ends or the view changes first.
     async fn next_turn(&mut self, view: &View) -> Result<Option<Turn>, Interruption> {
         let mut known = self.positions.partitions.iter();
-        if let Some(number) = known.position(|position| view.has_deleted(position.id)) {
+        if let Some(number) = known.position(|position| view.partitions.has_deleted(position.id)) {
             return Ok(Some(Turn::Position(number as u32)));
         }
         self.admit_partitions(view).await?;
@@ -314,7 +314,7 @@ impl<'a> Sink<'a> {
             self.positions.admitted = self.positions.partitions.len() as u32;
         }
         while (self.positions.admitted as usize) < self.positions.partitions.len() {
-            if self.barrier.is_none() && view.range_moves(topic).is_empty() {
+            if self.barrier.is_none() && view.settings.range_moves(topic).is_empty() {
                 let pages = self.connectors.sink_bounds(topic, self.positions.admitted).await?;
                 let ends = pages.iter().map(|page| page.end).collect();
                 self.barrier = Some((ends, self.positions.next_admission(view)));

@@ -207,7 +207,7 @@ impl Connectors {
         let led = |log: &TopicName| {
             let partition = view.partition_number(log, 0)?;
             let leads =
-                partition.led_by() == Some(me.disk) && view.has_registered(me.disk, me.boot);
+                partition.led_by() == Some(me.disk) && view.nodes.has_registered(me.disk, me.boot);
             if !leads {
                 return None;
             }

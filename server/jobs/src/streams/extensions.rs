@@ -123,10 +123,10 @@ impl NodeExtensions {
     ) -> Result<(), FormatError> {
         if self.checks_permissions
             && let Some(task) = view.partitions.get(&task)
-            && let Some(owner) = view.owner_at(&SettingKey::task_owner(&task.topic))
+            && let Some(owner) = view.settings.owner_at(&SettingKey::task_owner(&task.topic))
         {
             // Expiry suspends the job between steps. Here it would turn good rows into errors.
-            let granted = owner.permissions(view.access(), WallTime(0));
+            let granted = owner.permissions(view.settings.access(), WallTime(0));
             let granted = granted.map_err(|gone| FormatError::Invalid(gone.to_string()))?;
             let checked = self.schemas.check_payload(view, Some(&granted), payload);
             checked.map_err(|denial| FormatError::Invalid(denial.to_string()))?;

@@ -21,7 +21,7 @@ pub(crate) fn is_derived(view: &View, topic: &TopicName) -> bool {
 
 /// Says what became of the writer of a topic that has none now. A mirror's is in another cluster.
 pub(super) fn removal(view: &View, topic: &TopicName) -> Option<&'static str> {
-    if matches!(view.write_mode(topic), WriteMode::Mirror(_)) {
+    if matches!(view.settings.write_mode(topic), WriteMode::Mirror(_)) {
         None
     } else if view.settings.contains_key(&key(topic)) || RowType::of_topic(view, topic).is_some() {
         Some("job was dropped")
@@ -33,7 +33,7 @@ pub(super) fn removal(view: &View, topic: &TopicName) -> Option<&'static str> {
 /// Returns the change that marks a job's output, unless its recorded columns do so already.
 pub(super) fn mark(view: &View, topic: &TopicName) -> Option<CatalogChange> {
     let is_needed = view.topics.contains_key(topic)
-        && !matches!(view.write_mode(topic), WriteMode::Mirror(_))
+        && !matches!(view.settings.write_mode(topic), WriteMode::Mirror(_))
         && removal(view, topic).is_none();
     let updates = vec![(key(topic), Some(SettingValue::Flag(true)))];
     is_needed.then_some(CatalogChange { updates, topics: Vec::new() })

@@ -54,7 +54,7 @@ impl JobEntry {
             definition: Arc::new(JobDefinition::of(view, topic)?),
             revision: JobRevision::of(view, topic),
             control: JobControl::of(view, topic)?,
-            owner: view.owner_at(&SettingKey::task_owner(topic)),
+            owner: view.settings.owner_at(&SettingKey::task_owner(topic)),
             parallelism: view.topics.get(topic)?.partitions.len() as u32,
         })
     }

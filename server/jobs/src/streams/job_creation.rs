@@ -166,7 +166,7 @@ impl Jobs {
 pub(super) fn creation(view: &View, job: &JobEntry, partitions: Option<u32>) -> CatalogChange {
     let definition = &job.definition;
     // A default limit on sizes would drop results.
-    let default = view.defaults().topic(None);
+    let default = view.settings.defaults().topic(None);
     let mut output = TopicConfig {
         partitions: partitions.unwrap_or(default.partitions),
         replication: default.replication,
@@ -275,7 +275,7 @@ pub(super) fn check_definition(
         return conflict(format!("topic '{output}' is not compacted, so it cannot hold a table"));
     }
     for topic in [output, &definition.errors] {
-        if view.write_mode(topic) != WriteMode::Writable {
+        if view.settings.write_mode(topic) != WriteMode::Writable {
             return conflict(format!("topic '{topic}' is read-only, so no job can write it"));
         }
         let is_encoded = topic == output && job.revision.schema.is_some();

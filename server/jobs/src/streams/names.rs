@@ -115,7 +115,7 @@ impl Jobs {
         job: &JobEntry,
     ) -> Result<(), ServiceError> {
         let name = &job.name;
-        if is_granted(view.access(), name) {
+        if is_granted(view.settings.access(), name) {
             self.service.access().authorize(caller, Need::Topics(Action::Manage, name))?;
         }
         if has_name_of_topic(view, &self.service.access().visibility(caller)?, job) {
@@ -129,7 +129,7 @@ impl Jobs {
     /// Returns whether a job's name belongs to the caller, and not to the job's owner. The job may
     /// be older than the caller's grant.
     pub(super) fn may_reclaim_name(&self, caller: &Caller, view: &View, job: &JobEntry) -> bool {
-        let policy = view.access();
+        let policy = view.settings.access();
         let name = job.name.as_str();
         let holds_name = |granted: Permissions| {
             [Action::Manage, Action::Publish].iter().all(|one| granted.allows_topics(*one, name))

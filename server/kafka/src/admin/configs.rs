@@ -54,7 +54,8 @@ pub(crate) async fn list_config_resources(
     let topics =
         view.topics.keys().filter(|it| !it.is_internal()).map(|it| (TOPIC, it.to_string()));
     let brokers = ctx.kafka.brokers(&view).into_iter().map(|it| (BROKER, it.id.to_string()));
-    let all = topics.chain(brokers).chain(view.groups().map(|id| (GROUP, listed_id(&view, id))));
+    let all =
+        topics.chain(brokers).chain(view.settings.groups().map(|id| (GROUP, listed_id(&view, id))));
     // Version 0 lists only subscriptions to client metrics.
     let all =
         all.filter(|(kind, _)| ctx.version > 0 && (wanted.is_empty() || wanted.contains(kind)));

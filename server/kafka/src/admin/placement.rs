@@ -179,7 +179,7 @@ fn election_outcome(partition: &Partition, election_type: i8) -> Failure {
 /// Returns whether a partition has another number of replicas than its topic asks for, or a running
 /// replica that is still copying.
 fn is_moving(view: &View, partition: &Partition) -> bool {
-    let mut running = partition.replicas.iter().filter(|disk| view.is_up(**disk));
+    let mut running = partition.replicas.iter().filter(|disk| view.nodes.is_up(**disk));
     partition.replicas.len() != view.replicas_wanted(&partition.config)
         || running.any(|disk| !partition.in_sync.contains(&IsrMember::whole(*disk)))
 }

@@ -40,7 +40,7 @@ async fn describe(ctx: &RequestContext<'_>) -> Result<PartitionData, ServiceErro
         .with_leader_id(NO_BROKER)
         .with_leader_epoch(raft.term.try_into().unwrap_or(i32::MAX))
         .with_high_watermark(signed(versions.values().max().unwrap_or(&raft.applied).0));
-    for (disk, node) in &ctx.service.view().nodes {
+    for (disk, node) in ctx.service.view().nodes.iter() {
         let id = BrokerId(broker_id(node));
         if raft.leader == Some(node.id) {
             quorum.leader_id = id;

@@ -40,6 +40,6 @@ impl Kafka {
     /// that this node received.
     pub(crate) fn fetch_compression(&self, topic: &TopicName) -> Compression {
         let produced = || self.state.compression.topics().peek(topic).copied();
-        self.service.view().compression(topic).or_else(produced).unwrap_or_default()
+        self.service.view().settings.compression(topic).or_else(produced).unwrap_or_default()
     }
 }

@@ -298,7 +298,7 @@ impl Kafka {
         if !shares_of(&self.service.view(), id).is_empty() {
             return Ok(AnyGroup::UnjoinedShare);
         }
-        if !self.service.view().is_kafka_group(id) && !with_members {
+        if !self.service.view().settings.is_kafka_group(id) && !with_members {
             CONSUMER_PROTOCOL.clone_into(&mut description.protocol_type);
         }
         let membership = self.service.groups().membership(id, deadline).await?;
@@ -329,6 +329,7 @@ impl Kafka {
             broker.is_some_and(|broker| broker.disk == self.service.identity().disk)
         };
         let groups: Vec<SubscriptionId> = view
+            .settings
             .groups()
             .filter(|id| (sees_all || visible.has_group(id)) && is_own(id))
             .cloned()
@@ -377,7 +378,7 @@ impl Kafka {
         id: SubscriptionId,
     ) -> Result<Option<(String, AnyGroup)>, MembershipError> {
         match self.any_description(caller, &id, false).await {
-            Err(_) if !self.service.view().is_group(&id) => Ok(None),
+            Err(_) if !self.service.view().settings.is_group(&id) => Ok(None),
             found => Ok(Some((listed_id(&self.service.view(), &id), found?))),
         }
     }
@@ -445,7 +446,7 @@ fn find_with_topics(
     id: &SubscriptionId,
     topics: &[TopicName],
 ) -> Result<Arc<Subscription>, ServiceError> {
-    let found = if view.is_group(id) { view.subscriptions.get(id) } else { None };
+    let found = if view.settings.is_group(id) { view.subscriptions.get(id) } else { None };
     let found = found.ok_or_else(|| GroupError::NoGroup(id.clone()))?;
     match topics.iter().find(|topic| !found.matched.contains(*topic)) {
         None => Ok(found.clone()),

@@ -126,7 +126,7 @@ impl Kafka {
         self.service.access().authorize(caller, Need::DescribeGroup(id.as_str()))?;
         let view = self.view_of_group(&id, wanted.as_ref()).await?;
         let is_listing = wanted.is_none();
-        let group = if view.is_group(&id) { view.subscriptions.get(&id) } else { None };
+        let group = if view.settings.is_group(&id) { view.subscriptions.get(&id) } else { None };
         let visible = self.service.access().visibility(caller)?;
         let all = || {
             let partitions = group.into_iter().flat_map(|group| view.partitions_of(group));
@@ -164,7 +164,7 @@ impl Kafka {
         let id = parse_name(group)?;
         self.service.access().authorize(caller, Need::on_group(Operation::Delete, &id))?;
         let view = self.view_of_group(&id, Some(&partitions)).await?;
-        let group = if view.is_group(&id) { view.subscriptions.get(&id) } else { None };
+        let group = if view.settings.is_group(&id) { view.subscriptions.get(&id) } else { None };
         let group = group.ok_or_else(|| GroupError::NoGroup(id.clone()))?;
         let mut results = ByPartition::new();
         let mut known = Vec::new();

@@ -151,7 +151,11 @@ impl Kafka {
         let view = self.service.view();
         let summary = *records.summary();
         let compression = records.compression();
-        let pack = Pack::of_records(&records, view.compression(&target.topic), target.append_time);
+        let pack = Pack::of_records(
+            &records,
+            view.settings.compression(&target.topic),
+            target.append_time,
+        );
         let needs_messages = pack.is_none()
             || target.is_compacted && summary.lacks_key
             || target.timestamps.start().0 > 0

@@ -81,7 +81,7 @@ impl Kafka {
 }
 
 fn listening_broker(listener: &str, view: &View, disk: DiskId) -> Option<i32> {
-    if listener_address(view, disk, listener).is_none() || !view.is_up(disk) {
+    if listener_address(view, disk, listener).is_none() || !view.nodes.is_up(disk) {
         return None;
     }
     broker_id_of(view, disk)

@@ -35,7 +35,7 @@ pub(super) fn find_share(
 ) -> Result<Arc<Subscription>, ServiceError> {
     let id = share_id(group, topic)?;
     let found = view.subscriptions.get(&id).ok_or_else(|| Refused::NoSubscription(id.clone()))?;
-    if found.topics != [topic.clone().into()] || view.is_group(&id) {
+    if found.topics != [topic.clone().into()] || view.settings.is_group(&id) {
         return Err(ServiceError::Conflict(format!(
             "subscription '{id}' exists, and is not that of a share group"
         )));
@@ -204,7 +204,7 @@ impl Kafka {
         if !self.service.view().subscriptions.contains_key(&id) {
             // A view without the group's latest configs could start it at the wrong end.
             self.service.sync_catalog().await?;
-            if !self.service.view().is_kafka_group(group) {
+            if !self.service.view().settings.is_kafka_group(group) {
                 return Err(ServiceError::Conflict(format!(
                     "group '{group}' was created for HTTP members"
                 )));

@@ -71,7 +71,7 @@ impl Kafka {
         }
         self.authorize_creation(caller, name)?;
         check_not_reserved(caller.protocol, name)?;
-        let defaults = self.service.view().defaults();
+        let defaults = self.service.view().settings.defaults();
         let config = self.kafka_topic_defaults();
         let request =
             ControlRequest::CreateTopic { name: name.clone(), config, routing: Routing::Modulo };
@@ -105,7 +105,7 @@ impl Kafka {
 
     /// Returns the settings of a topic that a Kafka client creates without giving any.
     pub(super) fn kafka_topic_defaults(&self) -> TopicConfig {
-        let defaults = self.service.view().defaults();
+        let defaults = self.service.view().settings.defaults();
         let default = defaults.topic(None);
         // As in Kafka, a default of the cluster takes precedence over the node's option.
         let is_set = defaults.0.contains_key(&ClusterDefault::Partitions);

@@ -116,13 +116,13 @@ impl Archives<'_> {
         let restore = self.service.change_metadata(topic.request());
         self.service.quotas().within_topic_quota(caller, vec![name.clone()], restore).await?;
         // A repeat succeeds without effect, which must not hide that it asked for another time.
-        let expected = until.or(backup.restore_cut(name).map(|cut| cut.until));
+        let expected = until.or(backup.settings.restore_cut(name).map(|cut| cut.until));
         let view = self.service.await_view(|view| view.topics.contains_key(name)).await;
-        if view.restore_cut(name).map(|cut| cut.until) != expected {
+        if view.settings.restore_cut(name).map(|cut| cut.until) != expected {
             let detail = format!("'{name}' is already restored to another time; delete it first");
             return Err(ServiceError::Conflict(detail));
         }
-        let current = view.subscribers.get(name).cloned().unwrap_or_default();
+        let current = view.subscriptions.by_topic().get(name).cloned().unwrap_or_default();
         let (subscriptions, names_taken) =
             topic.subscribers.iter().map(|one| one.id.clone()).partition(|id| current.contains(id));
         let outcome = RestoreOutcome::new(&points, newest_message, subscriptions);
@@ -213,7 +213,7 @@ impl Archives<'_> {
             let origin = partition.origin;
             let point = if view.is_lost(partition) {
                 archive.find_restore_point(RemotePartition { cluster, partition: id }, origin).await
-            } else if any_leaderless || !view.is_heir(id) {
+            } else if any_leaderless || !view.partitions.is_heir(id) {
                 continue;
             } else if let Some(origin) = origin {
                 // The partition is restored already. The client may be retrying after a timeout.
@@ -237,7 +237,8 @@ impl Archives<'_> {
                 .change_metadata(ControlRequest::Regain { topic: name.clone(), partitions })
                 .await?;
         }
-        let subscriptions = view.subscribers.get(name).into_iter().flat_map(|ids| ids.iter());
+        let subscriptions =
+            view.subscriptions.by_topic().get(name).into_iter().flat_map(|ids| ids.iter());
         Ok(RestoreOutcome::new(&points, newest_message, subscriptions.cloned().collect()))
     }
 }
@@ -297,7 +298,7 @@ fn nothing_to_restore(
         return ServiceError::Conflict(detail);
     }
     let members = partitions.iter().flat_map(|one| &one.in_sync);
-    let down = members.filter(|one| one.holds_committed() && !view.is_up(one.disk));
+    let down = members.filter(|one| one.holds_committed() && !view.nodes.is_up(one.disk));
     let down: BTreeSet<String> = down.map(|one| node_name(view, one.disk)).collect();
     if !down.is_empty() {
         let names = down.into_iter().collect::<Vec<_>>().join(", ");

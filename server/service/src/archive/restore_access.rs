@@ -25,7 +25,7 @@ impl Archives<'_> {
             return Err(ServiceError::Conflict(detail.to_owned()));
         }
         let backup = read_backup(self.client()?, cluster).await?;
-        self.add_access(Some(caller), backup.access()).await
+        self.add_access(Some(caller), backup.settings.access()).await
     }
 
     /// Adds the records of another cluster's policy. Without a caller, it continues a restore that
@@ -44,7 +44,7 @@ impl Archives<'_> {
         let view = self.service.view();
         let mut missing = Vec::new();
         for record in &records {
-            missing.extend((!is_present(view.access(), record)?).then_some(record));
+            missing.extend((!is_present(view.settings.access(), record)?).then_some(record));
         }
         for record in missing {
             self.service

@@ -95,7 +95,16 @@ impl Authentication<'_> {
 
     /// Returns the principal that a token's id names, whether or not its secret is right.
     pub(super) fn token_principal(self, text: &str) -> Option<Principal> {
-        Some(self.service.view().access().tokens.get(&token::parse(text)?.0)?.principal.clone())
+        Some(
+            self.service
+                .view()
+                .settings
+                .access()
+                .tokens
+                .get(&token::parse(text)?.0)?
+                .principal
+                .clone(),
+        )
     }
 
     async fn verify_token(self, id: TokenId, secret: &str) -> Result<ClientIdentity, ServiceError> {
@@ -115,7 +124,7 @@ impl Authentication<'_> {
     ) -> Option<Result<ClientIdentity, ServiceError>> {
         let view = self.service.view();
         let now = self.service.now();
-        let policy = view.access();
+        let policy = view.settings.access();
         let token = policy.tokens.get(&id)?;
         let identity = policy.identify(id, secret.as_bytes())?;
         Some(if token.is_expired(now) {
@@ -135,9 +144,9 @@ impl Authentication<'_> {
         self.check_view_is_recent()?;
         if self.service.view().nodes.len() > 1 {
             if self.state.bearer.view_queries.take((), Instant::now()).is_ok() {
-                let arrival = self
-                    .service
-                    .await_view(|view| view.access().identify(id, secret.as_bytes()).is_some());
+                let arrival = self.service.await_view(|view| {
+                    view.settings.access().identify(id, secret.as_bytes()).is_some()
+                });
                 drop(timeout(VIEW_WAIT_MAX, arrival).await);
             } else {
                 sleep(VIEW_QUERY_INTERVAL).await;

@@ -76,7 +76,7 @@ impl<'a> Authentication<'a> {
             return None;
         }
         let view = self.service.view();
-        let policy = view.access();
+        let policy = view.settings.access();
         let now = self.service.now();
         let count = |kind| {
             let tokens = policy.tokens.values();

@@ -161,7 +161,7 @@ impl<'a> Authentication<'a> {
     pub fn log_credentials(self) {
         if let Some(counts) = self.credential_counts() {
             let [(_, users), (_, api_tokens), (_, sessions)] = counts;
-            let roles = self.service.view().access().roles.len();
+            let roles = self.service.view().settings.access().roles.len();
             tracing::info!(users, api_tokens, sessions, roles, "authentication is on");
         }
     }
@@ -198,7 +198,7 @@ impl<'a> Authentication<'a> {
     /// Rejects an unknown credential as retryable while this node's view may be far behind.
     fn check_view_is_recent(self) -> Result<(), ServiceError> {
         let me = self.service.node().identity();
-        if self.service.view().has_registered(me.disk, me.boot) {
+        if self.service.view().nodes.has_registered(me.disk, me.boot) {
             return Ok(());
         }
         let detail = "the node cannot verify the credential until it has joined its cluster";

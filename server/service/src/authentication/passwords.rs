@@ -182,7 +182,7 @@ impl Authentication<'_> {
     /// be a password that was typed into the wrong field. An LDAP name is known once this node has
     /// verified a password for it.
     pub(super) fn password_principal(self, user: &str) -> Option<Principal> {
-        if self.service.view().access().users.contains_key(user) {
+        if self.service.view().settings.access().users.contains_key(user) {
             return Principal::new(PrincipalKind::User, user).ok();
         }
         let state = &self.state.passwords;
@@ -208,6 +208,7 @@ impl Authentication<'_> {
             && self
                 .service
                 .view()
+                .settings
                 .access()
                 .permissions(&verified.identity, self.service.now())
                 .is_some();
@@ -221,7 +222,7 @@ impl Authentication<'_> {
     ) -> Result<ClientIdentity, ServiceError> {
         self.check_view_is_recent()?;
         self.service.catch_up_view().await;
-        let user = self.service.view().access().users.get(name).cloned();
+        let user = self.service.view().settings.access().users.get(name).cloned();
         if let (None, Some(ldap)) = (&user, &self.service.security().ldap) {
             let identity = ldap.verify(name, &password.0).await.map_err(|error| match error {
                 VerifyError::Rejected(reason) => {

@@ -13,7 +13,7 @@ impl Authentication<'_> {
     /// Returns the built-in and stored roles, sorted by name.
     pub async fn list_roles(self, caller: &Caller) -> Result<Vec<Arc<Role>>, ServiceError> {
         let view = self.view_as_admin(caller).await?;
-        let mut roles: Vec<_> = view.access().roles.values().cloned().collect();
+        let mut roles: Vec<_> = view.settings.access().roles.values().cloned().collect();
         roles.extend(Role::built_in().cloned());
         roles.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(roles)
@@ -23,7 +23,7 @@ impl Authentication<'_> {
     /// stored are roles.
     pub async fn list_acls(self, caller: &Caller) -> Result<Vec<Arc<AclSet>>, ServiceError> {
         let view = self.view_as_admin(caller).await?;
-        Ok(view.access().acls.values().cloned().collect())
+        Ok(view.settings.access().acls.values().cloned().collect())
     }
 
     /// Returns a role.
@@ -32,7 +32,7 @@ impl Authentication<'_> {
         caller: &Caller,
         name: &AccessName,
     ) -> Result<Arc<Role>, ServiceError> {
-        find(self.view_as_admin(caller).await?.access(), name).cloned()
+        find(self.view_as_admin(caller).await?.settings.access(), name).cloned()
     }
 
     /// Creates a role whose name is unused.

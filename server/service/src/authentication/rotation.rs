@@ -42,7 +42,7 @@ impl Authentication<'_> {
             let rule = format!("must be at most {OVERLAP_DAYS_MAX} days");
             return Err(ServiceError::invalid("overlap", rule));
         }
-        let expected = options.if_rotations.unwrap_or(count(view.access(), key)?);
+        let expected = options.if_rotations.unwrap_or(count(view.settings.access(), key)?);
         self.edit_as_admin(caller, |policy| {
             let old = find_after(policy, key, expected)?;
             let now = self.service.now();
@@ -66,7 +66,7 @@ impl Authentication<'_> {
         caller: &Caller,
         key: &AccessName,
     ) -> Result<Token, ServiceError> {
-        let expected = count(self.view_as_admin(caller).await?.access(), key)?;
+        let expected = count(self.view_as_admin(caller).await?.settings.access(), key)?;
         self.edit_as_admin(caller, |policy| {
             let token = find_after(policy, key, expected)?;
             let mut record = policy.token_record(token.clone());
@@ -82,7 +82,7 @@ impl Authentication<'_> {
     pub fn tokens_in_overlap(self) -> u64 {
         let view = self.service.view();
         let now = self.service.now();
-        let policy = view.access();
+        let policy = view.settings.access();
         let overlap = |token: &Token| policy.rotations(token.id)?.overlaps(token, now).next();
         policy.tokens.values().filter(|token| overlap(token).is_some()).count() as u64
     }

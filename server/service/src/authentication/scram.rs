@@ -76,7 +76,7 @@ impl Authentication<'_> {
         // The admin token is the same on every node and after a restart, as a real salt is.
         let key = self.service.security().admin_token.unwrap_or(authenticator.scram.decoy_key);
         let decoy = decoy(key, mechanism, &user);
-        let stored = self.service.view().access().users.get(user.as_str()).cloned();
+        let stored = self.service.view().settings.access().users.get(user.as_str()).cloned();
         let verifier = stored.as_ref().and_then(|stored| mechanism.verifier_in(&stored.password));
         let verifier = verifier.cloned().unwrap_or(decoy);
         let version = stored.map(|stored| stored.password.version());
@@ -99,7 +99,7 @@ impl Authentication<'_> {
             let principal = Principal::new(PrincipalKind::User, user).ok()?;
             let identity = ClientIdentity::new(principal, Credential::Password(challenge.version?));
             // The password may have changed since the challenge.
-            self.service.view().access().permissions(&identity, self.service.now())?;
+            self.service.view().settings.access().permissions(&identity, self.service.now())?;
             Some((identity, signed))
         };
         let result = self.limit_guess(&caller, user, check).await;

@@ -71,7 +71,7 @@ impl Authentication<'_> {
     /// Returns the API tokens and sessions, sorted by principal and age.
     pub async fn list_tokens(self, caller: &Caller) -> Result<Vec<Arc<Token>>, ServiceError> {
         let view = self.view_as_admin(caller).await?;
-        let mut tokens: Vec<_> = view.access().tokens.values().cloned().collect();
+        let mut tokens: Vec<_> = view.settings.access().tokens.values().cloned().collect();
         tokens.sort_by_key(|token| (token.principal.clone(), token.created));
         Ok(tokens)
     }
@@ -82,7 +82,7 @@ impl Authentication<'_> {
         caller: &Caller,
         key: &AccessName,
     ) -> Result<Arc<Token>, ServiceError> {
-        find(self.view_as_admin(caller).await?.access(), key).cloned()
+        find(self.view_as_admin(caller).await?.settings.access(), key).cloned()
     }
 
     /// Creates an API token.

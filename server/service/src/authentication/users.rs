@@ -31,7 +31,7 @@ pub struct UserChange {
 impl Authentication<'_> {
     /// Returns the users, sorted by name.
     pub async fn list_users(self, caller: &Caller) -> Result<Vec<Arc<User>>, ServiceError> {
-        Ok(self.view_as_admin(caller).await?.access().users.values().cloned().collect())
+        Ok(self.view_as_admin(caller).await?.settings.access().users.values().cloned().collect())
     }
 
     /// Returns a user.
@@ -40,7 +40,7 @@ impl Authentication<'_> {
         caller: &Caller,
         name: &AccessName,
     ) -> Result<Arc<User>, ServiceError> {
-        find(self.view_as_admin(caller).await?.access(), name).cloned()
+        find(self.view_as_admin(caller).await?.settings.access(), name).cloned()
     }
 
     /// Creates a user whose name is unused.
@@ -92,7 +92,7 @@ impl Authentication<'_> {
         };
         authorize()?;
         self.service.catch_up_view().await;
-        find(self.service.view().access(), name)?;
+        find(self.service.view().settings.access(), name)?;
         let proof = match (&current_password, &password) {
             (Some(current), Some(_)) => Some(self.prove_password(caller, name, current).await?),
             (Some(_), None) => {

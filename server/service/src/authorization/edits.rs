@@ -33,8 +33,8 @@ impl Access<'_> {
         let concurrent = ServiceError::from(Refused::Access(AccessError::Concurrent));
         for _ in 0..ATTEMPTS_MAX {
             let view = self.service.view();
-            let (edit, result) = decide(view.access())?;
-            let change = AccessChange { revision: view.access().revision, edit };
+            let (edit, result) = decide(view.settings.access())?;
+            let change = AccessChange { revision: view.settings.access().revision, edit };
             match self.service.change_metadata(ControlRequest::Access(change)).await {
                 Err(error) if error == concurrent => {}
                 outcome => return outcome.map(|()| result),

@@ -61,7 +61,7 @@ impl Access<'_> {
         request: ControlRequest,
     ) -> ControlRequest {
         let is_restricted = self.checks_permissions()
-            || !self.service.view().access().quotas.is_empty()
+            || !self.service.view().settings.access().quotas.is_empty()
             || !self.service.creation_policy().auto_create_topics;
         if is_restricted {
             ControlRequest::CreatingOnly(authorized, Box::new(request))

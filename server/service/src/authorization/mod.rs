@@ -209,7 +209,7 @@ impl<'a> Access<'a> {
         let rejected = |why: &str| ServiceError::Unauthenticated(why.to_owned());
         let identity =
             caller.identity.as_ref().ok_or_else(|| rejected("credentials are needed"))?;
-        let permissions = view.access().permissions(identity, self.service.now());
+        let permissions = view.settings.access().permissions(identity, self.service.now());
         let permissions = permissions.map(|granted| granted.at(address_bits(caller.address)));
         let own =
             permissions.ok_or_else(|| rejected("the credential has expired or was revoked"))?;

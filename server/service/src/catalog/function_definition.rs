@@ -56,7 +56,7 @@ impl FunctionDefinition {
 
     /// Returns all functions, sorted by name.
     pub fn all(view: &View) -> impl Iterator<Item = (&str, Self)> {
-        let settings = view.settings_with_prefix(&SettingScope::Cluster, DEFINITION_PREFIX);
+        let settings = view.settings.with_prefix(&SettingScope::Cluster, DEFINITION_PREFIX);
         settings.filter_map(|(name, value)| {
             Some((name.as_str().strip_prefix(DEFINITION_PREFIX)?, decode(value)?))
         })

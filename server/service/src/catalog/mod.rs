@@ -27,7 +27,8 @@ impl Service {
                 Ok((change, value)) => (change, Ok(value)),
                 Err(error) => (CatalogChange::default(), Err(error)),
             };
-            let request = ControlRequest::EditCatalog { basis: view.catalog_revision(), change };
+            let request =
+                ControlRequest::EditCatalog { basis: view.settings.catalog_revision(), change };
             match self.change_metadata(request).await {
                 // The deletion of a topic changes no revision, but may have removed the cause.
                 Ok(()) if result.is_err() && attempt == 0 => {}

@@ -59,7 +59,8 @@ impl Availability {
     /// Returns whether a partition has a leader, but cannot commit for lack of replicas.
     pub fn is_unwritable(view: &View, raft: &RaftStatus, partition: &Partition) -> bool {
         // A commit waits for the whole ISR, from which only a controller removes a node.
-        let is_blocked = raft.leader.is_none() && partition.members().any(|disk| !view.is_up(disk));
+        let is_blocked =
+            raft.leader.is_none() && partition.members().any(|disk| !view.nodes.is_up(disk));
         (partition.frozen || is_blocked) && !view.is_leaderless(partition)
     }
 

@@ -31,7 +31,7 @@ impl Cluster<'_> {
     pub async fn defaults(self, caller: &Caller) -> Result<ClusterDefaults, ServiceError> {
         self.service.access().authorize(caller, Need::MONITOR)?;
         self.service.catch_up_view().await;
-        Ok(self.service.view().defaults())
+        Ok(self.service.view().settings.defaults())
     }
 
     /// Applies the edits in order, and returns the result. A rejected request changes nothing.
@@ -46,7 +46,7 @@ impl Cluster<'_> {
             .edit_catalog(|view| {
                 let defaults = plan_defaults(view, edits)?;
                 let mut change = CatalogChange::default();
-                if defaults != view.defaults() {
+                if defaults != view.settings.defaults() {
                     change.updates = defaults.updates(self.service.now());
                 }
                 Ok((change, defaults))
@@ -69,7 +69,7 @@ impl Cluster<'_> {
 
 /// Validates edits, and returns the defaults after them.
 pub fn plan_defaults(view: &View, edits: &[DefaultEdit]) -> Result<ClusterDefaults, ServiceError> {
-    let mut defaults = view.defaults();
+    let mut defaults = view.settings.defaults();
     for edit in edits {
         match *edit {
             DefaultEdit::Set(setting, value) => {

@@ -224,7 +224,7 @@ impl<'a> Health<'a> {
 
     fn check_quorum(self, view: &View, has_leader: bool) -> Option<HealthFinding> {
         let me = self.service.identity();
-        if !view.has_registered(me.disk, me.boot) {
+        if !view.nodes.has_registered(me.disk, me.boot) {
             let code = HealthCode::NodeNotRegistered;
             let detail = self.unregistered_reason(view, has_leader);
             let is_stuck =

@@ -97,7 +97,8 @@ impl<'a> Cluster<'a> {
         let disk = self.service.identity().disk;
         loop {
             let view = self.service.view();
-            if view.level < OLDEST_LEVEL || !view.has_registered(disk, self.service.identity().boot)
+            if view.level < OLDEST_LEVEL
+                || !view.nodes.has_registered(disk, self.service.identity().boot)
             {
                 sleep(REGISTRATION_INTERVAL).await;
                 continue;
@@ -106,7 +107,7 @@ impl<'a> Cluster<'a> {
             if own.is_empty() {
                 return;
             }
-            let retired = view.retired.keys().flat_map(|disk| {
+            let retired = view.nodes.retired().keys().flat_map(|disk| {
                 [LISTENER_SETTING, NAMED_SETTING].map(|prefix| listener_key(prefix, *disk))
             });
             let stale = retired.filter(|key| view.settings.contains_key(key));

@@ -194,7 +194,7 @@ pub fn node_name(view: &View, disk: DiskId) -> String {
 /// Finds a node by its name or disk id.
 pub(crate) fn find_node(view: &View, id: &str) -> Result<DiskId, ServiceError> {
     let by_disk = || view.nodes.keys().find(|disk| disk.to_string() == id).copied();
-    if let Some(disk) = view.named(id).or_else(by_disk) {
+    if let Some(disk) = view.nodes.named(id).or_else(by_disk) {
         return Ok(disk);
     }
     // A node's default name is its address. Otherwise, the usual naming rules apply.

@@ -43,7 +43,7 @@ impl<'a> Probes<'a> {
         let me = self.service.identity();
         let reason = if self.service.shutdown_token().is_cancelled() {
             "the node is shutting down"
-        } else if !self.service.view().has_registered(me.disk, me.boot) {
+        } else if !self.service.view().nodes.has_registered(me.disk, me.boot) {
             "the node is not registered with its cluster yet"
         } else {
             return Ok(());
@@ -57,7 +57,7 @@ impl<'a> Probes<'a> {
             return Ok(());
         }
         let me = self.service.identity();
-        if !self.service.view().has_registered(me.disk, me.boot) {
+        if !self.service.view().nodes.has_registered(me.disk, me.boot) {
             let reason = "the node is not registered with its cluster yet".to_owned();
             return Err(ServiceError::Unavailable(reason));
         }
@@ -78,7 +78,7 @@ impl<'a> Probes<'a> {
         let view = self.service.view();
         let shards = self.service.shard_statuses().await?;
         let me = self.service.identity();
-        if !view.has_registered(me.disk, me.boot) {
+        if !view.nodes.has_registered(me.disk, me.boot) {
             let has_leader = self.service.cluster().raft_status().await.leader.is_some();
             return Err(ServiceError::Unavailable(
                 self.service.health().unregistered_reason(&view, has_leader),

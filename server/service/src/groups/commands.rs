@@ -44,7 +44,7 @@ impl Service {
         let me = self.identity();
         loop {
             let view = self.view();
-            let is_registered = view.has_registered(me.disk, me.boot);
+            let is_registered = view.nodes.has_registered(me.disk, me.boot);
             if is_current(&view, is_registered, newest)
                 || condition(&view)
                 || Instant::now() >= deadline
@@ -68,7 +68,7 @@ impl Service {
         let me = self.identity();
         if view.nodes.len() <= 1 {
             // Until a node has registered, its view may lack the other nodes.
-            return view.has_registered(me.disk, me.boot);
+            return view.nodes.has_registered(me.disk, me.boot);
         }
         let newest = timeout(VERSION_QUERY_WAIT, self.monitoring().newest_view_version()).await;
         let Ok(Some(newest)) = newest else { return false };
@@ -90,9 +90,9 @@ impl Groups<'_> {
 
     /// Finds a group, which another node may just have created.
     pub async fn find(self, id: &SubscriptionId) -> Result<Arc<Subscription>, ServiceError> {
-        let view = self.service.await_view(|view| view.is_group(id)).await;
+        let view = self.service.await_view(|view| view.settings.is_group(id)).await;
         let me = self.service.identity();
-        if !view.is_group(id) && !view.has_registered(me.disk, me.boot) {
+        if !view.settings.is_group(id) && !view.nodes.has_registered(me.disk, me.boot) {
             // Members give up their partitions when they hear that their group is gone.
             return Err(Refused::NotReady.into());
         }
@@ -191,7 +191,7 @@ fn group_in<'a>(
     id: &SubscriptionId,
 ) -> Result<&'a Arc<Subscription>, ServiceError> {
     match view.subscriptions.get(id) {
-        Some(group) if view.is_group(id) => Ok(group),
+        Some(group) if view.settings.is_group(id) => Ok(group),
         Some(_) | None => Err(GroupError::NoGroup(id.clone()).into()),
     }
 }

@@ -44,7 +44,7 @@ impl Groups<'_> {
     ) -> Result<bool, ServiceError> {
         let view = self.service.view();
         let had_http_members = moves.iter().any(|one| one.from.generation != Generation(0));
-        if !view.is_kafka_group(id) || had_http_members {
+        if !view.settings.is_kafka_group(id) || had_http_members {
             return Ok(false);
         }
         let mut offsets = Vec::new();
@@ -88,7 +88,7 @@ impl Groups<'_> {
     /// Checks that no Kafka member has joined while cursors were moved directly.
     pub(super) async fn confirm_move(self, id: &SubscriptionId) -> Result<(), ServiceError> {
         // The members of a share group keep no position, so a late one does not undo the move.
-        if !self.service.view().is_group(id) {
+        if !self.service.view().settings.is_group(id) {
             return Ok(());
         }
         self.check_no_kafka_members(id).await.map_err(|error| interrupted(&error))
@@ -102,7 +102,7 @@ impl Groups<'_> {
     ) -> Result<(), ServiceError> {
         let view = self.service.view();
         let Some(group) = group_of(&view, id) else { return Ok(()) };
-        if view.is_kafka_group(&group) {
+        if view.settings.is_kafka_group(&group) {
             return self.ask_for_approval(&group, Instant::now() + CHANGE_WAIT).await;
         }
         match self.ask_for_approval(&group, Instant::now() + REPORT_WAIT).await {
@@ -157,7 +157,7 @@ impl Groups<'_> {
 
 /// Returns the group whose Kafka members could use the cursors of `id`.
 fn group_of(view: &View, id: &SubscriptionId) -> Option<SubscriptionId> {
-    if view.is_group(id) {
+    if view.settings.is_group(id) {
         return Some(id.clone());
     }
     let (group, _) = share_of(view, id.as_str())?;

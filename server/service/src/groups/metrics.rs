@@ -73,7 +73,7 @@ impl Groups<'_> {
         for cursor in &cursors {
             *subscriptions.entry(cursor.subscription.clone()).or_default() += cursor.messages;
         }
-        let ids = view.groups().filter(|id| coordinator_of(&view, id) == node);
+        let ids = view.settings.groups().filter(|id| coordinator_of(&view, id) == node);
         let ids: Vec<SubscriptionId> = ids.take(GROUPS_MAX).cloned().collect();
         let deadline = Instant::now() + SCRAPE_WAIT;
         let groups = stream::iter(ids).map(|id| self.coordinated_group(id, deadline));
@@ -117,7 +117,8 @@ impl Groups<'_> {
 
 /// Returns the subscriptions that hold the positions of groups, each with its group's id.
 fn groups_by_subscription(view: &View) -> BTreeMap<SubscriptionId, String> {
-    let mut groups: BTreeMap<_, _> = view.groups().map(|id| (id.clone(), id.to_string())).collect();
+    let mut groups: BTreeMap<_, _> =
+        view.settings.groups().map(|id| (id.clone(), id.to_string())).collect();
     for id in view.subscriptions.keys() {
         if id.as_str().starts_with(MQTT_SHARE_PREFIX) {
             groups.insert(id.clone(), id.to_string());

@@ -107,7 +107,7 @@ impl<'a> Groups<'a> {
         )?;
         let definition = settings.validate(&self.service.view(), GroupConfig::default())?;
         self.service.catch_up_view().await;
-        if self.service.view().is_group(&id) {
+        if self.service.view().settings.is_group(&id) {
             return Err(GroupError::Exists(id).into());
         }
         if definition.topics.is_none() {
@@ -157,7 +157,7 @@ impl<'a> Groups<'a> {
         let current = self.find(id).await?;
         let view = self.service.view();
         let GroupDefinition { topics, from, delivery, config } =
-            settings.validate(&view, view.group(id).unwrap_or_default())?;
+            settings.validate(&view, view.settings.group(id).unwrap_or_default())?;
         let topics = topics.unwrap_or_else(|| current.topics.clone());
         self.service.access().authorize(caller, Need::Subscription(Action::Manage, id))?;
         self.check_topics_removable(id, &topics).await?;
@@ -197,7 +197,8 @@ impl<'a> Groups<'a> {
     pub async fn list(self, caller: &Caller) -> Result<Vec<GroupInfo>, ServiceError> {
         let visible = self.service.access().visibility(caller)?;
         let view = self.service.view();
-        let groups = view.groups().filter_map(|id| view.subscriptions.get(id).cloned()).collect();
+        let groups =
+            view.settings.groups().filter_map(|id| view.subscriptions.get(id).cloned()).collect();
         let backlogs = self.service.subscriptions().describe_all(caller, &view, groups).await?;
         let deadline = Instant::now() + REPORT_WAIT;
         let infos =
@@ -234,7 +235,7 @@ impl<'a> Groups<'a> {
         };
         // Another node may have confirmed a change of the topics that has yet to arrive here.
         let view = self.service.await_view(|view| {
-            let found = if view.is_group(id) { view.subscriptions.get(id) } else { None };
+            let found = if view.settings.is_group(id) { view.subscriptions.get(id) } else { None };
             found.is_none_or(|found| found.topics == topics)
         });
         let mut authorized = Vec::new();
@@ -267,8 +268,8 @@ impl<'a> Groups<'a> {
     ) -> Option<GroupInfo> {
         let view = self.service.view();
         let id = &backlog.subscription.id;
-        let config = view.group(id)?;
-        let is_kafka = view.is_kafka_group(id);
+        let config = view.settings.group(id)?;
+        let is_kafka = view.settings.is_kafka_group(id);
         let mut shares = shares::shares_of(&view, id);
         shares.retain(|(topic, _)| visible.has_topic(topic));
         let coordinator = coordinator_of(&view, id).map(|disk| node_name(&view, disk));

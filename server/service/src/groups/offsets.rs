@@ -180,7 +180,7 @@ impl Groups<'_> {
             let keys = plan.into_iter().map(|reset| reset.key).collect();
             return Ok(self.read_cursors(keys, CursorAction::Report, REPORT_WAIT).await);
         }
-        if self.service.view().is_kafka_group(id) {
+        if self.service.view().settings.is_kafka_group(id) {
             // The coordinator may have refused the move because of a member that has just joined.
             self.check_no_kafka_members(id).await?;
         }
@@ -197,7 +197,7 @@ impl Groups<'_> {
         offset: Offset,
     ) -> Result<bool, ServiceError> {
         let id = &key.subscription.id;
-        if !self.service.view().is_kafka_group(id) {
+        if !self.service.view().settings.is_kafka_group(id) {
             return Ok(false);
         }
         let deadline = Instant::now() + CHANGE_WAIT;
@@ -317,7 +317,7 @@ impl Groups<'_> {
         if generation.is_none() && member_id.is_none() {
             return Ok(None);
         }
-        if !self.service.view().is_group(group) {
+        if !self.service.view().settings.is_group(group) {
             let detail = format!("'{group}' is a subscription, which has no members or generation");
             return Err(ServiceError::Conflict(detail));
         }
@@ -355,7 +355,7 @@ impl Groups<'_> {
         let visible = self.service.access().visibility(caller)?;
         filter.check(&view)?;
         let ids: Vec<&SubscriptionId> =
-            filter.group.as_ref().map_or_else(|| view.groups().collect(), |id| vec![id]);
+            filter.group.as_ref().map_or_else(|| view.settings.groups().collect(), |id| vec![id]);
         let ids = ids.into_iter().filter(|id| visible.has_group(id));
         let subscriptions = ids.filter_map(|id| view.subscriptions.get(id));
         let keys = subscriptions.flat_map(|one| CursorKey::all_of(&view, one)).filter(|key| {
@@ -441,7 +441,7 @@ impl Groups<'_> {
     ) -> Result<T, ServiceError> {
         let view = self.service.view();
         let partition = match view.partition_number(topic, number) {
-            Some(partition) if view.is_group(id) => partition,
+            Some(partition) if view.settings.is_group(id) => partition,
             Some(_) | None => return command.await,
         };
         let forget = |has_moved| {

@@ -46,7 +46,7 @@ impl Groups<'_> {
         let view = self.service.view();
         let mut ids: BTreeSet<SubscriptionId> =
             reports.iter().map(|report| report.key.subscription.id.clone()).collect();
-        ids.retain(|id| view.is_kafka_group(id));
+        ids.retain(|id| view.settings.is_kafka_group(id));
         let deadline = Instant::now() + DETAILS_WAIT;
         let mut calls = Vec::new();
         for id in ids {

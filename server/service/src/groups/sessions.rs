@@ -66,7 +66,7 @@ impl Groups<'_> {
         id: &SubscriptionId,
     ) -> Result<Option<MemberSession>, ServiceError> {
         if id.split_member().is_none() {
-            let is_group = self.service.view().is_group(id);
+            let is_group = self.service.view().settings.is_group(id);
             return if is_group { Err(GroupError::IsAGroup(id.clone()).into()) } else { Ok(None) };
         }
         self.find_member(id).await?;

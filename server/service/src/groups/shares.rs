@@ -21,13 +21,13 @@ pub fn share_of<'a>(view: &View, id: &'a str) -> Option<(&'a str, TopicName)> {
     }
     let own: SubscriptionId = id.parse().ok()?;
     let found = view.subscriptions.get(&own)?;
-    if view.is_group(&own) || found.topics.len() != 1 {
+    if view.settings.is_group(&own) || found.topics.len() != 1 {
         return None;
     }
     let topic = found.topics.first()?.plain()?;
     let mut groups = id.match_indices('.').filter_map(|(at, _)| id.get(..at));
     let group = groups.find(|group| share_id(group, &topic).as_ref() == Some(&own))?;
-    view.is_kafka_group(&group.parse().ok()?).then_some((group, topic))
+    view.settings.is_kafka_group(&group.parse().ok()?).then_some((group, topic))
 }
 
 /// Returns the topics of a share group, each with its subscription.

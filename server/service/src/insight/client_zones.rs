@@ -11,12 +11,12 @@ impl Insights<'_> {
     /// Collects and submits one report. A lost report is not repeated.
     pub(super) async fn report_client_zones(self) {
         let view = self.service.view();
-        if !view.spans_zones() {
+        if !view.nodes.spans_zones() {
             return;
         }
         let (rates, missing) = self.service.monitoring().client_rates().await;
         // Without a live node's clients, the other zones would seem to have the majority.
-        if !missing.iter().any(|disk| view.is_up(*disk)) {
+        if !missing.iter().any(|disk| view.nodes.is_up(*disk)) {
             let report = Arc::new(ClientReport::new(&view, rates));
             self.service.node().control(ControlRequest::ReportClients(report)).await;
         }

@@ -90,7 +90,7 @@ impl<'a> Insights<'a> {
 
     /// Returns the node that runs the models: the leader of the metadata Raft group.
     pub(super) fn coordinator(self) -> Option<DiskId> {
-        self.service.view().disk_of(self.service.node().group().leader?)
+        self.service.view().nodes.disk_of(self.service.node().group().leader?)
     }
 
     pub(super) fn is_coordinator(self) -> bool {

@@ -74,7 +74,7 @@ fn idle_topic(name: &TopicName, sample: &ClusterSample, view: &View) -> TopicTra
     TopicTraffic {
         topic: name.clone(),
         auto_split: AutoSplit::of(view, name),
-        is_moving: !view.range_moves(name).is_empty(),
+        is_moving: !view.settings.range_moves(name).is_empty(),
         partitions: partitions.collect(),
     }
 }

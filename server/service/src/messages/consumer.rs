@@ -217,7 +217,7 @@ impl Messages<'_> {
             return pulled;
         }
         // A shard gets a new view a moment after the service.
-        if self.service.view().is_group(&id.without_member()) {
+        if self.service.view().settings.is_group(&id.without_member()) {
             Ok(Vec::new())
         } else {
             Err(member_gone(id))

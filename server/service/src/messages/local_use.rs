@@ -23,7 +23,7 @@ impl Messages<'_> {
 
     /// Like [`Self::mark_local_use`], for a consumer that a client has just created.
     pub(crate) async fn mark_local_creation(self, id: &SubscriptionId) -> Result<(), ServiceError> {
-        if self.service.view().has_mirrored_topics() {
+        if self.service.view().settings.has_mirrored_topics() {
             self.service.await_view(|view| view.subscriptions.contains_key(id)).await;
         }
         self.mark_local_use(id).await

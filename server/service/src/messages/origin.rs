@@ -198,7 +198,7 @@ async fn settled_offsets(
     let last = service.partition_count(topic).saturating_sub(1);
     let view = service.view();
     let mut offsets = BTreeMap::new();
-    if view.routing(topic) != Routing::Modulo || !view.has_added_partitions(topic) {
+    if view.settings.routing(topic) != Routing::Modulo || !view.has_added_partitions(topic) {
         return Ok(offsets);
     }
     let oldest = peek(service, topic, last, FetchFrom::offset(Offset(0))).await?;

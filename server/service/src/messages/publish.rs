@@ -170,7 +170,7 @@ impl Messages<'_> {
     pub(crate) fn publish_source(self, caller: &Caller, topic: &TopicName) -> Source {
         let view = self.service.view();
         let is_checked =
-            self.service.access().checks_permissions() || !view.access().quotas.is_empty();
+            self.service.access().checks_permissions() || !view.settings.access().quotas.is_empty();
         if is_checked && view.topics.contains_key(topic) {
             caller.share_key().without_creation()
         } else {

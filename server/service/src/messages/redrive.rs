@@ -356,7 +356,7 @@ impl Redrives<'_> {
         let view = self.service.view();
         // After a key has moved, another partition's compaction decides about its original.
         !self.is_compacted(topic)
-            || view.level >= SAFE_DEFAULTS_LEVEL && !view.has_moved_ranges(topic)
+            || view.level >= SAFE_DEFAULTS_LEVEL && !view.settings.has_moved_ranges(topic)
     }
 
     /// Limits a copy to the subscription or connector that failed (rule S7b). An error names that
@@ -404,7 +404,7 @@ impl Redrives<'_> {
         if let Some((key, _)) = original.origin()
             && let RepublishRequest::Appended(topic, partition, batch) = original
             && header(&batch.messages[0], REDRIVEN_CONNECTOR).is_some()
-            && view.has_moved_ranges(topic)
+            && view.settings.has_moved_ranges(topic)
             && let Some(id) = view.partition_for(topic, Some(&key), || IdHash::of(&key).slot())
             && let Some(owner) = view.partitions.get(&id)
         {

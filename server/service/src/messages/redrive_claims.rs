@@ -125,7 +125,7 @@ impl<'a> ClaimDriver<'a> {
         period: Period,
     ) -> Result<RedriveInput, ServiceError> {
         let add = |view: &View| {
-            let id = view.catalog_revision();
+            let id = view.settings.catalog_revision();
             let earlier = self.claims(view)?;
             let mut claims = earlier.clone();
             claims.add(id, letters.clone(), period);

@@ -23,7 +23,7 @@ impl Redrives<'_> {
         self.service.sync_catalog().await?;
         let view = self.service.view();
         let partition = page.partition;
-        if view.write_mode(topic) != WriteMode::Writable {
+        if view.settings.write_mode(topic) != WriteMode::Writable {
             return Err(Refused::Append(AppendError::ReadOnly).into());
         }
         if Marks::of(&view, topic, partition).with(records, page.start).runs() > RUNS_MAX {

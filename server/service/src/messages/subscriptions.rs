@@ -225,7 +225,7 @@ impl SubscriptionInfo {
         };
         Self {
             subscription: subscription.clone(),
-            is_group: view.is_group(&subscription.id),
+            is_group: view.settings.is_group(&subscription.id),
             pending: sum(|one| one.pending),
             in_flight: sum(|one| one.in_flight),
         }

@@ -99,7 +99,7 @@ impl<'a> Monitoring<'a> {
     pub(crate) async fn replica_sizes(self) -> Option<Vec<(PartitionId, u64)>> {
         let view = self.service.view();
         let (sizes, missing) = self.ask_nodes(None, |disk| self.replica_sizes_of(disk)).await;
-        if missing.iter().any(|disk| view.is_up(*disk)) {
+        if missing.iter().any(|disk| view.nodes.is_up(*disk)) {
             return None;
         }
         Some(sizes.into_values().flatten().collect())
@@ -125,7 +125,7 @@ impl<'a> Monitoring<'a> {
         of: DiskId,
         since: WallTime,
     ) -> Option<Bytes> {
-        if !self.service.view().is_up(holder) {
+        if !self.service.view().nodes.is_up(holder) {
             return None;
         }
         let request = wire::encode(&PeerQuery::Excerpt { of, since });
@@ -309,7 +309,7 @@ impl<'a> Monitoring<'a> {
     ) -> Option<NodeHistory> {
         let view = self.service.view();
         for keeper in keepers_of(&view, of) {
-            if view.is_up(keeper)
+            if view.nodes.is_up(keeper)
                 && !silent.contains(&keeper)
                 && let Some(copy) = self.history_of(of, keeper, query).await
             {

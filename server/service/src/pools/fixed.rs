@@ -158,7 +158,7 @@ impl Pools<'_> {
 
 /// Returns whether another principal has grants, or can get them through a role's members.
 fn has_other_tenant(view: &View, granted: &Permissions) -> bool {
-    let policy = view.access();
+    let policy = view.settings.access();
     let own = granted.principal().as_str();
     let tokens = policy.tokens.values().filter(|token| token.principal.as_str() != own);
     let users =

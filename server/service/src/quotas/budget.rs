@@ -95,7 +95,7 @@ impl Budget {
 
     /// Returns the quotas that select a client, and set at least one of `limits`.
     pub(super) fn select(view: &View, caller: &Caller, limits: &[Limit]) -> Vec<Self> {
-        let quotas = &view.access().quotas;
+        let quotas = &view.settings.access().quotas;
         if quotas.is_empty() {
             return Vec::new();
         }

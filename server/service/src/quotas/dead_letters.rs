@@ -22,7 +22,7 @@ impl Quotas<'_> {
     pub async fn meter_dead_letters(self) -> Infallible {
         loop {
             let view = self.service.view();
-            if view.access().quotas.is_empty() {
+            if view.settings.access().quotas.is_empty() {
                 self.service.node().view_after(view.version).await;
                 continue;
             }

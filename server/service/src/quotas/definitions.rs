@@ -68,7 +68,7 @@ impl Quotas<'_> {
     /// Describes all quotas, ordered by name.
     pub async fn list(self, caller: &Caller) -> Result<Vec<QuotaInfo>, ServiceError> {
         self.service.access().authorize(caller, Need::Cluster(ClusterAccess::Monitor))?;
-        let quotas = self.service.view().access().quotas.values().cloned().collect();
+        let quotas = self.service.view().settings.access().quotas.values().cloned().collect();
         Ok(self.measure_quotas(quotas).await)
     }
 
@@ -80,8 +80,9 @@ impl Quotas<'_> {
     ) -> Result<QuotaInfo, ServiceError> {
         self.service.access().authorize(caller, Need::Cluster(ClusterAccess::Monitor))?;
         // Another node may just have created the quota.
-        let view = self.service.await_view(|view| view.access().quotas.contains_key(name)).await;
-        let quota = find(view.access(), name)?.clone();
+        let view =
+            self.service.await_view(|view| view.settings.access().quotas.contains_key(name)).await;
+        let quota = find(view.settings.access(), name)?.clone();
         Ok(self.measure_quota(quota).await)
     }
 
@@ -129,7 +130,7 @@ impl Quotas<'_> {
     /// last measurement, which covers only the quotas that limit them.
     pub fn metrics(self) -> Vec<QuotaInfo> {
         let view = self.service.view();
-        let quotas = &view.access().quotas;
+        let quotas = &view.settings.access().quotas;
         let mut sizes = Default::default();
         if quotas.values().any(|quota| quota.limits.stored_bytes.is_some()) {
             let (mut usage, ..) = self.lock_usage();

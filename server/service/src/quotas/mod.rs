@@ -77,7 +77,7 @@ impl<'a> Quotas<'a> {
 
     /// Returns whether the cluster has any quota.
     pub fn has_quotas(self) -> bool {
-        !self.service.view().access().quotas.is_empty()
+        !self.service.view().settings.access().quotas.is_empty()
     }
 
     /// Returns the quotas that select the caller, and set at least one of `limits`.
@@ -91,7 +91,7 @@ impl<'a> Quotas<'a> {
         let mut usage = lock(&self.state.usage);
         let view = self.service.view();
         let now = Time(0) + self.service.uptime();
-        usage.ledger.sweep(now, |name| view.access().quotas.contains_key(name));
+        usage.ledger.sweep(now, |name| view.settings.access().quotas.contains_key(name));
         (usage, view, now)
     }
 }

@@ -124,7 +124,7 @@ impl Quotas<'_> {
     /// Returns the partitions to measure. If no quota limits stored bytes, ends the measuring.
     fn limited_partitions(self) -> Option<(BTreeSet<PartitionId>, MeasuredQuotas)> {
         let (mut usage, view, _) = self.lock_usage();
-        let quotas = view.access().quotas.values();
+        let quotas = view.settings.access().quotas.values();
         let limited = quotas.filter(|quota| quota.limits.stored_bytes.is_some());
         let (scopes, quotas): (Vec<TopicScope>, MeasuredQuotas) = limited
             .map(|quota| (TopicScope::of(quota), (quota.name.clone(), quota.topics.clone())))

@@ -131,7 +131,7 @@ impl<'a> Registry<'a> {
 
     /// Returns all subjects, ordered by name.
     pub(super) fn subjects(self) -> Result<Vec<Subject>, RegistryError> {
-        let stored = self.0.settings_with_prefix(&SettingScope::Cluster, SUBJECT_PREFIX);
+        let stored = self.0.settings.with_prefix(&SettingScope::Cluster, SUBJECT_PREFIX);
         let decoded = stored.map(|(_, value)| decode(value));
         let mut subjects = decoded.collect::<Result<Vec<Subject>, _>>()?;
         subjects.sort_unstable_by(|a, b| a.name.cmp(&b.name));

@@ -1,7 +1,5 @@
 //! Tests of the registry's rules, on a view without a node.
 
-use std::sync::Arc;
-
 use sprawl_core::cluster::metadata::View;
 
 use super::cache::{DecodeError, SchemaCache};
@@ -32,10 +30,7 @@ impl Fixture {
         let updates = edit.finish();
         assert_eq!(self.view.validate_settings(&updates), Ok(()));
         for (key, value) in updates {
-            match value {
-                Some(value) => drop(self.view.settings.insert(key, Arc::new(value))),
-                None => drop(self.view.settings.remove(&key)),
-            }
+            self.view.settings.put(key, value);
         }
         Ok(result)
     }

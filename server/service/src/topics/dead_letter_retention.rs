@@ -19,8 +19,8 @@ pub(super) fn overtaken_targets(
     let mut sources = vec![(name.clone(), new.dead_letter_topic.clone())];
     while let Some((source, custom)) = sources.pop() {
         let old = view.topics.get(&source).map(|topic| &topic.config);
-        let custom =
-            custom.filter(|it| view.write_mode(it) == WriteMode::Writable && may_manage(it));
+        let custom = custom
+            .filter(|it| view.settings.write_mode(it) == WriteMode::Writable && may_manage(it));
         let added = custom
             .clone()
             .filter(|it| old.is_none_or(|old| old.dead_letter_topic.as_ref() != Some(it)));
@@ -30,7 +30,7 @@ pub(super) fn overtaken_targets(
             let has_kept_up = old.is_some_and(|old| age(old) <= current);
             // A subscription or another source may have created the target before it was chosen.
             let is_adopted = added.as_ref() == Some(&target)
-                && current >= age(&view.topic_defaults(&target, None));
+                && current >= age(&view.settings.topic_defaults(&target, None));
             if (has_kept_up || is_adopted) && current < age(new) && !overtaken.contains(&target) {
                 sources.push((target.clone(), found.config.dead_letter_topic.clone()));
                 overtaken.push(target);

@@ -292,7 +292,8 @@ impl TopicInfo {
         stats: &mut StatsByPartition,
         visible: &Visibility,
     ) -> Self {
-        let subscribers = view.subscribers.get(&topic.name).into_iter().flat_map(|ids| ids.iter());
+        let subscribers =
+            view.subscriptions.by_topic().get(&topic.name).into_iter().flat_map(|ids| ids.iter());
         let subscribers = subscribers.filter(|id| visible.has_group(id)).cloned().collect();
         let partitions = partitions_of(view, topic)
             .map(|one| PartitionInfo { metadata: one.clone(), stats: stats.remove(&one.id) });
@@ -415,7 +416,7 @@ fn check_dead_letter_route(
 fn warnings(view: &View, topic: &Topic, body_bytes_max: usize) -> Vec<String> {
     let config = &topic.config;
     let mut warnings = Vec::new();
-    if config.compaction && view.has_moved_ranges(&topic.name) {
+    if config.compaction && view.settings.has_moved_ranges(&topic.name) {
         let warning = "keys of this topic have moved between partitions; compaction keeps a key's \
              newest message in each partition that has held the key";
         warnings.push(warning.to_owned());

@@ -49,12 +49,13 @@ impl Reset {
         given: ConfigPatch,
     ) -> ConfigPatch {
         // The other defaults depend on these two settings.
-        let default_replication = view.topic_defaults(name, None).replication;
+        let default_replication = view.settings.topic_defaults(name, None).replication;
         let replication = self.resolve("replication", given.replication, default_replication);
         let compaction = self.resolve("compaction", given.compaction, false);
         let given = ConfigPatch { replication, compaction, ..given };
         let config = view.patched_config(name, &given);
-        let default = view.unstated_config(name, Some(config.replication), config.compaction);
+        let default =
+            view.settings.unstated_config(name, Some(config.replication), config.compaction);
         ConfigPatch {
             partitions: given.partitions,
             replication,

@@ -107,7 +107,13 @@ impl<'a> Topics<'a> {
     pub async fn await_moves(self, topic: &TopicName, moves: &[RangeMove]) -> bool {
         let deadline = Instant::now() + MOVE_WAIT_MAX;
         while !moves.is_empty()
-            && self.service.view().range_moves(topic).iter().any(|pending| moves.contains(pending))
+            && self
+                .service
+                .view()
+                .settings
+                .range_moves(topic)
+                .iter()
+                .any(|pending| moves.contains(pending))
         {
             if Instant::now() >= deadline || self.service.shutdown_token().is_cancelled() {
                 return false;

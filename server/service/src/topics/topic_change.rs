@@ -58,7 +58,7 @@ impl TopicChange {
         let existing = view.topics.get(&name).map(|topic| &topic.config);
         let config = view.patched_config(&name, &patch);
         let named_routing = partitioning.routing.as_deref().map(parse_routing).transpose()?;
-        let routing = named_routing.unwrap_or(view.routing(&name));
+        let routing = named_routing.unwrap_or(view.settings.routing(&name));
         let count = patch.partitions.or(existing.map(|config| config.partitions));
         let grows_to = count.filter(|count| existing.is_some_and(|old| old.partitions != *count));
         let current = AutoSplit::of(view, &name);
@@ -73,8 +73,11 @@ impl TopicChange {
         if let Some((min_in_sync, replication)) = view.min_in_sync_conflict(&name, &patch, false) {
             return Err(Refused::MinInSyncAboveReplication { min_in_sync, replication }.into());
         }
-        if existing.is_some() && routing != view.routing(&name) {
-            return refuse(ResizeError::RoutingFixed(name.clone(), view.routing(&name).name()));
+        if existing.is_some() && routing != view.settings.routing(&name) {
+            return refuse(ResizeError::RoutingFixed(
+                name.clone(),
+                view.settings.routing(&name).name(),
+            ));
         }
         let growth = grows_to.map(|partitions| Resize::Grow { partitions });
         let moves = growth.map(|growth| view.plan_resize(&name, &growth)).transpose()?;
@@ -111,7 +114,7 @@ impl TopicChange {
             routing: named_routing,
             growth,
             config,
-            defaults: view.defaults(),
+            defaults: view.settings.defaults(),
             overtaken: Vec::new(),
             patch,
             auto_split,
@@ -195,7 +198,7 @@ impl Topics<'_> {
         let request = ControlRequest::ConfigureTopic { name: name.clone(), patch, reset: false };
         let configured = self.service.change_metadata(request).await;
         configured.map_err(|error| if has_begun { incomplete(&error) } else { error })?;
-        let routing = self.service.view().routing(&name);
+        let routing = self.service.view().settings.routing(&name);
         if change.routing.is_some_and(|named| named != routing) {
             // Another request has created the topic first.
             return Err(Refused::Resize(ResizeError::RoutingFixed(name, routing.name())).into());
@@ -206,7 +209,7 @@ impl Topics<'_> {
         let mut updates: Vec<_> =
             change.auto_split.into_iter().chain(required).chain(change.compression).collect();
         for setting in change.inherited {
-            updates.extend(self.service.view().mark_removal(&name, setting));
+            updates.extend(self.service.view().settings.mark_removal(&name, setting));
         }
         updates.extend(change.own_limits);
         if !updates.is_empty() {
@@ -232,14 +235,14 @@ impl Topics<'_> {
         let view = self.service.view();
         let Some(topic) = view.topics.get(name) else { return Ok(()) };
         // With modulo routing, tombstones follow a key into its former partitions (rule V13).
-        let has_ranges = view.routing(name) == Routing::Range;
-        if topic.config.compaction || !has_ranges || !view.has_moved_ranges(name) {
+        let has_ranges = view.settings.routing(name) == Routing::Range;
+        if topic.config.compaction || !has_ranges || !view.settings.has_moved_ranges(name) {
             return Ok(());
         }
         let ids: Vec<_> = topic.partitions.iter().map(|range| range.partition).collect();
         let stats = self.service.partition_stats(ids.clone()).await?;
         let is_empty = |id| stats.get(id).is_some_and(|it| it.serving && it.messages == 0);
-        if view.range_moves(name).is_empty() && ids.iter().all(is_empty) {
+        if view.settings.range_moves(name).is_empty() && ids.iter().all(is_empty) {
             return Ok(());
         }
         Err(ServiceError::Conflict(format!(
@@ -251,11 +254,11 @@ impl Topics<'_> {
 
 /// Returns the number of partitions that have a key range once the topic has `count` partitions.
 fn keyed_count(view: &View, name: &TopicName, count: Option<u32>) -> u32 {
-    let count = count.unwrap_or_else(|| view.topic_defaults(name, None).partitions);
+    let count = count.unwrap_or_else(|| view.settings.topic_defaults(name, None).partitions);
     if view.topics.get(name).is_none_or(|topic| topic.config.partitions != count) {
         return count;
     }
-    let moves = view.range_moves(name);
+    let moves = view.settings.range_moves(name);
     let has_keys = |number: &u32| {
         view.key_range(name, *number).is_some() || moves.iter().any(|one| one.to == *number)
     };

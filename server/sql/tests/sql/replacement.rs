@@ -56,7 +56,7 @@ fn stored(definition: &JobDefinition) -> JobDefinition {
     let topic = job_topic("x").expect("a valid name");
     let (key, value) = definition.to_update(&topic, FEATURE_LEVEL);
     let mut view = View::default();
-    view.settings.insert(key, value.expect("a value").into());
+    view.settings.put(key, value);
     JobDefinition::of(&view, &topic).expect("a definition")
 }
 

@@ -87,7 +87,7 @@ async fn joins_secured_cluster(node: &NodeHandle) -> bool {
     let me = node.identity();
     let mut view = node.view();
     // The view that has this boot has every change from before the start.
-    while !view.requires_authentication() && !view.has_registered(me.disk, me.boot) {
+    while !view.requires_authentication() && !view.nodes.has_registered(me.disk, me.boot) {
         view = node.view_after(view.version).await;
     }
     view.requires_authentication()
@@ -111,7 +111,7 @@ async fn update_cluster(node: NodeHandle, is_required: bool) {
     let me = node.identity();
     loop {
         let view = node.view();
-        if view.level >= SAFE_DEFAULTS_LEVEL && view.has_registered(me.disk, me.boot) {
+        if view.level >= SAFE_DEFAULTS_LEVEL && view.nodes.has_registered(me.disk, me.boot) {
             if let Some(update) = view.authentication_update(is_required) {
                 let response = node.control(ControlRequest::Set(vec![update])).await;
                 if !matches!(response, ControlResponse::Done) {

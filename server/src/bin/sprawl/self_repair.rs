@@ -137,7 +137,7 @@ fn update_files(
 ) -> io::Result<()> {
     let view = node.view();
     let me = node.identity();
-    if !view.has_registered(me.disk, me.boot) {
+    if !view.nodes.has_registered(me.disk, me.boot) {
         return Ok(());
     }
     let others = view.nodes.iter().filter(|(disk, _)| **disk != me.disk);
@@ -157,7 +157,7 @@ fn update_files(
 fn is_replaceable(view: &View, me: DiskId) -> bool {
     let has_copy =
         |it: &Partition| it.in_sync.iter().any(|one| one.disk != me && one.is_electable());
-    view.nodes.len() >= 3 && view.held_by(me).all(|partition| has_copy(partition))
+    view.nodes.len() >= 3 && view.partitions.held_by(me).all(|partition| has_copy(partition))
 }
 
 /// Replaces a file if its content differs. A missing file counts as empty.

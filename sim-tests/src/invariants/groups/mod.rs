@@ -80,12 +80,12 @@ impl GroupHistory {
     pub(crate) fn on_view(&mut self, view: &Arc<View>, findings: &Findings) {
         if let Some(topic) = view.topics.keys().find(|topic| topic.as_str() == KEYED_TOPIC) {
             let numbers = 0..view.topics[topic].partitions.len() as u32;
-            match view.routing(topic) {
+            match view.settings.routing(topic) {
                 Routing::Range => {
                     let ranges = numbers.map(|number| view.key_ranges(topic, number)).collect();
-                    self.keyed.on_ranges(ranges, view.range_moves(topic), findings);
+                    self.keyed.on_ranges(ranges, view.settings.range_moves(topic), findings);
                 }
-                Routing::Modulo => self.keyed.on_modulo_moves(view.range_moves(topic)),
+                Routing::Modulo => self.keyed.on_modulo_moves(view.settings.range_moves(topic)),
             }
         }
         self.view = view.clone();

@@ -79,8 +79,9 @@ impl AccessHistory {
         findings: &Findings,
     ) {
         let policies = self.policies.entry(machine).or_default();
-        if policies.last().is_none_or(|(_, last)| last.revision != view.access().revision) {
-            policies.push((now, view.access().clone()));
+        if policies.last().is_none_or(|(_, last)| last.revision != view.settings.access().revision)
+        {
+            policies.push((now, view.settings.access().clone()));
         }
         self.check_revoked(view, findings);
         if view.topics.keys().any(|name| name.as_str() == ABSENT_TOPIC) {
@@ -97,7 +98,7 @@ impl AccessHistory {
 
     fn check_revoked(&self, view: &View, findings: &Findings) {
         for (token, &revoked) in &self.revoked {
-            if view.version >= revoked && view.access().tokens.contains_key(token) {
+            if view.version >= revoked && view.settings.access().tokens.contains_key(token) {
                 let detail = format!(
                     "token {token} was revoked by version {revoked}, but is valid at version {}",
                     view.version

@@ -313,7 +313,8 @@ impl World {
         };
         // Prefer partitions that the machine leads, because their data is read sooner.
         let disk = machine.disk();
-        let own = self.observer.raft_id(machine.number).and_then(|member| view.disk_of(member));
+        let own =
+            self.observer.raft_id(machine.number).and_then(|member| view.nodes.disk_of(member));
         let leads =
             |partition| view.partitions.get(&partition).is_some_and(|one| own == one.led_by());
         let partition = disk.corrupt(how, pick, |one| allowed(one) && leads(one));
@@ -346,7 +347,7 @@ impl World {
         let is_responsive = |other: &Machine| {
             let is_known = |node: NodeHandle| {
                 let run = node.identity();
-                view.has_registered(run.disk, run.boot)
+                view.nodes.has_registered(run.disk, run.boot)
             };
             other.state() == MachineState::Up && other.handle().is_some_and(is_known)
         };
@@ -355,11 +356,12 @@ impl World {
                 self.observer.raft_id(other.number).filter(|id| !self.destroyed.contains(id));
             let stays =
                 |disk: &DiskId| view.nodes.get(disk).is_some_and(|one| one.leaving.is_none());
-            let is_noticed = |disk| is_responsive(other) || !view.is_up(disk);
+            let is_noticed = |disk| is_responsive(other) || !view.nodes.is_up(disk);
             let stays_in_isr = |disk: &DiskId| {
                 !self.observer.is_leaving_isr(partition, *disk) && is_noticed(*disk)
             };
-            let disk = node.and_then(|node| view.disk_of(node)).filter(stays).filter(stays_in_isr);
+            let disk =
+                node.and_then(|node| view.nodes.disk_of(node)).filter(stays).filter(stays_in_isr);
             let member = disk.and_then(|disk| known.member(disk));
             other.number != machine
                 && other.state() != MachineState::Gone
@@ -381,7 +383,7 @@ impl World {
     fn may_lose(&self, machine: usize) -> bool {
         let view = self.observer.newest_view();
         let corrupt = self.observer.corrupt_partitions();
-        let disk = self.observer.raft_id(machine).and_then(|member| view.disk_of(member));
+        let disk = self.observer.raft_id(machine).and_then(|member| view.nodes.disk_of(member));
         let in_isr = |one: &Partition| disk.is_some_and(|disk| one.member(disk).is_some());
         let mut held = view.partitions.values().filter(|one| in_isr(one));
         view.level >= OLDEST_LEVEL
@@ -395,10 +397,11 @@ impl World {
     /// or corruption is still undetected.
     pub(super) fn may_shut_down(&self, machine: &Machine) -> bool {
         let view = self.observer.newest_view();
-        let disk = self.observer.raft_id(machine.number).and_then(|member| view.disk_of(member));
+        let disk =
+            self.observer.raft_id(machine.number).and_then(|member| view.nodes.disk_of(member));
         let in_isr = |one: &Partition| disk.is_some_and(|disk| one.member(disk).is_some());
         let gone: BTreeSet<DiskId> =
-            self.destroyed.iter().filter_map(|member| view.disk_of(*member)).collect();
+            self.destroyed.iter().filter_map(|member| view.nodes.disk_of(*member)).collect();
         let corrupt = self.observer.corrupt_partitions();
         let at_risk = |one: &Partition| {
             corrupt.contains(&one.id) || one.members().any(|disk| gone.contains(&disk))
@@ -437,7 +440,8 @@ impl World {
         let voters: BTreeSet<NodeId> = self.observer.voters().into_iter().flatten().collect();
         let knows = |other: &&Machine| {
             let votes = self.observer.raft_id(other.number).is_some_and(|id| voters.contains(&id));
-            let known = other.handle().is_some_and(|node| node.view().has_registered(run.0, run.1));
+            let known =
+                other.handle().is_some_and(|node| node.view().nodes.has_registered(run.0, run.1));
             votes && known && other.state() == MachineState::Up
         };
         let own = self.observer.raft_id(machine.number).is_some_and(|id| voters.contains(&id));

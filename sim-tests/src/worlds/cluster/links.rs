@@ -67,7 +67,7 @@ impl World {
         let on = |disk: DiskId| {
             let is_its = |machine: &&Machine| {
                 let member = self.observer.raft_id(machine.number);
-                member.is_some_and(|member| view.disk_of(member) == Some(disk))
+                member.is_some_and(|member| view.nodes.disk_of(member) == Some(disk))
             };
             self.machines.iter().find(is_its).map(|machine| ip(machine.number))
         };

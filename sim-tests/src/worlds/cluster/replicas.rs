@@ -70,7 +70,7 @@ impl ReplicaChecker {
         let view = self.observer.newest_view();
         for machine in machines {
             let member = self.observer.raft_id(machine.number);
-            if let Some(id) = member.and_then(|member| view.disk_of(member)) {
+            if let Some(id) = member.and_then(|member| view.nodes.disk_of(member)) {
                 self.check_disk(machine.number, id, &machine.disk());
             }
         }
@@ -97,7 +97,11 @@ impl ReplicaChecker {
         for held in shards.iter().flat_map(|shard| &shard.partitions) {
             let PartitionStatus { partition, commit, chain, .. } = held;
             // An unclean election gives up committed entries.
-            if view.partitions.get(partition).is_some_and(|it| view.unclean_epoch(it).is_some()) {
+            if view
+                .partitions
+                .get(partition)
+                .is_some_and(|it| view.settings.unclean_epoch(it).is_some())
+            {
                 continue;
             }
             // A leader that loads a backup reports the backup's commit index before it has the
@@ -136,8 +140,10 @@ impl ReplicaChecker {
         let view = self.observer.newest_view();
         let applied = self.lock();
         for (&partition, &committed) in &applied.committed {
-            let known =
-                view.partitions.get(&partition).filter(|it| view.unclean_epoch(it).is_none());
+            let known = view
+                .partitions
+                .get(&partition)
+                .filter(|it| view.settings.unclean_epoch(it).is_none());
             let Some(member) = known.and_then(|known| known.member(id)) else { continue };
             let trimmed = disk.trimmed_replica(partition);
             // A backfilling replica holds everything that its snapshot covers, and the entries

@@ -408,7 +408,7 @@ impl World {
     fn replace_disk(&self, machine: &Machine, defect: DiskDefect) {
         if let Some(node) = machine.handle() {
             defect.check_running(machine.number, &self.findings);
-            if node.view().has_registered(node.identity().disk, node.identity().boot) {
+            if node.view().nodes.has_registered(node.identity().disk, node.identity().boot) {
                 defect.on_serving(machine.number, &self.findings);
             }
         }

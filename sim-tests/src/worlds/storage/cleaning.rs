@@ -123,7 +123,7 @@ impl World {
 
 fn deleted_entries(before: &Model, after: &Model) -> Vec<(PartitionId, Record)> {
     let mut deleted = Vec::new();
-    for (&partition, log) in &before.partitions {
+    for (&partition, log) in before.partitions.iter() {
         let records = log.entries.values().filter(|record| !after.holds(partition, record));
         deleted.extend(records.map(|record| (partition, record.clone())));
     }

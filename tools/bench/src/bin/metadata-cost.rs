@@ -63,7 +63,7 @@ fn main() {
         start.elapsed()
     );
     let loads: Vec<usize> =
-        (1..=NODES).map(|disk| view.partitions_held(DiskId(disk << 64))).collect();
+        (1..=NODES).map(|disk| view.partitions.count_held_by(DiskId(disk << 64))).collect();
     println!("partitions per node: {:?} to {:?}", loads.iter().min(), loads.iter().max());
 
     let mut longest = std::time::Duration::ZERO;

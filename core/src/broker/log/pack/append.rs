@@ -48,12 +48,12 @@ impl Packing {
         }
         // Without a copy to repair it from, one bad bit costs the whole pack.
         let by_default = (partition.replicas.len() > 1).then_some(Compression::None);
-        Self(view.compression(&partition.topic).or(by_default))
+        Self(view.settings.compression(&partition.topic).or(by_default))
     }
 
     /// The packing of a mirror's copies. Their source may have been compressed by its producer.
     pub(crate) fn of_copies(view: &View, partition: &Partition) -> Self {
-        Self(Some(view.compression(&partition.topic).unwrap_or(Compression::Zstd)))
+        Self(Some(view.settings.compression(&partition.topic).unwrap_or(Compression::Zstd)))
     }
 
     pub(crate) fn is_on(self) -> bool {

@@ -63,7 +63,7 @@ impl Leader {
         progress: &Progress,
         ctx: &ReplicationContext<'_>,
     ) -> bool {
-        let is_needed = || !ctx.view.is_enough(&partition.in_sync, partition.min_in_sync);
+        let is_needed = || !ctx.view.nodes.is_enough(&partition.in_sync, partition.min_in_sync);
         self.has_all_committed(progress)
             && (progress.received() >= self.received || is_planted("joiner-lacks-received-entries"))
             && (progress.may_rejoin(ctx.now) || is_needed())
@@ -109,7 +109,7 @@ impl Leader {
         let joins = |disk: &DiskId| added.iter().any(|addition| addition.disk == *disk);
         let others = partition.in_sync.iter().filter(|member| member.disk != self.me);
         let (failed, live): (Vec<IsrMember>, Vec<IsrMember>) =
-            others.filter(|one| !joins(&one.disk)).partition(|one| !ctx.view.is_live(one));
+            others.filter(|one| !joins(&one.disk)).partition(|one| !ctx.view.nodes.is_live(one));
         let is_diverged = |disk| {
             self.followers.get(&disk).is_some_and(|one| one.stage == ProgressStage::Diverged)
         };
@@ -129,7 +129,7 @@ impl Leader {
         let with_one_outdated = all_with(&outdated[..outdated.len().min(1)]);
         let is_enough = |removed: &[DiskId]| {
             let set = isr_after(partition, &added, removed);
-            removed.is_empty() || ctx.view.is_enough(&set, partition.min_in_sync)
+            removed.is_empty() || ctx.view.nodes.is_enough(&set, partition.min_in_sync)
         };
         let removed = [with_outdated, with_one_outdated, all, failed]
             .into_iter()
@@ -248,7 +248,7 @@ fn state_on_join(
     };
     let current = partition.member(disk).map(|member| member.state);
     let is_member = current.is_some_and(|current| current == IsrState::Whole || current == state);
-    let is_known = view.has_registered(disk, progress.boot) && progress.is_up;
+    let is_known = view.nodes.has_registered(disk, progress.boot) && progress.is_up;
     (!is_member && is_known && !progress.is_outdated).then_some(state)
 }
 

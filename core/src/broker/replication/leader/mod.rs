@@ -732,7 +732,7 @@ impl Leader {
             && has_removable_entries
             && is_behind
             && ctx.now.since(progress.progressed_at) >= STUCK_AFTER
-            && ctx.view.is_full(disk)
+            && ctx.view.nodes.is_full(disk)
     }
 
     /// Starts sending a snapshot to a follower, if a transfer slot is free.

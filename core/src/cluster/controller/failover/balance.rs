@@ -208,14 +208,14 @@ impl Balancer {
         now: Time,
         out: &mut Vec<FailoverAction>,
     ) -> BTreeMap<PartitionId, Preference> {
-        let may_lead = |disk| !self.slow.contains_key(&disk) && !elector.view.is_full(disk);
+        let may_lead = |disk| !self.slow.contains_key(&disk) && !elector.view.nodes.is_full(disk);
         let may_hold = |disk| !self.full.contains_key(&disk);
         self.load.plan(elector, &Targets { may_lead: &may_lead, may_hold: &may_hold }, now, out)
     }
 
     /// Returns whether a node may get more leaderships.
     fn may_lead(&self, disk: DiskId, view: &View) -> bool {
-        !self.slow.contains_key(&disk) && !view.is_full(disk)
+        !self.slow.contains_key(&disk) && !view.nodes.is_full(disk)
     }
 
     /// Moves leadership off nodes with full disks, because they reject publishes. A partition's
@@ -231,16 +231,16 @@ impl Balancer {
         let all = || view.partitions.values();
         let mut leads: BTreeMap<DiskId, usize> = BTreeMap::new();
         all().for_each(|partition| *leads.entry(partition.leader).or_default() += 1);
-        let led = all().filter(|one| view.is_full(one.leader));
+        let led = all().filter(|one| view.nodes.is_full(one.leader));
         let preferences = led.filter_map(|partition| {
-            let has_space = |member: &&IsrMember| !view.is_full(member.disk);
+            let has_space = |member: &&IsrMember| !view.nodes.is_full(member.disk);
             let with_space: Vec<IsrMember> =
                 partition.in_sync.iter().filter(has_space).copied().collect();
             let is_eligible =
                 |disk: &DiskId| self.may_lead(*disk, view) && elector.is_in_sync(partition, *disk);
             let others = with_space.iter().map(|member| member.disk).filter(is_eligible);
             let next = others.min_by_key(|disk| leads.get(disk).copied().unwrap_or_default())?;
-            let is_enough = view.is_enough(&with_space, partition.min_in_sync);
+            let is_enough = view.nodes.is_enough(&with_space, partition.min_in_sync);
             let preference = Preference { leader: Some(next), ..Preference::default() };
             is_enough.then(|| {
                 *leads.entry(next).or_default() += 1;
@@ -383,12 +383,12 @@ fn replace_full_replicas(
         let mut lacking = staying().filter(|disk| !is_in_sync(disk)).peekable();
         staying().count() <= view.replicas_wanted(&partition.config)
             && lacking.peek().is_some()
-            && lacking.all(|disk| view.is_full(*disk))
+            && lacking.all(|disk| view.nodes.is_full(*disk))
     };
     let stuck = view.partitions.values().filter(is_stuck);
     let preferences = stuck.filter_map(|partition| {
         let chosen = candidates.choose_beside(Elector::key(partition), &partition.replicas, 1);
-        let target = chosen.into_iter().find(|disk| !view.is_full(*disk))?;
+        let target = chosen.into_iter().find(|disk| !view.nodes.is_full(*disk))?;
         Some((partition.id, Preference { new_replica: Some(target), ..Preference::default() }))
     });
     preferences.take(limit).collect()

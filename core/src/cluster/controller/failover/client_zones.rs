@@ -121,12 +121,12 @@ impl ClientZones {
         demand: u64,
         to: DiskId,
     ) -> Option<Transfer> {
-        if !view.is_cross_zone(partition.leader, to) {
+        if !view.nodes.is_cross_zone(partition.leader, to) {
             return None;
         }
         let rate = |rates: &ClientRates| rates.get(&partition.id).copied().unwrap_or(0);
         let near = |disk: DiskId| {
-            view.zone_name(disk).and_then(|zone| self.rates.get(zone)).map_or(0, rate) as i64
+            view.nodes.zone_name(disk).and_then(|zone| self.rates.get(zone)).map_or(0, rate) as i64
         };
         // Demand includes the clients whose zone is unknown, such as Kafka's.
         let traffic = self.rates.values().map(rate).sum::<u64>().max(demand);

@@ -74,7 +74,7 @@ impl Elector<'_> {
     /// Returns whether a node is a live ISR member with every acknowledged entry.
     pub(super) fn is_in_sync(&self, partition: &Partition, disk: DiskId) -> bool {
         let member = partition.member(disk);
-        member.is_some_and(|one| self.view.is_live(&one) && self.is_complete(partition, &one))
+        member.is_some_and(|one| self.view.nodes.is_live(&one) && self.is_complete(partition, &one))
     }
 
     /// Returns whether the partition has a live, in-sync leader.
@@ -86,7 +86,7 @@ impl Elector<'_> {
     /// metadata.
     fn is_backfilling(&self, partition: &Partition, disk: DiskId) -> bool {
         let member = partition.member(disk);
-        member.is_some_and(|one| one.state == IsrState::Tail && self.view.is_live(&one))
+        member.is_some_and(|one| one.state == IsrState::Tail && self.view.nodes.is_live(&one))
     }
 
     /// Returns the candidates for leadership, whose log ends are requested. Normally these are the
@@ -97,7 +97,7 @@ impl Elector<'_> {
         let is_open = self.view.is_election_open(partition);
         let has_complete = self.has_complete_replica(partition);
         partition.replicas.iter().copied().filter(move |disk| match (is_open, has_complete) {
-            (true, _) => self.view.is_up(*disk),
+            (true, _) => self.view.nodes.is_up(*disk),
             (false, true) => self.is_in_sync(partition, *disk),
             (false, false) => self.is_backfilling(partition, *disk),
         })
@@ -127,7 +127,7 @@ impl Elector<'_> {
     /// Returns whether a partition needs an election on trust that these log ends cannot decide.
     pub(super) fn awaits_trusted_leader(&self, id: PartitionId, ends: &ReplicaEnds) -> bool {
         self.view.partitions.get(&id).is_some_and(|partition| {
-            self.view.is_forsaken(partition) && self.best_candidate(partition, None, ends).is_none()
+            partition.is_forsaken() && self.best_candidate(partition, None, ends).is_none()
         })
     }
 
@@ -156,7 +156,7 @@ impl Elector<'_> {
                 (epoch, end.last, std::cmp::Reverse(**disk))
             })
             .map(|(disk, _)| *disk);
-        greatest.filter(|disk| partition.replicas.contains(disk) && self.view.is_up(*disk))
+        greatest.filter(|disk| partition.replicas.contains(disk) && self.view.nodes.is_up(*disk))
     }
 
     /// Returns whether a partition lacks a healthy leader, has the wrong number of replicas, or has
@@ -178,7 +178,7 @@ impl Elector<'_> {
             let is_complete = partition.member(*disk).is_some_and(|one| one.is_electable());
             !is_complete
                 && self.is_staying(*disk)
-                && !self.view.is_full(*disk)
+                && !self.view.nodes.is_full(*disk)
                 && self.has_leader(partition)
         })
     }
@@ -212,8 +212,8 @@ impl Elector<'_> {
         };
         // Drop replicas on full disks first, which frees space there.
         let full = |kept: &[DiskId]| {
-            let source = moved(kept).filter(|at| self.view.is_full(kept[*at]));
-            source.or_else(|| kept.iter().rposition(|disk| self.view.is_full(*disk)))
+            let source = moved(kept).filter(|at| self.view.nodes.is_full(kept[*at]));
+            source.or_else(|| kept.iter().rposition(|disk| self.view.nodes.is_full(*disk)))
         };
         while kept.len() > wanted
             && let Some(at) =
@@ -293,7 +293,7 @@ impl Elector<'_> {
         {
             // The outgoing leader keeps its replica in this change. It responds to its in-flight
             // requests once it learns their outcome from the new leader.
-            let steps_down = leader.is_some() && self.view.is_up(partition.leader);
+            let steps_down = leader.is_some() && self.view.nodes.is_up(partition.leader);
             let outgoing_leader = steps_down.then_some(partition.leader);
             let is_dropped = |disk: &&DiskId| {
                 !kept.contains(disk) && !lost.contains(disk) && Some(**disk) != outgoing_leader
@@ -342,7 +342,7 @@ impl Elector<'_> {
 
         // Even an empty change makes the metadata recompute `frozen`, which records that a dead
         // member stays in the ISR and blocks commits.
-        let live = |member: &IsrMember| self.view.is_live(member);
+        let live = |member: &IsrMember| self.view.nodes.is_live(member);
         let freezes = !partition.frozen && !partition.in_sync.iter().all(live);
         let has_changes = change.leader.is_some()
             || [&change.removed, &change.lost, &change.placed, &change.dropped]
@@ -362,7 +362,7 @@ impl Elector<'_> {
         if self.view.may_elect_uncleanly(partition) {
             return self.unclean_leader(partition, ends);
         }
-        if self.view.is_forsaken(partition) {
+        if partition.is_forsaken() {
             rare_branch("election-on-trust", Some(partition.id));
             return self.trusted_leader(partition, ends);
         }
@@ -402,7 +402,7 @@ impl Elector<'_> {
         let is_corrupt = |one: &IsrMember| {
             one.holds_committed() && self.corrupt.contains(&(partition.id, one.disk))
         };
-        let is_dead = |one: &IsrMember| !self.view.is_live(one);
+        let is_dead = |one: &IsrMember| !self.view.nodes.is_live(one);
         let members = |which: &dyn Fn(&IsrMember) -> bool| {
             let members = partition.in_sync.iter().filter(|one| which(one) && one.disk != leader);
             members.map(|one| one.disk).collect::<Vec<DiskId>>()
@@ -410,7 +410,7 @@ impl Elector<'_> {
         let can_remove = |removed: &[DiskId]| {
             let left = partition.in_sync.iter().filter(|one| !removed.contains(&one.disk));
             let left: Vec<IsrMember> = left.copied().collect();
-            self.view.is_enough(&left, partition.min_in_sync)
+            self.view.nodes.is_enough(&left, partition.min_in_sync)
         };
 
         let mut corrupt = members(&is_corrupt);
@@ -419,8 +419,7 @@ impl Elector<'_> {
 
         // A corrupt leader without an alternative keeps leading: no replica has more, and its
         // intact entries stay readable.
-        let has_alternative =
-            self.view.is_forsaken(partition) || self.has_complete_replica(partition);
+        let has_alternative = partition.is_forsaken() || self.has_complete_replica(partition);
         if is_leader_corrupt && has_alternative {
             corrupt.push(leader);
             return IsrRemovals { removed: Vec::new(), lost: corrupt };
@@ -443,7 +442,7 @@ impl Elector<'_> {
         let wanted = self.view.replicas_wanted(&partition.config);
         let staying = partition.replicas.iter().filter(|disk| self.is_staying(**disk)).count();
         let mut left = partition.in_sync.iter().filter(|one| !removed.contains(&one.disk));
-        let freezes = left.any(|one| !self.view.is_live(one));
+        let freezes = left.any(|one| !self.view.nodes.is_live(one));
         let gone = |disk: &DiskId| match self.view.nodes.get(disk) {
             Some(node) => {
                 let is_gone = |since| freezes || is_due_for_replacement(since, time);

@@ -264,7 +264,7 @@ impl LoadBalancer {
             return Step::default();
         }
         let is_settled = |(one, _): &Movable<'_>| {
-            !elector.is_unhealthy(one) && !one.replicas.iter().any(|disk| view.is_full(*disk))
+            !elector.is_unhealthy(one) && !one.replicas.iter().any(|disk| view.nodes.is_full(*disk))
         };
         let mut movable: Vec<Movable<'_>> = busy.iter().copied().filter(is_settled).collect();
         let is_copying = |one: &Partition| elector.has_leader(one) && elector.is_unhealthy(one);

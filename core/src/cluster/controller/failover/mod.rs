@@ -372,7 +372,7 @@ impl Failover {
                 }
             }));
         }
-        self.seen = view.partitions.clone();
+        self.seen = OrdMap::clone(&view.partitions);
 
         // A failure concerns one boot. It is void if the node has restarted or is already down.
         let failing = std::mem::take(&mut self.failing);
@@ -380,7 +380,8 @@ impl Failover {
             if view.nodes.get(&disk).is_some_and(|node| node.boot == boot && node.down.is_none()) {
                 self.failing.insert((disk, boot));
                 if self.scanned.insert(disk) {
-                    self.to_check.extend(view.held_by(disk).map(|partition| partition.id));
+                    self.to_check
+                        .extend(view.partitions.held_by(disk).map(|partition| partition.id));
                 }
             }
         }

@@ -95,7 +95,7 @@ impl SizeReport {
             pins: &Pins::of(view),
             moves: &BTreeMap::new(),
         };
-        let is_full = |disk| view.is_full(disk);
+        let is_full = |disk| view.nodes.is_full(disk);
         let mut partitions = view.partitions.values();
         if partitions.any(|one| one.replicas.len() > view.replicas_wanted(&one.config)) {
             return false;
@@ -180,7 +180,7 @@ impl<'a> Planner<'a> {
 
     /// Returns the nodes that may get bytes from `from`, the emptiest first.
     fn targets(&self, from: DiskId) -> Vec<DiskId> {
-        let sheds = self.percent(from) >= SHED_ABOVE || self.elector.view.is_full(from);
+        let sheds = self.percent(from) >= SHED_ABOVE || self.elector.view.nodes.is_full(from);
         let below = if sheds { 100 } else { TAKE_BELOW };
         let takes = |disk: &DiskId| self.percent(*disk) < below && !(self.was_full)(*disk);
         let mut targets: Vec<DiskId> = self.loads.keys().copied().filter(takes).collect();
@@ -228,10 +228,10 @@ impl<'a> Planner<'a> {
         let elector = self.elector;
         let sizes = self.sizes;
         self.held.entry(disk).or_insert_with(|| {
-            let held = elector.view.held_by(disk);
+            let held = elector.view.partitions.held_by(disk);
             let free = held.filter(|one| !elector.is_unhealthy(one));
             // Traffic has placed the pinned partitions, and only a full disk overrides that.
-            let is_full = elector.view.is_full(disk);
+            let is_full = elector.view.nodes.is_full(disk);
             let free = free.filter(|one| is_full || !elector.pins.contains(one.id));
             let mut all: Vec<_> = free.map(|one| (sizes.of(one.id), &**one)).collect();
             all.sort_by_key(|(size, _)| *size);
@@ -248,7 +248,7 @@ impl<'a> Planner<'a> {
         }
         // A replica on a full disk would be dropped in place of the source.
         let view = self.elector.view;
-        if !view.is_full(from) && replicas.iter().any(|disk| view.is_full(*disk)) {
+        if !view.nodes.is_full(from) && replicas.iter().any(|disk| view.nodes.is_full(*disk)) {
             return false;
         }
         let crowding = |node: DiskId| {
@@ -259,6 +259,6 @@ impl<'a> Planner<'a> {
     }
 
     fn zone(&self, disk: DiskId) -> Option<&str> {
-        self.elector.view.zone_name(disk)
+        self.elector.view.nodes.zone_name(disk)
     }
 }

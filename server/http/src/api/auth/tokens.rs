@@ -64,7 +64,7 @@ struct PreviousSecret {
 
 impl TokenInfo {
     fn of(token: &Token, service: &Service) -> Self {
-        Self::new(token, service.view().access().rotations(token.id), service.now())
+        Self::new(token, service.view().settings.access().rotations(token.id), service.now())
     }
 
     fn new(token: &Token, rotations: Option<&Rotations>, now: WallTime) -> Self {

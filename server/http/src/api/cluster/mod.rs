@@ -114,7 +114,7 @@ pub(super) async fn status(
 ) -> Result<Response, Problem> {
     let ClusterStatus { cluster, control } = service.cluster().status(&caller).await?;
     let view = &cluster.view;
-    let leader = control.raft.leader.and_then(|id| view.disk_of(id));
+    let leader = control.raft.leader.and_then(|id| view.nodes.disk_of(id));
     let sessions = control.sessions.iter().map(|session| SessionShown {
         node_id: node_name(view, session.disk),
         silent: session.silent.as_secs_f64(),

@@ -133,7 +133,7 @@ fn describe(
         down_since: node.down.map(duration::rfc3339),
         leaving: node.leaving.map(leaving),
         role: role(raft, node),
-        partitions: view.partitions_held(disk),
+        partitions: view.partitions.count_held_by(disk),
         leads,
         busy: member.map(|member| busy(member.load)),
         waiting_bytes: member.map(|member| member.load.waiting_bytes),

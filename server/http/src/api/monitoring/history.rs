@@ -313,7 +313,7 @@ where
 }
 
 fn cross_zone_rate(disk: DiskId, sample: &NodeSample, view: &View) -> f64 {
-    let remote = sample.peers.iter().filter(|peer| view.is_cross_zone(disk, peer.disk));
+    let remote = sample.peers.iter().filter(|peer| view.nodes.is_cross_zone(disk, peer.disk));
     remote.fold(0.0, |sum, peer| sum + peer.sent_byte_rate)
 }
 

@@ -199,9 +199,9 @@ pub(super) async fn one(
         message_count: info.message_count(),
         subscribers: info.subscribers().iter().map(ToString::to_string).collect(),
         storage_tier: info.oldest_tier().name(),
-        routing: view.routing(&name).name(),
+        routing: view.settings.routing(&name).name(),
         auto_split: AutoSplitState::of(AutoSplit::of(view, &name)),
-        moves: view.range_moves(&name).into_iter().map(PendingRangeMove::of).collect(),
+        moves: view.settings.range_moves(&name).into_iter().map(PendingRangeMove::of).collect(),
         partitions: info.partitions.iter().map(describe).collect(),
     };
     Ok(json(StatusCode::OK, &shown))

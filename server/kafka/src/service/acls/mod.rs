@@ -25,9 +25,9 @@ impl Kafka {
         self.service.access().authorize(caller, Need::Policy(operation))?;
         self.service.catch_up_view().await;
         let view = self.service.view();
-        let in_roles = view.access().roles.values().flat_map(|role| roles::acls_in(role));
+        let in_roles = view.settings.access().roles.values().flat_map(|role| roles::acls_in(role));
         Ok(in_roles
-            .chain(view.access().acls.values().flat_map(|set| set.acls.iter().cloned()))
+            .chain(view.settings.access().acls.values().flat_map(|set| set.acls.iter().cloned()))
             .collect())
     }
 

@@ -29,7 +29,7 @@ impl Kafka {
     /// Describes the defaults in effect on this node.
     pub(super) fn default_entries(&self) -> Vec<ConfigEntry> {
         let view = self.service.view();
-        let defaults = view.defaults();
+        let defaults = view.settings.defaults();
         let topic = self.kafka_topic_defaults();
         let mut entries = Vec::new();
         for (name, setting) in CONFIGS {
@@ -55,7 +55,7 @@ impl Kafka {
                 self.sizes.effective_batch_limit(bytes.to_string())
             }
             (_, Some(value)) => value.to_string(),
-            (ClusterDefault::GroupExpiry, None) => match view.defaults().get(setting) {
+            (ClusterDefault::GroupExpiry, None) => match view.settings.defaults().get(setting) {
                 Some(millis) => millis.div_ceil(MINUTE_MILLIS).to_string(),
                 None => i32::MAX.to_string(),
             },

@@ -64,7 +64,7 @@ impl Kafka {
         config: &TopicConfig,
     ) -> Vec<ConfigEntry> {
         let view = self.service.view();
-        let defaults = view.defaults();
+        let defaults = view.settings.defaults();
         let overrides = stored.reconcile(config, &defaults);
         let inherited = defaults.topic(Some(config.replication));
         let describe = |definition: &Definition| {
@@ -165,7 +165,7 @@ impl Kafka {
         let view = self.service.view();
         let config = &find_topic(&view, name)?.config;
         let stored = Overrides::stored(&view, name);
-        let defaults = view.defaults();
+        let defaults = view.settings.defaults();
         let (api, kept) = match mode {
             AlterMode::Replace => ("AlterConfigs", Overrides::default()),
             AlterMode::Incremental => {

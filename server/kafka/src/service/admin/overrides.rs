@@ -75,13 +75,13 @@ impl Overrides {
         }
         // Earlier releases stored a short time without applying it.
         let millis = |text: &str| text.parse::<u64>().ok();
-        if !DeletionRule::ShortTombstones.is_on(view, topic) {
+        if !DeletionRule::ShortTombstones.is_on(&view.settings, topic) {
             stored.retain(|name, text| {
                 *name != TOMBSTONE_RETENTION || millis(text) >= millis(TOMBSTONE_RETENTION_DEFAULT)
             });
         }
         // They also stored `true` for unclean elections without applying it.
-        if !DeletionRule::UncleanElection.is_on(view, topic) {
+        if !DeletionRule::UncleanElection.is_on(&view.settings, topic) {
             stored.retain(|name, text| *name != UNCLEAN_ELECTION || text != TRUE);
         }
         Self(stored)

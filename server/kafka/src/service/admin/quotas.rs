@@ -32,7 +32,7 @@ impl Kafka {
         self.service.access().authorize(caller, Need::on_cluster(Operation::DescribeConfigs))?;
         self.service.catch_up_view().await;
         let mut all = RatesByEntity::new();
-        for quota in self.service.view().access().quotas.values() {
+        for quota in self.service.view().settings.access().quotas.values() {
             let rates = [quota.limits.publish_byte_rate, quota.limits.consume_byte_rate];
             let Some(kafka) = KafkaQuota::parse(quota.name.as_str()) else { continue };
             let Some(rate) = rates[kafka.rate] else { continue };

@@ -28,7 +28,7 @@ impl Kafka {
         let factor = check_replication(i32::try_from(factor).unwrap_or(i32::MAX))?;
         let view = self.service.view();
         let config = &find_topic(&view, name)?.config;
-        let defaults = view.defaults();
+        let defaults = view.settings.defaults();
         let overrides = Overrides::stored(&view, name).reconcile(config, &defaults);
         let mut patch = ConfigPatch { replication: Some(factor), ..ConfigPatch::default() };
         if overrides.get(MIN_IN_SYNC).is_none() {

@@ -59,7 +59,7 @@ impl Kafka {
         let default = self.kafka_topic_defaults();
         let partitions = topic.partitions.map_or(Ok(default.partitions), check_partitions)?;
         let replication = topic.replication.map_or(Ok(default.replication), check_replication)?;
-        let defaults = self.service.view().defaults();
+        let defaults = self.service.view().settings.defaults();
         let config = TopicConfig { partitions, ..defaults.topic(Some(replication)) };
         let overrides = Overrides::default().edit(&topic.configs)?;
         let config = overrides.patch(&config, &defaults)?.apply(&config);
@@ -207,7 +207,8 @@ impl Kafka {
         let created = self.service.change_metadata(request).await;
         // Another client may have created the topic first, with other settings.
         let view = self.service.view();
-        let differs = |found: &TopicConfig| *found != config || view.routing(name) != routing;
+        let differs =
+            |found: &TopicConfig| *found != config || view.settings.routing(name) != routing;
         if view.topics.get(name).is_some_and(|topic| differs(&topic.config)) {
             return Err(Refused::TopicExists(name.clone()).into());
         }

@@ -29,6 +29,7 @@ impl Kafka {
         self.service.catch_up_view().await;
         let view = self.service.view();
         Ok(view
+            .settings
             .access()
             .users
             .values()

@@ -210,7 +210,7 @@ impl MqttSession {
             self.recheck = Some(Box::pin(sleep(RECHECK_INTERVAL)));
             self.context.mqtt.service.access().permissions(&self.context.caller)?;
             self.context.authorize_will()?;
-            let policy = self.context.mqtt.service.view().access().revision;
+            let policy = self.context.mqtt.service.view().settings.access().revision;
             if self.checked_policy.replace(policy) != Some(policy) {
                 for subscription in self.subscriptions.iter() {
                     self.context.authorize_filter(&subscription.filter)?;

@@ -60,7 +60,8 @@ fn imbalance(world: &World) -> Option<String> {
     let all = running_nodes(world);
     let view = all.first()?.1.view();
     let pins = Pins::of(&view);
-    let unpinned = |disk: &DiskId| view.held_by(*disk).filter(|one| !pins.contains(one.id)).count();
+    let unpinned =
+        |disk: &DiskId| view.partitions.held_by(*disk).filter(|one| !pins.contains(one.id)).count();
     let held: Vec<usize> = view.nodes.keys().map(unpinned).collect();
     if world.plan.zones > 1 {
         let places = Candidates::of(&view);

@@ -86,7 +86,7 @@ pub(super) async fn damage_all_replicas(world: &mut World) {
 fn holders(world: &World, partition: PartitionId) -> Vec<&Machine> {
     let view = world.observer.newest_view();
     let holds = |machine: &&Machine| {
-        let disk = world.observer.raft_id(machine.number).and_then(|id| view.disk_of(id));
+        let disk = world.observer.raft_id(machine.number).and_then(|id| view.nodes.disk_of(id));
         view.partitions
             .get(&partition)
             .zip(disk)

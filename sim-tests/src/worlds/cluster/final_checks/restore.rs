@@ -178,7 +178,7 @@ async fn restore_and_compare(
                 wording::in_words(&answer)
             ));
         }
-        let subscriptions = |view: &View| view.subscribers.get(&topic.name).cloned();
+        let subscriptions = |view: &View| view.subscriptions.by_topic().get(&topic.name).cloned();
         if subscriptions(&view) != subscriptions(&node.view()) {
             return Some(format!("'{}' has different subscriptions after the restore", topic.name));
         }

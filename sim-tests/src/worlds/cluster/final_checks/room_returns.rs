@@ -53,7 +53,7 @@ pub(super) async fn fill_a_disk(world: &mut World) {
     let probe = world.messages.probe("disk-full", world.plan.seed);
     let limit = world.began.elapsed() + FREE_SPACE_LIMIT;
     let has_recovered = |world: &World| {
-        was_full |= world.observer.newest_view().is_full(own);
+        was_full |= world.observer.newest_view().nodes.is_full(own);
         let is_replicated = probe.took().is_some() && first_under_replicated(world).is_none();
         let below = if was_full { RECOVERED } else { FULL };
         is_replicated && disk.log_bytes() * 100 < bound * below

@@ -72,8 +72,8 @@ fn replicas(world: &World) -> BTreeMap<PartitionId, Vec<DiskId>> {
 fn holdings(view: &View) -> Vec<Holdings<'_>> {
     let pins = Pins::of(view);
     let mut all = Vec::new();
-    for (&disk, node) in &view.nodes {
-        let sizes = || view.held_by(disk).map(|one| (one.id, steady_size(one.id)));
+    for (&disk, node) in view.nodes.iter() {
+        let sizes = || view.partitions.held_by(disk).map(|one| (one.id, steady_size(one.id)));
         all.push(Holdings {
             disk,
             zone: &node.zone,

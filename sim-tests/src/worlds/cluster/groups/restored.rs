@@ -34,7 +34,7 @@ impl GroupWorkload {
         let view = node.view();
         let keyed = name(KEYED_TOPIC);
         for group in [ORDERED, SEEKING].map(|group| group.id()) {
-            if view.group(&group) != archived.group(&group) {
+            if view.settings.group(&group) != archived.settings.group(&group) {
                 return Some(format!("the group {group} has other settings after the restore"));
             }
         }
@@ -46,7 +46,7 @@ impl GroupWorkload {
         let logs = join_all(reads).await;
         for (old, (records, end)) in all().zip(logs) {
             let Partition { topic, number, .. } = &**old;
-            let is_at_rest = archived.range_moves(topic).is_empty();
+            let is_at_rest = archived.settings.range_moves(topic).is_empty();
             if is_at_rest && view.key_range(topic, *number) != archived.key_range(topic, *number) {
                 return Some(format!("{topic}/{number} has another key range after the restore"));
             }

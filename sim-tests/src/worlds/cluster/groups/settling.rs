@@ -26,7 +26,7 @@ impl GroupWorkload {
 
     /// Describes a key range move that has not finished.
     pub(crate) fn pending_move(&self) -> Option<String> {
-        let moves = self.observer.newest_view().range_moves(&name(KEYED_TOPIC));
+        let moves = self.observer.newest_view().settings.range_moves(&name(KEYED_TOPIC));
         moves.first().map(|one| {
             format!(
                 "the move of slots {:#x}..={:#x} from partition {} to {} is pending",

@@ -121,7 +121,7 @@ impl Client {
             self.control(ControlRequest::Resize { topic: topic(), resize }).await;
             self.pause(BACKOFF_MS).await.then_some(())?;
         }
-        while !self.shared.observer.newest_view().range_moves(&topic()).is_empty() {
+        while !self.shared.observer.newest_view().settings.range_moves(&topic()).is_empty() {
             self.pause(BACKOFF_MS).await.then_some(())?;
         }
         for (key, partition) in stored {

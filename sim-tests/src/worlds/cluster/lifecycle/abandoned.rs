@@ -56,7 +56,7 @@ impl Client {
                 Abandoned::Deletion(topic)
                     if !self.view().partitions.contains_key(&topic.first) => {}
                 Abandoned::Deletion(mut topic) => {
-                    while !self.view().range_moves(&topic.name).is_empty() {
+                    while !self.view().settings.range_moves(&topic.name).is_empty() {
                         self.wait_for("the end of a move", &topic.name).await;
                     }
                     self.publish(&mut topic).await;
@@ -84,7 +84,7 @@ impl Client {
             let Some(node) = machine.handle() else { continue };
             let shards = node.describe().await.unwrap_or_default();
             let mut held = shards.iter().flat_map(|shard| &shard.partitions);
-            if let Some(found) = held.find(|held| view.has_deleted(held.partition)) {
+            if let Some(found) = held.find(|held| view.partitions.has_deleted(held.partition)) {
                 return Some((found.partition, machine.number));
             }
         }

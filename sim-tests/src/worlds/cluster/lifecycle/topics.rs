@@ -70,7 +70,7 @@ impl Client {
         let name: TopicName = self.name().parse().expect("the topic name is valid");
         let routing = self.rng.pick(&[Routing::Range, Routing::Range, Routing::Modulo]);
         let config = TopicConfig { partitions, retention: None, ..TopicConfig::default() };
-        let known = self.view().last_partition();
+        let known = self.view().partitions.last_id();
         self.change(ControlRequest::CreateTopic { name: name.clone(), config, routing }).await;
         let view = self.view();
         let first = view.partition_number(&name, 0).map(|partition| partition.id);
@@ -180,9 +180,10 @@ impl Client {
         }
         // A deletion may also meet a move that has not finished.
         while (self.is_calm || self.rng.percent(95))
-            && !self.view().range_moves(&topic.name).is_empty()
+            && !self.view().settings.range_moves(&topic.name).is_empty()
         {
-            self.wait_for("the end of a move", &self.view().range_moves(&topic.name)).await;
+            self.wait_for("the end of a move", &self.view().settings.range_moves(&topic.name))
+                .await;
         }
         for message in &topic.messages {
             self.read(topic, message).await;

@@ -220,12 +220,12 @@ fn split_series(series: &str) -> (&str, &str) {
 /// Returns the group, of any kind, whose positions a subscription holds.
 fn group_of<'a>(view: &View, id: &'a SubscriptionId) -> Option<&'a str> {
     if let Some((group, _)) = id.as_str().split_once(".share.") {
-        return view.is_kafka_group(&group.parse().ok()?).then_some(group);
+        return view.settings.is_kafka_group(&group.parse().ok()?).then_some(group);
     }
     // A share group is reported by its subscriptions, even if it has cursors of its own.
     let prefix = format!("{id}.share.");
     let has_shares = view.subscriptions.keys().any(|other| other.as_str().starts_with(&prefix));
-    let is_group = view.is_group(id) || id.as_str().starts_with("mqtt-share.");
+    let is_group = view.settings.is_group(id) || id.as_str().starts_with("mqtt-share.");
     (is_group && !has_shares).then_some(id.as_str())
 }
 

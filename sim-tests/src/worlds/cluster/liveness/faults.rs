@@ -156,7 +156,7 @@ impl Damage {
         let Some(node) = nodes.find(|node| node.group().is_leader_ready) else { return };
         let view = node.view();
         let voters = node.group().voters;
-        let voters: Vec<DiskId> = voters.iter().filter_map(|id| view.disk_of(*id)).collect();
+        let voters: Vec<DiskId> = voters.iter().filter_map(|id| view.nodes.disk_of(*id)).collect();
         self.cut_between(world, node.identity().disk, &voters);
     }
 
@@ -202,7 +202,7 @@ impl Damage {
 /// Returns the disk id with which a machine is registered.
 pub(super) fn disk_of(world: &World, machine: &Machine) -> Option<DiskId> {
     let id = world.observer.raft_id(machine.number).filter(|id| !world.destroyed.contains(id))?;
-    world.observer.newest_view().disk_of(id)
+    world.observer.newest_view().nodes.disk_of(id)
 }
 
 /// Whether any two machines are connected directly or through a third. A connection needs both

@@ -76,7 +76,8 @@ pub(super) async fn check(world: &mut World, damage: &Damage) {
         }
         mistakes.retain(|mistake| lasting.as_ref().is_none_or(|all| all.contains(mistake)));
         let view = world.observer.newest_view();
-        let is_resizing = view.topics_with_new_layout(&previous_view).next().is_some();
+        let is_resizing =
+            view.settings.topics_with_new_layout(&previous_view.settings).next().is_some();
         keeps_resizing &= is_resizing;
         has_resized |= is_resizing;
         previous_view = view;

@@ -434,7 +434,7 @@ impl Machine {
         let inner = self.lock();
         let node = inner.handle.as_ref()?;
         let identity = node.identity();
-        let registered = node.view().has_registered(identity.disk, identity.boot);
+        let registered = node.view().nodes.has_registered(identity.disk, identity.boot);
         let can = registered && !inner.disk_at_boot.is_new() && !inner.was_sole_voter;
         can.then_some((identity.disk, identity.boot))
     }

@@ -31,7 +31,7 @@ impl MirrorWorld {
         TOPICS.map(|(topic, _)| {
             let name = topic_name(topic);
             let present = views.iter().filter(|view| view.topics.contains_key(&name));
-            present.filter(|view| view.write_mode(&name) == WriteMode::Writable).count()
+            present.filter(|view| view.settings.write_mode(&name) == WriteMode::Writable).count()
         })
     }
 }
@@ -55,7 +55,7 @@ impl Client {
         let body = json!({"source": source, "diverged": "keep"});
         self.request_and_kill(Side::Source, "/mirrors/dr/failback", body, plan).await;
         let view = self.world.source.observer.newest_view();
-        view.settings_with_prefix(&SettingScope::Cluster, "mirrors.").count() > 0
+        view.settings.with_prefix(&SettingScope::Cluster, "mirrors.").count() > 0
     }
 
     /// Checks OneSideWritable. The faults must have healed.
@@ -101,7 +101,8 @@ impl Client {
         let up = world.cluster(side).endpoints.up();
         let Some(asked) = self.rng.shuffled(up.into_iter()).pop() else { return };
         let revisions = || {
-            [&world.source, &world.target].map(|one| one.observer.newest_view().catalog_revision())
+            [&world.source, &world.target]
+                .map(|one| one.observer.newest_view().settings.catalog_revision())
         };
         let mut seen = revisions();
         let mut changes = 0;

@@ -179,7 +179,7 @@ impl Client {
             self.pause(PAUSE_MS).await;
             let Some(partition) = self.pick_partition(Side::Target) else { continue };
             let view = self.world.target.observer.newest_view();
-            if let WriteMode::Mirror(current) = view.write_mode(&topic_name(partition.0)) {
+            if let WriteMode::Mirror(current) = view.settings.write_mode(&topic_name(partition.0)) {
                 token = Some(current);
             }
             let Some(token) = token else { continue };

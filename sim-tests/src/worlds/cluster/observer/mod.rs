@@ -46,7 +46,8 @@ impl Moves {
     fn record(&mut self, before: &View, after: &View) {
         for old in before.partitions.values() {
             let Some(new) = after.partitions.get(&old.id) else { continue };
-            let lives = |member: &&IsrMember| before.is_live(member) && after.is_live(member);
+            let lives =
+                |member: &&IsrMember| before.nodes.is_live(member) && after.nodes.is_live(member);
             let out = |member: &&IsrMember| !new.replicas.contains(&member.disk);
             let copies = old.in_sync.iter().filter(lives).filter(out).count();
             let leads = old.in_sync.iter().filter(lives);
@@ -525,7 +526,8 @@ impl ObserverState {
             *verdicts += found.symmetric_difference(down).count() as u64;
             self.findings.tiers(|tiers| tiers.on_view(view));
             self.groups.iter().for_each(|groups| groups.lock().on_view(view, &self.findings));
-            self.once_full.extend(view.nodes.keys().copied().filter(|disk| view.is_full(*disk)));
+            self.once_full
+                .extend(view.nodes.keys().copied().filter(|disk| view.nodes.is_full(*disk)));
             self.moves.record(newest, view);
             self.changes.on_view(newest, view, &self.findings);
             Phase::of_views(newest, view, |phase| self.phases.on_phase(machine, phase));
@@ -539,7 +541,7 @@ impl ObserverState {
                 }
                 self.timeline.record(lane, kind, partition, || text);
             }
-            for (id, new) in &view.partitions {
+            for (id, new) in view.partitions.iter() {
                 let old = newest.partitions.get(id);
                 if let Some(origin) =
                     new.origin.filter(|it| old.is_some_and(|old| old.origin != Some(*it)))

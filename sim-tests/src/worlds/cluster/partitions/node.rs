@@ -172,7 +172,7 @@ impl Node {
 
     /// Whether a view has registered the latest process.
     pub(super) fn is_registered_in(&self, view: &View) -> bool {
-        view.has_registered(self.id, Boot(self.starts))
+        view.nodes.has_registered(self.id, Boot(self.starts))
     }
 
     pub(super) fn wake_at(&self) -> Option<Duration> {

@@ -79,7 +79,7 @@ impl Cluster {
             let node = self.node()?;
             let view = node.view();
             let partition = view.partition_number(&topic_name(), 0).ok_or("the topic is gone")?;
-            if !view.has_registered(node.identity().disk, node.identity().boot) {
+            if !view.nodes.has_registered(node.identity().disk, node.identity().boot) {
                 return Err("the survivor has not registered".to_owned());
             }
             if !view.is_lost(partition) {

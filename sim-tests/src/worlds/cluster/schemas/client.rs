@@ -203,5 +203,5 @@ impl Client {
 
 fn requires_schema(view: &View, topic: &str) -> bool {
     let scope = SettingScope::Topic(topic.parse().expect("the topic name is valid"));
-    view.settings_with_prefix(&scope, "schema.subject").next().is_some()
+    view.settings.with_prefix(&scope, "schema.subject").next().is_some()
 }

@@ -72,7 +72,7 @@ impl Client {
         let (removed, _) = futures_util::future::join(remove, edit).await;
         success(&removed)?;
         let newest = self.shared.observer.newest_view();
-        check_removal(name, removal, newest.access(), &self.shared.findings);
+        check_removal(name, removal, newest.settings.access(), &self.shared.findings);
         Some(())
     }
 }

@@ -130,7 +130,10 @@ impl Client {
         if !view.topics.contains_key(&name) {
             let topics = vec![(name, connector_topic_config())];
             let change = CatalogChange { topics, updates: Vec::new() };
-            requests.push(ControlRequest::EditCatalog { basis: view.catalog_revision(), change });
+            requests.push(ControlRequest::EditCatalog {
+                basis: view.settings.catalog_revision(),
+                change,
+            });
         }
         requests
     }

@@ -43,7 +43,7 @@ impl Client {
         let view = self.shared.observer.newest_view();
         let topic = topic_name(Query::Keyed.name());
         let count = view.topics.get(&topic).map_or(0, |found| found.partitions.len() as u32);
-        let is_modulo = view.routing(&topic) == Routing::Modulo;
+        let is_modulo = view.settings.routing(&topic) == Routing::Modulo;
         if is_modulo && (count >= PARTITIONS_MAX || view.level < SAFE_DEFAULTS_LEVEL) {
             return;
         }

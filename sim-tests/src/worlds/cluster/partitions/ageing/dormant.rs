@@ -38,7 +38,7 @@ impl AgeingWorld {
         self.create_topic(ROWS, TopicConfig::default())?;
         let table = TopicConfig { retention: None, compaction: true, ..TopicConfig::default() };
         let change = CatalogChange { updates: Vec::new(), topics: vec![(name(ROWS), table)] };
-        let basis = self.world.metadata.view().catalog_revision();
+        let basis = self.world.metadata.view().settings.catalog_revision();
         self.commit(Change::Catalog { basis, change, requester: None })?;
         self.publish(ROWS, Some(1), PAYLOAD)?;
 

@@ -108,7 +108,7 @@ impl JobPlan {
             revision.to_update(&topic),
         ];
         updates.extend(succession);
-        let basis = cluster.view().catalog_revision();
+        let basis = cluster.view().settings.catalog_revision();
         let change = CatalogChange { updates, topics };
         cluster.commit(Change::Catalog { basis, change, requester: None }).await;
         Ok(())

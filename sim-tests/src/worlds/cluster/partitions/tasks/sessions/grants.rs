@@ -45,7 +45,7 @@ pub(super) async fn grant_after(delay: Duration, cluster: Cluster) {
         grants: vec![grant],
         members: [Selector::everyone()].into(),
     };
-    let revision = cluster.view().access().revision;
+    let revision = cluster.view().settings.access().revision;
     let edit = AccessRecord::Role(role).into();
     cluster.commit(Change::Access(AccessChange { revision, edit })).await;
 }

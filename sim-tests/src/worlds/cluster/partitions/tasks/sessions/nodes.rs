@@ -78,7 +78,8 @@ impl Run {
                 let Some((disk, boot)) = self.cluster.process(machine) else { continue };
                 let node = NodeRun { disk, boot };
                 let mut nodes = self.nodes.borrow_mut();
-                if nodes.hubs.contains_key(&node) || !self.cluster.view().has_registered(disk, boot)
+                if nodes.hubs.contains_key(&node)
+                    || !self.cluster.view().nodes.has_registered(disk, boot)
                 {
                     continue;
                 }
