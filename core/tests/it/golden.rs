@@ -5,6 +5,7 @@ mod access;
 mod appends;
 mod groups;
 mod peer_requests;
+mod tagged;
 
 use std::time::Duration;
 
@@ -45,6 +46,11 @@ fn config() -> Config {
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn unhex(text: &str) -> Vec<u8> {
+    let byte = |at| u8::from_str_radix(&text[at..at + 2], 16).expect("hexadecimal digits");
+    (0..text.len()).step_by(2).map(byte).collect()
 }
 
 /// The text of a snapshot: one line per value, with its name and its bytes in hex.
@@ -261,10 +267,13 @@ fn settings_and_snapshots_have_their_bytes() {
             creatable: None,
         },
     ]);
-    forms.add("snapshot-level-2", &base);
+    // Release 0.1.0 ended the snapshot of the same view with a digest.
+    let with_digest = unhex(include_str!("golden/snapshot_with_digest.txt").trim());
+    assert_eq!(View::restore(&with_digest).map(|read| read.snapshot()), Ok(base));
     let [create, set] = setting_changes();
     let upgraded = snapshot_after(&[Change::Raise { level: 3 }, create.clone(), set.clone()]);
     forms.add("snapshot-level-3", &upgraded);
+    tagged::assert_frames_of_snapshot(View::restore(&upgraded).expect("a valid snapshot"));
     forms.change("create-topic-with-settings", create);
     forms.change("set", set);
     let id = name("s");
@@ -463,6 +472,7 @@ proptest! {
     #[test]
     fn no_bytes_make_the_decoders_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let _ = wire::decode::<Change>(&bytes);
+        let _ = wire::decode_any::<Change>(&[&[wire::tagged::FORMAT], &bytes[..]].concat());
         let _ = wire::decode::<ControlRecord>(&bytes);
         let _ = wire::decode::<ReplicaMessage>(&bytes);
         if let Ok(record) = Record::open(PartitionId(1), bytes.into()) {

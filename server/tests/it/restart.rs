@@ -15,6 +15,8 @@ use crate::process::{Node, SPRAWL, command};
 pub(crate) const SEGMENTS_FORMAT: u32 = 5;
 /// The format of the entry with which a new leader continues a log, from feature level 10 on.
 pub(crate) const NEW_LEADER_FORMAT: u32 = 10;
+/// The format of the metadata changes from feature level 11 on.
+pub(crate) const TAGGED_FORMAT: u32 = 11;
 
 const DESCRIPTORS: usize = 128;
 const CLIENTS: u64 = 32;
@@ -60,18 +62,15 @@ fn node_with_more_tables_than_descriptors_restarts() {
 }
 
 #[test]
-fn directory_keeps_the_format_of_segment_files_until_data_needs_a_later_one() {
+fn directory_has_the_newest_format_once_it_stores_a_tagged_change() {
     let folder = tempfile::tempdir().expect("a directory");
     let data = folder.path().join("data");
     let format = || format_of(&std::fs::read(data.join(IDENTITY_FILE)).expect("an identity file"));
-    Node::start(&data).kill();
-    assert_eq!(format(), Some(SEGMENTS_FORMAT), "earlier versions cannot read segment files");
-    assert!(Node::start(&data).stop().success());
-    assert_eq!(format(), Some(SEGMENTS_FORMAT));
-
-    // Data that needs format 2, 3 or 4 must not lower the number. First, enough metadata changes
-    // for a snapshot, which ends in a CRC.
     let node = Node::start(&data);
+    assert!(http::request(&node.address, "PUT", "/topics/t", "{}").status < 300);
+    assert_eq!(format(), Some(TAGGED_FORMAT));
+
+    // Enough metadata changes for a snapshot, which the next start reads.
     let address = &node.address;
     std::thread::scope(|scope| {
         for client in 1..=CLIENTS {
@@ -85,22 +84,12 @@ fn directory_keeps_the_format_of_segment_files_until_data_needs_a_later_one() {
             });
         }
     });
-    assert_eq!(format(), Some(SEGMENTS_FORMAT));
-
-    // An atomic append stores an extended message.
-    let batch = r#"{"messages":[{"payload":null}]}"#;
-    assert_eq!(http::request(address, "POST", "/topics/t/partitions/0/append", batch).status, 200);
-    assert_eq!(format(), Some(SEGMENTS_FORMAT));
-
-    // A role is part of the access policy.
-    assert_eq!(http::request(address, "POST", "/auth/roles", r#"{"name":"r"}"#).status, 201);
-    assert_eq!(format(), Some(SEGMENTS_FORMAT));
     assert!(node.stop().success());
-    assert_eq!(format(), Some(SEGMENTS_FORMAT));
 
-    // The partition gets a new leader, whose first entry is stored before any append.
+    // Data that needs only an older format must not lower the number.
     let node = Node::start(&data);
+    let batch = r#"{"messages":[{"payload":null}]}"#;
     let appended = http::request(&node.address, "POST", "/topics/t/partitions/0/append", batch);
     assert_eq!(appended.status, 200);
-    assert_eq!(format(), Some(NEW_LEADER_FORMAT));
+    assert_eq!(format(), Some(TAGGED_FORMAT));
 }

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::binary;
 use crate::http::request;
 use crate::process::{Node, eventually, reserve_port, run};
-use crate::restart::{NEW_LEADER_FORMAT, SEGMENTS_FORMAT};
+use crate::restart::{NEW_LEADER_FORMAT, SEGMENTS_FORMAT, TAGGED_FORMAT};
 
 /// An unpacked copy of one `format-*` folder.
 pub(super) struct Fixture {
@@ -49,8 +49,8 @@ impl Fixture {
     pub(super) fn assert_migrated(&self, name: &str) {
         let identity = fs::read(self.data(name).join(IDENTITY_FILE)).expect("an identity file");
         let format = format_of(&identity).expect("a valid identity file");
-        // A leader may have been elected after the cluster raised its feature level.
-        let expected = [self.format.max(SEGMENTS_FORMAT), NEW_LEADER_FORMAT];
+        // An election or a metadata change may have followed the raise of the feature level.
+        let expected = [self.format.max(SEGMENTS_FORMAT), NEW_LEADER_FORMAT, TAGGED_FORMAT];
         assert!(expected.contains(&format), "{name} has format {format}");
         let database = self.data(name).join("db");
         let families = rocksdb::DB::list_cf(&rocksdb::Options::default(), database);
