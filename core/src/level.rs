@@ -1,9 +1,12 @@
 //! Feature levels of disk and wire formats, which make rolling upgrades safe.
 //!
-//! A node reads every format it knows, but writes a format only when the cluster's feature level
-//! (`View::level`) is at least that format's level. The controller raises the cluster's level once
-//! every node supports the new one. Each implementation of [`Versioned`] matches exhaustively, so a
-//! new variant does not compile until it has a level.
+//! A node reads the formats of every level, but serves only from [`OLDEST_LEVEL`] on (rule U3). It
+//! writes a format only when the cluster's feature level (`View::level`) is at least that format's
+//! level. The controller raises the cluster's level once every node supports the new one.
+//!
+//! The levels below [`OLDEST_LEVEL`] remain to replay old Raft logs, and to choose the format of a
+//! data directory (rule U2). Each implementation of [`Versioned`] matches exhaustively, so a new
+//! variant does not compile until it has a level.
 
 /// The feature level of the formats that release 0.1.0 can read.
 pub const BASE_LEVEL: u32 = 0;
@@ -27,12 +30,9 @@ pub const STREAMS_LEVEL: u32 = KAFKA_LEVEL;
 /// The feature level that adds mirrors and read-only topics.
 pub const MIRRORS_LEVEL: u32 = KAFKA_LEVEL;
 
-/// The feature level that adds the owners of long-lived objects, and token rotation.
+/// The feature level that adds the owners of long-lived objects, token rotation, and the optional
+/// parts of checkpoints.
 pub const OWNERS_LEVEL: u32 = 7;
-
-/// The feature level that adds ids and the sizes of consumers' records to checkpoints, and keeps
-/// the offsets of Kafka groups in their coordinator.
-pub const REPAIR_LEVEL: u32 = OWNERS_LEVEL;
 
 /// The feature level that adds packs: entries that hold a whole batch.
 pub const PACKS_LEVEL: u32 = 8;
@@ -51,36 +51,15 @@ pub const LARGE_TABLES_LEVEL: u32 = KAFKA_4_LEVEL;
 /// The level from which jobs pass on their progress and can be replaced, and from which the
 /// broker's own readers keep key order across moves.
 pub const CHAINS_LEVEL: u32 = KAFKA_4_LEVEL;
-/// The feature level that adds plain inserts, concurrent webhooks, Parquet, and the other options
-/// of connectors that earlier nodes cannot read.
-pub const CONNECTOR_OPTIONS_LEVEL: u32 = KAFKA_4_LEVEL;
-/// The feature level from which nodes report the traffic of their clients by partition.
-pub const CLIENT_ZONES_LEVEL: u32 = KAFKA_4_LEVEL;
-/// The level from which nodes ask each other for the statistics of their processes and sockets.
-pub const USAGE_LEVEL: u32 = KAFKA_4_LEVEL;
 
 /// The feature level that adds the thinning of time indexes.
 pub const AGEING_LEVEL: u32 = 10;
-/// The feature level that adds named slots, the choice of columns and rows, and the other options
-/// of change data that release 0.2.0 cannot read.
-pub const CHANGE_DATA_LEVEL: u32 = AGEING_LEVEL;
 /// The feature level that adds topics whose names have empty levels, such as `db..orders`.
 pub const TOPIC_NAMES_LEVEL: u32 = AGEING_LEVEL;
-/// The level from which nodes ask each other for the sizes of their replicas.
-pub const SIZES_LEVEL: u32 = AGEING_LEVEL;
-/// The level from which nodes keep copies of each other's metrics history.
-pub const HISTORY_COPIES_LEVEL: u32 = AGEING_LEVEL;
 /// The feature level that adds the claims and recipients of redrives, and the errors of handlers.
 pub const QUEUES_LEVEL: u32 = AGEING_LEVEL;
 /// The feature level that adds the cluster's defaults for topics and groups.
 pub const DEFAULTS_LEVEL: u32 = AGEING_LEVEL;
-/// The feature level that adds quotas on the ids of Kafka clients.
-pub const CLIENT_QUOTAS_LEVEL: u32 = AGEING_LEVEL;
-/// The level from which a Kafka group may have members of the classic and the consumer protocol.
-pub const MIXED_GROUPS_LEVEL: u32 = AGEING_LEVEL;
-/// The level from which a classic group may have more than 2,048 members, and a transaction more
-/// than 2,048 offsets of a group.
-pub const LARGE_GROUPS_LEVEL: u32 = AGEING_LEVEL;
 /// The level from which a mirror's changes of cursors and consumers carry its token.
 pub const MIRROR_CURSORS_LEVEL: u32 = AGEING_LEVEL;
 /// The level from which the controller checks the boot history of a node that registers.

@@ -117,7 +117,7 @@ pub enum ControlEffect {
     /// Publish the latest view to all shards and other readers.
     Show(Arc<View>),
     /// Publish only the nodes and addresses in this metadata view. The shards do not get the view
-    /// yet, because it registers this boot before the node knows cluster time.
+    /// yet, because the node does not know cluster time, or the feature level is too low (rule U3).
     Meet(Arc<View>),
     /// Respond to a client request.
     Reply {

@@ -302,7 +302,7 @@ async fn run_connection<S: Sockets>(
     hub: &Arc<Hub<S>>,
     link: &Arc<Link>,
     Channel { stream: PeerStream { reader, mut writer }, binding }: Channel,
-    Dialed { peer, keys: proved, .. }: &Dialed,
+    Dialed { peer, keys: proved }: &Dialed,
     route: Route,
     identity: &mut WatchReceiver<PeerIdentity>,
 ) -> CloseReason {

@@ -9,10 +9,9 @@
 //! Each side signs with its first key and accepts any of its keys. Over TLS, the transcript starts
 //! with the session's channel binding.
 //!
-//! The two sides also agree on a protocol version. Version 2 adds relays, and version 3 tells each
-//! side which of its boots is registered. Nodes with no version in common must still be able to say
-//! so. The envelope of the messages, the first twelve bytes of the hello and the format of a
-//! refusal must therefore stay the same in all versions.
+//! The two sides also agree on a protocol version. Nodes with no version in common must still be
+//! able to say so. The envelope of the messages, the first twelve bytes of the hello and the format
+//! of a refusal must therefore stay the same in all versions.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,7 +26,7 @@ use super::key::{MAC_BYTES, Role};
 use super::key_ring::{Fingerprint, KeyRing};
 use super::rng::SharedRng;
 use super::security::{Channel, ChannelBinding, PeerStream};
-use super::{Class, HISTORY_VERSION, KnownBoots, PeerIdentity, RELAY_VERSION, Refusal};
+use super::{Class, KnownBoots, PeerIdentity, Refusal};
 use crate::data_dir::BootHistory;
 
 /// This node's parameters for a handshake.
@@ -58,8 +57,6 @@ pub(super) struct Caller {
 pub(super) struct Dialed {
     pub(super) peer: PeerIdentity,
     pub(super) keys: ProvedKeys,
-    /// The agreed protocol version.
-    pub(super) version: u16,
 }
 
 /// The keys with which the two sides of a connection signed.
@@ -105,7 +102,7 @@ impl Exchange<'_> {
                 Err(HandshakeError::RefusedByPeer(refusal))
             }
             (Reply::Refused(_), _) => Err(HandshakeError::Protocol("refusal has an invalid MAC")),
-            (Reply::Welcome { version, .. }, None) if version >= HISTORY_VERSION => {
+            (Reply::Welcome { .. }, None) => {
                 let error = self.refuse(Refusal::WrongKey).await;
                 // The acceptor sends `Registered` without waiting. Closing with that unread would
                 // reset the connection, and the acceptor might never read the refusal.
@@ -154,11 +151,7 @@ impl Handshaker<'_> {
         &self,
         exchange: &mut Exchange<'_>,
         peer: &PeerIdentity,
-        version: u16,
     ) -> Result<(), HandshakeError> {
-        if version < HISTORY_VERSION {
-            return Ok(());
-        }
         let known = Reply::Registered(self.known_boots.registered.get(&peer.disk).copied());
         let sends_first = matches!(exchange.role, Role::Acceptor);
         if sends_first {
@@ -176,7 +169,7 @@ impl Handshaker<'_> {
     }
 
     /// Runs the dialer's side. Returns once the peer has accepted. With `relay_to`, asks the peer
-    /// to relay the connection, unless its version is too old to understand that.
+    /// to relay the connection.
     pub(super) async fn dial(
         &self,
         Channel { stream, binding }: &mut Channel,
@@ -198,21 +191,16 @@ impl Handshaker<'_> {
                 "peer chose a protocol version that was not offered",
             ));
         }
-        self.compare_boots(&mut exchange, &peer, version).await?;
+        self.compare_boots(&mut exchange, &peer).await?;
         if let Err(refusal) = self.check_peer(&peer) {
             return Err(exchange.refuse(refusal).await);
         }
-        let reply = match relay_to {
-            Some(to) if version >= RELAY_VERSION => Reply::Relay { to },
-            Some(_) | None => Reply::Proof,
-        };
+        let reply = relay_to.map_or(Reply::Proof, |to| Reply::Relay { to });
         exchange.send_reply(&reply).await?;
         match exchange.receive_reply().await? {
-            (Reply::Accepted, key) => Ok(Dialed {
-                peer,
-                keys: ProvedKeys { own: self.keys.active(), peer: key },
-                version,
-            }),
+            (Reply::Accepted, key) => {
+                Ok(Dialed { peer, keys: ProvedKeys { own: self.keys.active(), peer: key } })
+            }
             _ => Err(HandshakeError::Protocol("expected an Accepted message")),
         }
     }
@@ -242,10 +230,10 @@ impl Handshaker<'_> {
         }
         let nonce = self.rng.nonce();
         exchange.send_reply(&Reply::Welcome { me: self.me.clone(), version, nonce }).await?;
-        self.compare_boots(&mut exchange, &hello.me, version).await?;
+        self.compare_boots(&mut exchange, &hello.me).await?;
         let (relay_to, key) = match exchange.receive_reply().await? {
             (Reply::Proof, key) => (None, key),
-            (Reply::Relay { to }, key) if version >= RELAY_VERSION => (Some(to), key),
+            (Reply::Relay { to }, key) => (Some(to), key),
             _ => return Err(HandshakeError::Protocol("expected a Proof message")),
         };
         if let Err(refusal) = self.check_peer(&hello.me) {

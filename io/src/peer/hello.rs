@@ -87,8 +87,8 @@ impl std::fmt::Display for Refusal {
         match self {
             Self::NoCommonVersion { min, max } => write!(
                 f,
-                "no common protocol version: the refusing node supports {min} to {max}; upgrade \
-                 the older node"
+                "no common protocol version: the refusing node supports {min} to {max}; a cluster \
+                 older than 0.3.0 upgrades through 0.3.0, or by stopping all of its nodes"
             ),
             Self::WrongKey => f.write_str(
                 "the cluster keys differ, or only one node has a key; set the same --cluster-key \

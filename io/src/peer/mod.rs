@@ -73,11 +73,7 @@ pub use sprawl_core::cluster::gossip::PeerTlsMode;
 /// Maximum datagram size in bytes, chosen to fit in one packet on common networks.
 pub const DATAGRAM_BYTES_MAX: usize = 1_400;
 /// The oldest and newest peer protocol versions that this build supports.
-pub const VERSIONS: (u16, u16) = (1, HISTORY_VERSION);
-/// The protocol version that adds relayed connections.
-pub(crate) const RELAY_VERSION: u16 = 2;
-/// The protocol version in which each side of a handshake names the other's registered boot.
-const HISTORY_VERSION: u16 = 3;
+pub const VERSIONS: (u16, u16) = (3, 3);
 
 /// The destination of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -27,7 +27,7 @@ use super::handshake::Dialed;
 use super::hello::HandshakeError;
 use super::hub::Hub;
 use super::security::{Channel, PeerStream};
-use super::{Class, Counter, PeerIdentity, PeerTlsMode, RELAY_VERSION, Sockets, drain};
+use super::{Class, Counter, PeerIdentity, PeerTlsMode, Sockets, drain};
 use crate::sync::deadline::Deadline;
 
 /// Maximum number of connections that a node relays at once.
@@ -91,7 +91,6 @@ pub(super) async fn round_trip<S: Sockets>(hub: &Hub<S>, route: Route) -> Option
     // The probes of a round need distinct links, or they would replace each other at the peer.
     let link = route.relay.unwrap_or(unused_link(route.to));
     let (Channel { mut stream, .. }, dialed) = connect(hub, route, Class::Data, link).await.ok()?;
-    require_relay_version(&dialed).ok()?;
     let mut request = BytesMut::new();
     let peer_bytes = hub.counters.of_peer(dialed.peer.disk);
     drain::frame().put_header(None, &mut request);
@@ -171,9 +170,7 @@ async fn ask_relay<S: Sockets>(
     to: SocketAddr,
 ) -> Result<PeerStream, HandshakeError> {
     let mut channel = hub.security.connect(open(hub, relay).await?).await?;
-    let dialed =
-        hub.handshaker().dial(&mut channel, Class::Bulk, unused_link(relay), Some(to)).await?;
-    require_relay_version(&dialed)?;
+    hub.handshaker().dial(&mut channel, Class::Bulk, unused_link(relay), Some(to)).await?;
     Ok(channel.stream)
 }
 
@@ -183,13 +180,6 @@ async fn await_target(mut stream: PeerStream) -> io::Result<PeerStream> {
         Ok(CONNECTED) => Ok(stream),
         Ok(_) | Err(_) => Err(io::Error::other("the relay did not connect to the peer")),
     }
-}
-
-fn require_relay_version(dialed: &Dialed) -> io::Result<()> {
-    if dialed.version < RELAY_VERSION {
-        return Err(io::Error::other("the node is too old for relayed connections"));
-    }
-    Ok(())
 }
 
 async fn within<T>(

@@ -27,7 +27,6 @@ use sprawl_core::cluster::gossip::{MEMBER_NAME_BYTES_MAX, ZONE_BYTES_MAX};
 use sprawl_core::cluster::metadata::{Registration, View};
 use sprawl_core::cluster::time::{is_far_ahead, start_time};
 use sprawl_core::ids::{Boot, ClusterId, DiskId, PartitionId, SHARDS_MAX, ShardId};
-use sprawl_core::level::OWNERS_LEVEL;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::PageStore;
 use sprawl_core::time::{Now, WallTime};
@@ -293,16 +292,12 @@ fn peer_options(
 ) -> peer::Options {
     let mut entropy = options.entropy;
     entropy.reverse();
-    // A node that emulates a release also speaks only that release's protocol.
-    let is_released = options.cluster.level < OWNERS_LEVEL;
-    let newest = if is_released { peer::RELAY_VERSION - 1 } else { peer::VERSIONS.1 };
     peer::Options {
         name: own_registration.name.clone(),
         cluster,
         key: options.cluster.key.clone(),
         run: own_registration.run,
         compresses: options.cluster.compresses,
-        versions: (peer::VERSIONS.0, newest),
         ..peer::Options::new(
             (own_registration.disk, own_registration.boot),
             own_registration.address,

@@ -23,7 +23,6 @@ use sprawl_io::storage::rocks::{RocksOptions, RocksStorage};
 use sprawl_launcher::PortLock;
 
 use crate::archive_verification::files;
-use crate::bad_input::assert_problem;
 use crate::http::{get, request};
 use crate::process::{SPRAWL, command, eventually};
 use stored::Fixture;
@@ -182,23 +181,24 @@ mod multi_node {
     }
 
     #[test]
-    fn groups_are_refused_until_every_node_is_upgraded() {
+    fn old_cluster_serves_once_its_dead_node_is_decommissioned() {
         let _ports = lock_fixture_ports();
-        // The oldest fixture: its nodes last registered without support for groups.
         let fixture = Fixture::unpack(fixtures("format-").first().expect("a fixture"));
         let upgraded =
             [("node-1", "7101"), ("node-2", "7102")].map(|(name, port)| fixture.launch(name, port));
         let at = &upgraded[0].address;
+        eventually("node-3 is named as the only old node", || {
+            let ready = get(at, "/health/ready");
+            (ready.status == 503
+                && String::from_utf8_lossy(&ready.body).contains("before 0.3.0: node-3;"))
+            .then_some(())
+        });
+        eventually("node-3 is decommissioned", || {
+            let reply = request(at, "POST", "/cluster/nodes/node-3/decommission?at_once=true", "");
+            // A repeat gives the node up once the controller has found it to be down.
+            (reply.status == 404).then_some(())
+        });
         let join = || request(at, "POST", "/subscribe", r#"{"group":"g","topics":["new"]}"#);
-        let refused =
-            eventually("a node that serves", || Some(join()).filter(|reply| reply.status < 500));
-        assert_problem(&refused, 409, "feature level 4", "a join");
-        assert_problem(&get(at, "/offsets"), 409, "feature level 4", "the offsets");
-        assert_eq!(
-            (get(at, "/topics/new").status, get(at, "/topics/_sys.groups").status),
-            (404, 404)
-        );
-        let _last = fixture.launch("node-3", "7103");
         eventually("a join in the upgraded cluster", || (join().status == 200).then_some(()));
     }
 }

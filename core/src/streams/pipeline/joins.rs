@@ -207,6 +207,7 @@ impl Step<'_> {
     ) -> Result<Option<Matches>, RowError> {
         let follows = self.plan.follows_changes && self.mode != Mode::Batch;
         let is_change_stream = follows && self.keeps_message_keys();
+        let may_defer = !is_change_stream;
         let candidates_max = if follows { NARROW_CANDIDATES_MAX } else { FAN_OUT_MAX };
         let fuel_before = self.env.fuel();
         let mut matches = Matches::default();
@@ -215,7 +216,7 @@ impl Step<'_> {
         while let Some((state_key, other)) =
             join::next_candidate(join.kind, side, key, row.time, &from, &self.state)
         {
-            if !is_change_stream && Limit::JobJoinCandidates.is_reached(seen, candidates_max) {
+            if may_defer && Limit::JobJoinCandidates.is_reached(seen, candidates_max) {
                 return Ok(None);
             }
             seen += 1;

@@ -178,15 +178,15 @@ pub(super) async fn wrong_key_is_refused<B: Harness>(harness: &mut B) {
 
 pub(super) async fn incompatible_versions_are_refused<B: Harness>(harness: &mut B) {
     let versions = |versions| move |at| Options { versions, ..member(2, 1, at) };
-    let one = |at| Options { versions: (2, 3), ..member(1, 1, at) };
-    for disjoint in [(1, 1), (4, 9)] {
+    let one = |at| member(1, 1, at);
+    for disjoint in [(1, 2), (4, 9)] {
         let mut one = start(harness.fresh().await, one);
         let mut other = start(harness.fresh().await, versions(disjoint));
         for refusal in both_refused(&mut one, &mut other).await {
             assert!(matches!(refusal, Refusal::NoCommonVersion { .. }), "{refusal:?}");
         }
     }
-    for common in [(1, 2), (3, 3), (3, 9)] {
+    for common in [(1, 3), (3, 3), (3, 9)] {
         let one = start(harness.fresh().await, one);
         let mut other = start(harness.fresh().await, versions(common));
         echo(other.inbound.lane(Lane::Raft));

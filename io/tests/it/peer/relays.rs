@@ -12,7 +12,7 @@ use sprawl_core::ids::{Boot, ClusterId, DiskId};
 use sprawl_io::peer::tcp::TcpSockets;
 use sprawl_io::peer::{
     ClusterKey, Halves, Inbound, KnownBoots, Lane, Network as _, Options, PeerSecurity,
-    PeerTlsMode, Peers, Sockets, VERSIONS,
+    PeerTlsMode, Peers, Sockets,
 };
 use tokio::time::timeout;
 
@@ -192,17 +192,4 @@ async fn node_without_metadata_relays_only_to_members_that_it_has_dialed() {
 
     relay.tell(all.nodes[TARGET].local(), Lane::Join, Bytes::from_static(b"hello"));
     assert!(all.connects_within(TIMEOUT).await);
-}
-
-#[tokio::test]
-async fn older_node_is_neither_relay_nor_target_and_understands_all_it_gets() {
-    for old in [RELAY, TARGET] {
-        let all = Triangle::plain(|number, options| {
-            options.versions = if number == old { (1, 1) } else { VERSIONS };
-        })
-        .await;
-        assert!(!all.connects_within(Duration::from_secs(2)).await);
-        let counters = all.nodes[old].counters();
-        assert_eq!((counters.nonsense.get(), counters.refused.get()), (0, 0));
-    }
 }

@@ -8,6 +8,7 @@ use sprawl_core::broker::status::{LoadLevel, PartitionStatus, ShardStatus};
 use sprawl_core::cluster::gossip::MemberState;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::health::{Concern, ConcernKind, STUCK_AFTER};
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::state_machine::DiskSpace;
 use sprawl_io::call::ExitReason;
 
@@ -125,6 +126,7 @@ impl<'a> Health<'a> {
         findings.extend(self.check_archiving(&shards));
         findings.extend(self.check_archive_reads());
         findings.extend(self.check_quorum(view, has_controller));
+        findings.extend(check_feature_level(view));
         findings.extend(self.check_nodes(view, has_controller));
         findings.extend(self.check_links(view));
         findings.extend(self.check_clock().await);
@@ -350,6 +352,21 @@ impl<'a> Health<'a> {
         };
         led.saturating_sub(partitions(shards).filter(has_started).count())
     }
+}
+
+/// Names the nodes that keep the cluster below the lowest level at which a node serves (rule U3).
+pub fn check_feature_level(view: &View) -> Option<HealthFinding> {
+    let old = view.nodes.values().filter(|node| node.level < OLDEST_LEVEL);
+    let mut names: Vec<&str> = old.map(|node| node.name.as_str()).collect();
+    names.sort_unstable();
+    let detail = format!(
+        "this node serves no data, because {} nodes last ran a release before 0.3.0: {}; if they \
+         are running, upgrade the cluster through 0.3.0, or stop all nodes; start stopped ones \
+         with this version, and decommission those that never come back with --at-once",
+        names.len(),
+        names[..names.len().min(NAMED_MAX)].join(", ")
+    );
+    (!names.is_empty()).then(|| critical(HealthCode::FeatureLevelTooLow, "cluster", detail))
 }
 
 fn check_load(shards: &[ShardStatus]) -> Option<HealthFinding> {

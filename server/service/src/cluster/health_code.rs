@@ -34,6 +34,8 @@ pub enum HealthCode {
     ArchiveObjectsUnreadable,
     /// The node has not registered with a cluster since it started.
     NodeNotRegistered,
+    /// Nodes of a release before 0.3.0 hold the feature level back, so this node serves no data.
+    FeatureLevelTooLow,
     /// The metadata Raft group has no leader.
     NoClusterLeader,
     /// Nodes of the cluster are down.
@@ -138,6 +140,7 @@ impl HealthCode {
             Self::ArchivingFailed => "archiving_failed",
             Self::ArchiveObjectsUnreadable => "archive_objects_unreadable",
             Self::NodeNotRegistered => "node_not_registered",
+            Self::FeatureLevelTooLow => "feature_level_too_low",
             Self::NoClusterLeader => "no_cluster_leader",
             Self::NodesDown => "nodes_down",
             Self::ClockSkew => "clock_skew",

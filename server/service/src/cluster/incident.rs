@@ -75,6 +75,7 @@ fn causes_of(code: Code) -> &'static [Code] {
             Code::DiskStalled,
             Code::NoClusterLeader,
             Code::NodeNotRegistered,
+            Code::FeatureLevelTooLow,
             Code::DiskFull,
             Code::CommitsStalled,
             Code::PartitionsLeaderless,
@@ -99,9 +100,10 @@ fn effect_of(code: Code, availability: Availability) -> Option<String> {
         | Code::NoClusterLeader
         | Code::PartitionsLeaderless
         | Code::PartitionsFrozen => return Some(availability.describe()),
-        Code::NodeStopped | Code::ShardsUnresponsive | Code::NodeNotRegistered => {
-            "requests to this node fail"
-        }
+        Code::NodeStopped
+        | Code::ShardsUnresponsive
+        | Code::NodeNotRegistered
+        | Code::FeatureLevelTooLow => "requests to this node fail",
         Code::DiskStalled => {
             "this node stores nothing, so publishes fail in the partitions that depend on it"
         }

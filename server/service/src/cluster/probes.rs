@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::readiness::Readiness;
+use sprawl_core::level::OLDEST_LEVEL;
 
+use super::health::check_feature_level;
 use crate::{Service, ServiceError};
 
 /// What the probes have found since the node started.
@@ -83,6 +85,13 @@ impl<'a> Probes<'a> {
             return Err(ServiceError::Unavailable(
                 self.service.health().unregistered_reason(&view, has_leader),
             ));
+        }
+        if view.level < OLDEST_LEVEL {
+            let reason = check_feature_level(&view).map_or_else(
+                || "the cluster has not set its feature level yet".to_owned(),
+                |finding| finding.detail,
+            );
+            return Err(ServiceError::Unavailable(reason));
         }
         match self.service.health().unserved_count(&view, &shards) {
             0 => self.check_caught_up(&view).await,

@@ -32,6 +32,7 @@ use sprawl_server::config::{self, CliAction, Config, ObjectStoreConfig};
 use sprawl_server::serve::{Listeners, serve};
 use sprawl_server_http::api::StartOption;
 use sprawl_server_service::VERSION;
+use sprawl_server_service::cluster::health::check_feature_level;
 use sprawl_server_service::host::{Machine, default_cache_bytes};
 use sprawl_server_service::settings::{Features, Limits, MonitorSettings, Settings};
 use sprawl_server_service::telemetry::{self, Telemetry};
@@ -475,6 +476,9 @@ async fn await_startup(node: &NodeHandle) {
         }
     };
     tokio::time::timeout(STARTUP_WAIT_MAX, ready).await.unwrap_or_default();
+    if let Some(finding) = check_feature_level(&node.view()) {
+        tracing::warn!("{}", finding.detail);
+    }
 }
 
 /// Prints the startup line, which lists every address of the node.
