@@ -8,14 +8,10 @@ pub trait Catalog {
     /// Describes a topic; `None` if it does not exist.
     fn topic(&self, name: &TopicName) -> Option<TopicEntry>;
 
-    /// Whether plans may use the forms of feature level 9, and so follow PostgreSQL.
+    /// Whether plans follow PostgreSQL. Only the tests of plans from before feature level 9, which
+    /// stored jobs still run, turn this off.
     fn is_typed(&self) -> bool {
-        false
-    }
-
-    /// Whether plans may also use the forms of feature level 10.
-    fn is_extended(&self) -> bool {
-        false
+        true
     }
 
     /// Returns the columns of a topic; `None` if they are not known.

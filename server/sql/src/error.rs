@@ -49,11 +49,6 @@ pub(crate) fn needs_upgrade<T>(at: Location, what: &str) -> Result<T> {
     refuse(at, format!("{what} needs feature level 9"), UPGRADE_HINT)
 }
 
-/// The same for the forms of feature level 10.
-pub(crate) fn needs_extension<T>(at: Location, what: &str) -> Result<T> {
-    refuse(at, format!("{what} needs feature level 10"), UPGRADE_HINT)
-}
-
 /// Quotes a part of the statement for a message.
 pub(crate) fn quoted(text: &str) -> String {
     format!("\"{}\"", shortened(text, QUOTED_CHARACTERS_MAX))

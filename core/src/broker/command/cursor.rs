@@ -103,7 +103,7 @@ pub enum Handoff {
     /// The previous owner's session expired. Its leases end at once, and count as attempts.
     Expire,
     /// The previous owner was a static member that joined again, possibly after a crash. Its leases
-    /// end at once, and count as attempts the second time (rule S10). Needs feature level 7.
+    /// end at once, and count as attempts the second time (rule S10).
     Replace,
 }
 

@@ -28,7 +28,7 @@ pub enum MirrorCommand {
     /// Returns `MirrorEnd`. It is refused as not ready while the leader has uncommitted messages.
     End,
     /// Runs a cursor command, unless the topic no longer follows the mirror (rule F14a). The stamp
-    /// of a `RecordOffset` is ignored. Needs feature level 10.
+    /// of a `RecordOffset` is ignored.
     Cursor {
         /// The mirror's token.
         token: u64,

@@ -1,4 +1,4 @@
-//! Commands: requests to the leader of one named partition, from feature level 4.
+//! Commands: requests to the leader of one named partition.
 //!
 //! All commands share one route through the shards and one wire form. Each submodule defines one
 //! kind of command, with its response and its errors. These types are sent between nodes: append

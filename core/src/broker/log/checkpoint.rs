@@ -20,7 +20,7 @@
 //! epochs and owners; and 23 holds the latest Kafka commits. Part 27, the bytes of consumers'
 //! records that retention does not count, is omitted below 4 KiB in all.
 //!
-//! Part 29 holds the archive's tombstone horizon (O7). It is optional, and written from level 7 on:
+//! Part 29 holds the archive's tombstone horizon (O7). It is optional:
 //! a release that does not know it keeps it unchanged. Bit 52 of a compaction's id moves the
 //! horizon.
 

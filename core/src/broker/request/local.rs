@@ -1,4 +1,4 @@
-//! Requests that only the receiving node serves, from feature level 6.
+//! Requests that only the receiving node serves.
 //!
 //! They are never forwarded or retried, so a client's pipelined batches keep their order. A shard
 //! that does not lead the partition rejects them as not ready. The `Replica` requests are the

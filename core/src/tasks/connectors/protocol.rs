@@ -41,7 +41,7 @@ pub enum ConnectorRequest {
         health: ConnectorHealth,
     },
     /// Answers [`ConnectorReply::Done`] if every committed message has reached its topic, and
-    /// otherwise [`RejectedCommit::OutboxFull`]. It needs feature level 9.
+    /// otherwise [`RejectedCommit::OutboxFull`].
     CheckDelivery,
 }
 

@@ -25,7 +25,7 @@ pub enum ConsumerAction {
     /// Sets the topics that a member's regular expression matches, unless it has another one by
     /// now. Replies with [`ConsumerReply::Member`].
     Match(String, TopicRegex),
-    /// Replies with [`ConsumerReply::ClassicMembers`]. Needs feature level 10.
+    /// Replies with [`ConsumerReply::ClassicMembers`].
     ListClassicMembers,
 }
 

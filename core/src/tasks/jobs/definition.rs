@@ -228,7 +228,6 @@ impl JobControl {
     }
 
     /// Returns the write that accepts the rows left out before the latest resume (rule F2d).
-    /// Tasks report such rows only from feature level 10.
     #[must_use]
     pub fn to_acceptance(&self, topic: &TopicName) -> SettingUpdate {
         update(topic, ACCEPTANCE, &self.resumes)

@@ -28,7 +28,7 @@ pub enum JobRequest {
         /// The maximum number of rows.
         count_max: u32,
     },
-    /// Returns [`JobReply::Report`]. Needs feature level 9.
+    /// Returns [`JobReply::Report`].
     Report,
 }
 
@@ -50,9 +50,9 @@ pub enum JobReply {
     Invalid,
     /// The progress of the task, once the results that it covers are in their topic.
     Report(JobReport),
-    /// From feature level 9, replaces `Status` if the task waits, and says for what.
+    /// Replaces `Status` if the task waits, and says for what.
     Waiting(JobProgress, String),
-    /// From feature level 9, replaces `Rows` if the table is stale, or continues after no row.
+    /// Replaces `Rows` if the table is stale, or continues after no row.
     Page {
         /// The key and the JSON object of each row.
         rows: Vec<(Vec<u8>, Bytes)>,

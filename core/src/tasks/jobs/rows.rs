@@ -25,7 +25,7 @@ pub(super) const MODULO_ROUTES: &[u8] = b"M";
 pub(super) const SAMPLE: &[u8] = b"S";
 /// The same for the lane's newest input row, as if WHERE had kept it.
 pub(super) const UNFILTERED: &[u8] = b"U";
-/// The job's number of resumes when the task last left out a row. It needs level 10.
+/// The job's number of resumes when the task last left out a row.
 pub(super) const INCOMPLETE: &[u8] = b"I";
 /// The newest reported gap of each input, while the task has a stored failure.
 pub(super) const GAPS: &[u8] = b"G";

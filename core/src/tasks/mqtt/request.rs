@@ -66,9 +66,9 @@ pub enum SessionRequest {
     DeleteSession(String),
     /// Reads the statistics of this partition.
     Statistics(u32),
-    /// A `Connect` whose will needs a grant of this owner (rule Z11). Needs feature level 7.
+    /// A `Connect` whose will needs a grant of this owner (rule Z11).
     ConnectAs(Box<Connect>, Box<Owner>),
-    /// Asks why the will of the session with this client id waits. Needs feature level 7.
+    /// Asks why the will of the session with this client id waits.
     ExplainWill(String),
     /// A `Connect` for a node that moves the session's cursors. It and the following requests need
     /// feature level 9.
@@ -225,7 +225,7 @@ pub enum Operation {
     Acknowledge(u16),
     /// The node cannot send a delivery.
     Discard(u16, DiscardReason),
-    /// Stores the session's cursors and window. Needs feature level 9.
+    /// Stores the session's cursors and window.
     Save {
         /// The cursors and the window.
         progress: Box<Progress>,

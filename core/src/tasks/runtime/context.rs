@@ -257,7 +257,7 @@ impl TaskContext<'_> {
     }
 
     /// Lets the leaders of the inputs leave out the messages that pass none of the filters. The
-    /// version must change whenever they get wider. Needs feature level 9.
+    /// version must change whenever they get wider.
     pub(in crate::tasks) fn filter_inputs(&mut self, version: u64, filters: &Arc<[Filter]>) {
         self.state.inputs.filter(version, filters);
     }

@@ -44,7 +44,7 @@ pub enum TransactionAction {
     End(KafkaProducer, Outcome),
     /// Ends the transaction together with its epoch (rule Y8), and replies with
     /// [`TransactionReply::Producer`]. The number is a random producer id, used if the epochs are
-    /// exhausted. Needs feature level 9.
+    /// exhausted.
     EndEpoch(KafkaProducer, Outcome, u64),
     /// Replies with a list that has the id's [`TransactionSummary`], if there is one. Needs feature
     /// level 9.

@@ -6,12 +6,11 @@
 mod ballast;
 mod directory;
 mod index_copy;
-mod legacy;
 mod opening;
 mod salvage;
 mod space;
 mod sync_marker;
-mod table;
+pub(crate) mod table;
 mod tuning;
 mod worker;
 

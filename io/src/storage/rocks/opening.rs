@@ -14,8 +14,9 @@ use super::ballast::Ballast;
 use super::directory::SegmentDirectory;
 use super::sync_marker::SyncMarker;
 use super::table::{Database, RocksTable, one_line};
-use super::tuning::{INDEX, LEGACY_LOG, Sizes};
-use super::{RocksOptions, legacy, space};
+use super::tuning::{INDEX, Sizes};
+use super::{RocksOptions, space};
+use crate::legacy::rocks_log::{self, LEGACY_LOG};
 use crate::storage::OpenError;
 use crate::storage::segments::SegmentStore;
 
@@ -94,7 +95,7 @@ impl CheckedDatabase {
         directory.ballast = Some(self.ballast.clone());
         directory.ensure_exists().map_err(open_error)?;
         let store = SegmentStore::open(Arc::new(directory), table.clone(), self.sizes.segments())?;
-        legacy::migrate(&table.db, &store)?;
+        rocks_log::migrate(&table.db, &store)?;
         table.start_copy(path);
         Ok((store, table))
     }
@@ -119,7 +120,7 @@ pub(super) fn open_read_only(path: &Path, sizes: Sizes, noted: u64) -> Result<Da
 fn check_content(path: &Path, sizes: Sizes, noted: u64, free: u64) -> Result<(), OpenError> {
     let db = open_read_only(path, sizes, noted)?;
     if db.cf_handle(INDEX).is_none() {
-        return legacy::check_space(&db, free, sizes.segments().reserve_bytes);
+        return rocks_log::check_space(&db, free, sizes.segments().reserve_bytes);
     }
     SegmentStore::check(&SegmentDirectory::of_database(path), &RocksTable::read_only(db))
 }

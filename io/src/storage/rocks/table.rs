@@ -42,7 +42,7 @@ use crate::storage::segments::{Changes, Entries, FileId, Key, Table, TableError}
 use crate::storage::{Cell, CommitError};
 
 /// In this mode, a column family can be dropped through a shared reference.
-pub(super) type Database = DBWithThreadMode<MultiThreaded>;
+pub(crate) type Database = DBWithThreadMode<MultiThreaded>;
 
 /// The cells, in the order of their stored numbers.
 const CELLS: [Cell; 5] =
@@ -240,7 +240,7 @@ fn decode_key(family: &str, key: &[u8]) -> Option<Key> {
     })
 }
 
-pub(super) fn table_error(error: rocksdb::Error) -> TableError {
+pub(crate) fn table_error(error: rocksdb::Error) -> TableError {
     match error.kind() {
         ErrorKind::Corruption => TableError::Corrupt(one_line(error)),
         _ => TableError::Failed(one_line(error)),
@@ -259,7 +259,7 @@ fn commit_error(error: rocksdb::Error) -> CommitError {
 }
 
 /// Formats a RocksDB error as one line.
-pub(super) fn one_line(error: rocksdb::Error) -> String {
+pub(crate) fn one_line(error: rocksdb::Error) -> String {
     error.into_string().replace('\n', " ")
 }
 

@@ -16,6 +16,7 @@ use rocksdb::{
 };
 use rustix::process::{Resource, getrlimit};
 
+use crate::legacy::rocks_log::LEGACY_LOG;
 use crate::storage::segments::SegmentOptions;
 
 /// The column family of the places of entries.
@@ -25,8 +26,6 @@ pub(super) const STATE: &str = "state";
 /// The column family of the metadata log and its cells.
 pub(super) const METADATA: &str = "metadata";
 pub(super) const FAMILIES: [&str; 3] = [INDEX, STATE, METADATA];
-/// The column family in which directory formats 1 to 4 kept entries.
-pub(super) const LEGACY_LOG: &str = "log";
 
 /// A segment file takes 1/N of the disk, within these limits.
 const FILE_SHARE: u64 = 128;

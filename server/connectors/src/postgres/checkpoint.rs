@@ -65,7 +65,7 @@ pub(super) struct TableProgress {
     /// Whether the source has yet to report outdated rows or lost changes that no reload corrects.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) needs_report: bool,
-    /// A hash of the options that chose the columns and rows. They need feature level 10.
+    /// A hash of the options that chose the columns and rows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) selection: Option<u64>,
 }

@@ -122,7 +122,7 @@ impl CheckpointStore {
         Ok(())
     }
 
-    /// Waits until every committed message is in its topic. It needs feature level 9.
+    /// Waits until every committed message is in its topic.
     pub(super) async fn await_delivery(&self) -> Result<(), Interruption> {
         let start = Instant::now();
         let mut pause = Duration::ZERO;

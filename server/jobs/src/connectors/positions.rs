@@ -89,7 +89,7 @@ pub(super) enum InputLoss {
 #[derive(Serialize, Deserialize)]
 enum StoredPositions {
     V1(SinkPositions),
-    /// With parked batches. It needs feature level 9.
+    /// With parked batches.
     V2(SinkPositions, BTreeMap<u32, Offset>),
     /// With delayed messages. It needs feature level 11.
     V3 {

@@ -41,14 +41,6 @@ impl Catalog for VisibleNames {
         self.view.topics.get(name).map(|topic| TopicEntry { is_compacted: topic.config.compaction })
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
-    fn is_extended(&self) -> bool {
-        true
-    }
-
     fn columns(&self, topic: &TopicName) -> Option<RowType> {
         if !self.visible.has_topic(topic) {
             return None;

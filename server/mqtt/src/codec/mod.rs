@@ -1,11 +1,12 @@
 //! MQTT packets. Frames are delimited and bounded here, and `rmqtt-codec` parses complete ones.
 //!
-//! The rest of the front end sees only the packets of MQTT 5; `legacy` translates those of 3.1.1.
+//! The rest of the front end sees only the packets of MQTT 5; `version_3` translates those of
+//! 3.1.1.
 
 mod expiry;
-mod legacy;
 #[cfg(test)]
 mod tests;
+mod version_3;
 
 use bytes::BytesMut;
 use rmqtt_codec::error::DecodeError;
@@ -119,9 +120,10 @@ impl Decoder {
         };
         let has_zero_expiry = version == Version::V5 && expiry::hide_zero(&mut frame, size.header);
         let mut packet = match version {
-            Version::V3 => {
-                legacy::upgrade(complete(v3::Codec::default().decode(&mut frame))?, self.is_bridge)?
-            }
+            Version::V3 => version_3::upgrade(
+                complete(v3::Codec::default().decode(&mut frame))?,
+                self.is_bridge,
+            )?,
             Version::V5 if first == CONNECT => decode_connect(frame, size)?,
             Version::V5 => complete(v5::Codec::default().decode(&mut frame))?,
         };
@@ -148,7 +150,7 @@ pub(crate) fn encode(
     let start = output.len();
     // The library's own size limit is not used, because small values make it underflow.
     let is_encoded = match version {
-        Version::V3 => legacy::downgrade(packet)
+        Version::V3 => version_3::downgrade(packet)
             .is_some_and(|packet| v3::Codec::default().encode(packet, output).is_ok()),
         Version::V5 => v5::Codec::default().encode(packet, output).is_ok(),
     };

@@ -59,7 +59,6 @@ impl Binder<'_> {
         name: &str,
         arity: &RangeInclusive<usize>,
     ) -> Result<Expr> {
-        self.check_extended(name)?;
         self.check_aggregate_is_allowed(name)?;
         let (list, order) = ordered_arguments(written, self.at)?;
         if !arity.contains(&list.args.len()) {

@@ -12,7 +12,6 @@ use crate::error::{Result, error, refuse};
 
 impl Binder<'_> {
     pub(super) fn array(&mut self, elements: &[Ast]) -> Result<Expr> {
-        self.check_extended("an array literal")?;
         let mut all: Vec<_> =
             self.all(elements)?.into_iter().map(|one| self.operand(one)).collect();
         self.unify(&mut all.iter_mut().collect::<Vec<_>>());
@@ -28,7 +27,6 @@ impl Binder<'_> {
         operator: &BinaryOperator,
         array: &Ast,
     ) -> Result<Expr> {
-        self.check_extended("ANY or ALL")?;
         let comparison = match operator {
             BinaryOperator::Eq => Comparison::Equal,
             BinaryOperator::NotEq => Comparison::NotEqual,
@@ -52,7 +50,6 @@ impl Binder<'_> {
 
     /// Binds `whole @> part`.
     pub(super) fn containment(&mut self, whole: &Ast, part: &Ast) -> Result<Expr> {
-        self.check_extended("@> or <@")?;
         let all = self.all([whole, part])?;
         let array = all.iter().map(|one| self.type_of(one)).find(|own| is_array(*own));
         let all = all.into_iter().map(|one| self.container(one, array.unwrap_or(T::Json)));

@@ -23,7 +23,6 @@ pub(super) enum Builtin {
     ToChar,
     ToTimestamp,
     Date,
-    /// This kind and the next need feature level 10.
     Operation(Operation),
     Derived(DerivedAggregate),
 }

@@ -69,7 +69,7 @@ impl Binder<'_> {
     /// The type of `_payload` or `_headers`, if the name is one of them and the rows are messages.
     fn message_part(&self, source: usize, name: &Ident) -> Option<DataType> {
         let is_table_row = source == 0 && self.scans_table;
-        if is_table_row || name.quote_style.is_some() || !self.catalog.is_extended() {
+        if is_table_row || name.quote_style.is_some() || !self.is_typed {
             return None;
         }
         match name.value.to_ascii_lowercase().as_str() {

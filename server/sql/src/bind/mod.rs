@@ -31,7 +31,7 @@ pub(crate) use self::literal::constant;
 pub(crate) use self::names::{metadata_column, window_bound};
 pub(crate) use self::times::without_time_cast;
 use crate::catalog::Catalog;
-use crate::error::{Result, START, needs_extension};
+use crate::error::{Result, START};
 use crate::syntax::Expression;
 
 /// A value that expressions refer to.
@@ -132,11 +132,6 @@ impl<'a> Binder<'a> {
 
     pub(crate) fn is_typed(&self) -> bool {
         self.is_typed
-    }
-
-    /// Refuses a form that needs feature level 10, below that level.
-    fn check_extended(&self, form: &str) -> Result<()> {
-        if self.catalog.is_extended() { Ok(()) } else { needs_extension(self.at, form) }
     }
 
     /// Returns a reference to a slot, which is added if it is new.

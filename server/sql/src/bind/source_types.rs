@@ -61,7 +61,7 @@ impl Binder<'_> {
     /// Returns the type in PostgreSQL of a column that is `JSON`, or that is read as text.
     pub(super) fn source_type(&self, expr: &Expr) -> Option<String> {
         let Slot::Input(source, Column::Typed(field)) = self.slot(expr)? else { return None };
-        if !self.catalog.is_extended() || !matches!(field.data_type, T::Other | T::Json) {
+        if !matches!(field.data_type, T::Other | T::Json) {
             return None;
         }
         self.catalog.source_type(self.sources[*source].inherits.first()?, &field.name)

@@ -114,7 +114,6 @@ impl Binder<'_> {
                 return refuse(self.at, "arrays cannot be concatenated", CAST_HINT);
             }
             F::Append if self.merges_json(&all[0], &all[1]) => {
-                self.check_extended("|| on JSON")?;
                 self.read_json_constants(&mut all.iter_mut().collect::<Vec<_>>());
                 return Ok(Expr::Typed(Operation::Merge, all));
             }
@@ -137,9 +136,8 @@ impl Binder<'_> {
         Ok(narrowed(Expr::Typed(operation, all), own))
     }
 
-    /// Binds a call of a scalar function that needs feature level 10.
+    /// Binds a call of a scalar function that is an operation of its own.
     pub(super) fn extended_call(&self, operation: Operation, all: Vec<Expr>) -> Result<Expr> {
-        self.check_extended(operation.name())?;
         let mut all: Vec<_> = all.into_iter().map(|one| self.operand(one)).collect();
         match operation {
             Operation::ArrayToString => all[0] = self.container(all[0].clone(), T::TextArray)?,

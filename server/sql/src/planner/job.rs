@@ -43,7 +43,7 @@ pub(super) fn plan_job(create: &Create, catalog: &dyn Catalog) -> Result<CreateJ
         let width = aggregation.keys.len() as u32 + u32::from(has_start);
         plan.key = (0..width).map(Expr::Column).collect();
     }
-    settings.add_mqtt_retain(&mut plan, catalog)?;
+    settings.add_mqtt_retain(&mut plan)?;
     let mut job = CreateJob {
         name: create.name.value.clone(),
         kind: create.kind,

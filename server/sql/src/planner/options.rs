@@ -11,7 +11,7 @@ use sprawl_core::zoo::is_planted;
 use sprawl_server_formats::size;
 
 use crate::catalog::Catalog;
-use crate::error::{Result, SqlError, error, needs_extension, quoted, refuse, suggest};
+use crate::error::{Result, SqlError, error, quoted, refuse, suggest};
 use crate::statement::{JobOptions, Start};
 use crate::syntax::{Name, Setting};
 use crate::units::parse_duration;
@@ -64,26 +64,18 @@ impl<'a> Options<'a> {
         if has_default_grace && !is_planted("window-without-grace") {
             plan.grace = DEFAULT_GRACE_MS;
         }
-        if let Some(setting) = self.get("clock_tolerance")
-            && !catalog.is_extended()
-        {
-            return needs_extension(setting.name.at, "the option clock_tolerance");
-        }
         let tolerance = self.read("clock_tolerance", milliseconds)?;
-        if catalog.is_extended() && plan.source.time.is_some() {
+        if catalog.is_typed() && plan.source.time.is_some() {
             plan.clock_tolerance = Some(tolerance.unwrap_or(DEFAULT_CLOCK_TOLERANCE_MS));
         }
         Ok(())
     }
 
     /// Gives the option `mqtt_retain` to a plan that has its final key.
-    pub(super) fn add_mqtt_retain(&self, plan: &mut Plan, catalog: &dyn Catalog) -> Result<()> {
+    pub(super) fn add_mqtt_retain(&self, plan: &mut Plan) -> Result<()> {
         let Some(setting) = self.get("mqtt_retain") else { return Ok(()) };
         if !boolean(setting)? {
             return Ok(());
-        }
-        if !catalog.is_extended() {
-            return needs_extension(setting.name.at, "the option mqtt_retain");
         }
         if plan.key.len() > 1 || plan.key.is_empty() && plan.aggregation.is_some() {
             let message = "mqtt_retain needs a key of one column, which is the MQTT topic name";

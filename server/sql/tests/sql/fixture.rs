@@ -20,6 +20,10 @@ const TABLES: [(&str, &str); 2] = [
 pub(crate) struct Fixture;
 
 impl Catalog for Fixture {
+    fn is_typed(&self) -> bool {
+        false
+    }
+
     fn topic(&self, name: &TopicName) -> Option<TopicEntry> {
         let is_compacted = COMPACTED.contains(&name.as_str());
         (is_compacted || STREAMS.contains(&name.as_str())).then_some(TopicEntry { is_compacted })

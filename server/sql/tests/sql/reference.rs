@@ -5,18 +5,10 @@ use sprawl_sql::{Catalog, JobEntry, TopicEntry, compile};
 
 use super::fixture::Fixture;
 
-/// The fixture at the feature level that the reference describes.
+/// The fixture with the typed plans that a node compiles.
 pub(crate) struct Current;
 
 impl Catalog for Current {
-    fn is_typed(&self) -> bool {
-        true
-    }
-
-    fn is_extended(&self) -> bool {
-        true
-    }
-
     fn topic(&self, name: &TopicName) -> Option<TopicEntry> {
         Fixture.topic(name)
     }

@@ -18,7 +18,7 @@ pub(super) const PREFIX: u8 = 3;
 pub(super) enum Value {
     Group(TargetRow),
     Member(Box<ConsumerMember>),
-    /// A member that uses the classic protocol, and its protocols' names. Needs feature level 10.
+    /// A member that uses the classic protocol, and its protocols' names.
     ClassicMember(Box<ConsumerMember>, Vec<String>),
 }
 

@@ -35,7 +35,7 @@ pub enum OffsetsAction {
     /// Replies with [`OffsetsReply::Pending`] for these partitions.
     Read(Vec<PartitionId>),
     /// Forgets offsets whose cursors are moved directly, and replies with [`OffsetsReply::Stored`].
-    /// Sent before and after the move. Needs feature level 7.
+    /// Sent before and after the move.
     Forget {
         /// The partitions.
         partitions: Vec<PartitionId>,

@@ -136,14 +136,6 @@ impl Catalog for JobPlan {
         Some(TopicEntry { is_compacted: self.query.changes(side) })
     }
 
-    fn is_typed(&self) -> bool {
-        true
-    }
-
-    fn is_extended(&self) -> bool {
-        true
-    }
-
     fn job(&self, _: &str) -> Option<JobEntry> {
         None
     }

@@ -9,11 +9,12 @@ use bytes::Bytes;
 use rocksdb::{BoundColumnFamily, Range, ReadOptions};
 use sprawl_core::ids::{EntryIndex, PartitionId};
 
-use super::table::{Database, one_line, table_error};
-use super::tuning::LEGACY_LOG;
+use crate::storage::rocks::table::{Database, one_line, table_error};
 use crate::storage::segments::{LegacyLog, SegmentStore, TableError};
 use crate::storage::{CommitError, OpenError};
 
+/// The column family in which directory formats 1 to 4 kept entries.
+pub(crate) const LEGACY_LOG: &str = "log";
 /// The minimum interval between two reports of progress.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// The folder, within the database's, for the tables of corrupt logs.
@@ -22,7 +23,7 @@ const PRESERVED: &str = "corrupt";
 const END_KEY: [u8; 16] = [0xff; 16];
 
 /// Checks that the entries fit on the disk once they are no longer compressed.
-pub(super) fn check_space(db: &Database, free: u64, reserve: u64) -> Result<(), OpenError> {
+pub(crate) fn check_space(db: &Database, free: u64, reserve: u64) -> Result<(), OpenError> {
     let Some(log) = OldLog::of(db) else { return Ok(()) };
     // Tables of level 0 are freed only at the end.
     let tables = db.live_files().map_err(|error| OpenError::Failed(one_line(error)))?;
@@ -45,7 +46,7 @@ pub(super) fn check_space(db: &Database, free: u64, reserve: u64) -> Result<(), 
 }
 
 /// Moves the entries into `store`, and drops the column family, if the database has it.
-pub(super) fn migrate(db: &Database, store: &SegmentStore) -> Result<(), OpenError> {
+pub(crate) fn migrate(db: &Database, store: &SegmentStore) -> Result<(), OpenError> {
     let Some(log) = OldLog::of(db) else { return Ok(()) };
     let started = Instant::now();
     tracing::info!(
