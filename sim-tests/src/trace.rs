@@ -237,7 +237,7 @@ impl Trace<Control> for SimTrace {
         let mut state = self.lock();
         state.event_log.record(effects);
         for effect in effects {
-            if let ControlEffect::Show(view) = effect {
+            if let ControlEffect::PublishView(view) = effect {
                 BoundsHold::on_view(view, &state.findings);
                 state.findings.tiers(|tiers| tiers.on_view(view));
                 state.event_log.on_view(view);

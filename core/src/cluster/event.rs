@@ -57,14 +57,14 @@ pub enum ControlInput {
     /// The status of the metadata Raft group changed, or a quorum acknowledged the leader again.
     Raft(RaftStatus),
     /// A message from another node's control machine arrived.
-    Heard {
+    Received {
         /// The sender's disk id and boot.
         from: (DiskId, Boot),
         /// The message.
         message: ControlMessage,
     },
     /// Gossip's view of node liveness changed.
-    Judged(Arc<LivenessMap>),
+    Liveness(Arc<LivenessMap>),
     /// A shard sent a report.
     Reported {
         /// The reporting shard.
@@ -111,14 +111,14 @@ pub enum ControlEffect {
     /// Announce that this boot is registered, with the node's identity and the other members.
     Joined(Joined),
     /// Publish the updated cluster clock.
-    Tell(ClusterClock),
+    PublishClock(ClusterClock),
     /// Stop the node with this error. This is the last effect.
     Halt(Halt),
     /// Publish the latest view to all shards and other readers.
-    Show(Arc<View>),
+    PublishView(Arc<View>),
     /// Publish only the nodes and addresses in this metadata view. The shards do not get the view
     /// yet, because the node does not know cluster time, or the feature level is too low (rule U3).
-    Meet(Arc<View>),
+    PublishNodes(Arc<View>),
     /// Respond to a client request.
     Reply {
         /// The request's id.
@@ -198,7 +198,7 @@ pub enum ControlRequest {
     /// Restore a topic from a cluster's archive in the object store.
     RestoreTopic(RestoredTopic),
     /// Recreate partitions that no longer have a complete replica.
-    Regain {
+    ReplaceLostPartitions {
         /// The partitions' topic.
         topic: TopicName,
         /// The partitions, each with the checkpoint to restore from; `None` starts it empty.
@@ -217,7 +217,7 @@ pub enum ControlRequest {
         how: Leaving,
     },
     /// Set or replace the cluster's object store.
-    Archive {
+    SetObjectStore {
         /// The marker that identifies the new object store.
         store: StoreMark,
         /// The marker of the object store being replaced, if any.
@@ -356,9 +356,9 @@ pub enum Report {
     /// expire.
     Used(SubscriptionId),
     /// A partition's leader proposes an ISR change.
-    Adjust(IsrChange),
+    ChangeIsr(IsrChange),
     /// A slow or corrupt replica, to be reported to the controller.
-    Complaint(ReplicaReport),
+    Replica(ReplicaReport),
     /// The log ends of this shard's partitions.
     LogEnds {
         /// The requesting node.

@@ -155,7 +155,7 @@ fn pending_proposals_are_resent_to_new_controller_immediately() {
     let version = first.version;
     cluster.kill(0);
     let adjustment = IsrChange { partition, epoch, version, added: vec![], removed: vec![] };
-    cluster.feed(1, ControlInput::Reported { from, report: Report::Adjust(adjustment.clone()) });
+    cluster.feed(1, ControlInput::Reported { from, report: Report::ChangeIsr(adjustment.clone()) });
     cluster.feed(1, ControlInput::Reported { from, report: wanted("after") });
     cluster.advance_millis(200);
     let lost = cluster.log.len();
@@ -460,7 +460,7 @@ fn node_of_another_cluster_is_rejected() {
     let at = cluster.start(info);
     let known = BTreeMap::from([(DiskId(2), Liveness::Live)]);
     cluster.nodes[at].control = Control::recover(seed);
-    cluster.feed(at, ControlInput::Judged(Arc::new(LivenessMap(known))));
+    cluster.feed(at, ControlInput::Liveness(Arc::new(LivenessMap(known))));
     cluster.advance_millis(2_000);
     let reason = JoinError::OtherCluster(ClusterId(8), ClusterId(7));
     assert_eq!(cluster.nodes[at].halted, Some(Halt::Refused(reason)));
@@ -487,7 +487,7 @@ fn node_ahead_of_recovered_cluster_halts() {
     };
     cluster.nodes[at].control = Control::recover(seed);
     let known = BTreeMap::from([(DiskId(2), Liveness::Live)]);
-    cluster.feed(at, ControlInput::Judged(Arc::new(LivenessMap(known))));
+    cluster.feed(at, ControlInput::Liveness(Arc::new(LivenessMap(known))));
     cluster.advance_millis(2_000);
     assert_eq!(cluster.nodes[at].halted, Some(Halt::Forgotten));
     cluster.expect_members(&[1, 2, 3, 5]);

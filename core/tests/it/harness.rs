@@ -249,8 +249,8 @@ impl Node {
                 ControlEffect::Propose(change) | ControlEffect::Decide(change) => {
                     self.unsynced.push_back(Unsynced::Change(change));
                 }
-                ControlEffect::Meet(view) => assert_eq!(view.check(), Ok(())),
-                ControlEffect::Show(view) => {
+                ControlEffect::PublishNodes(view) => assert_eq!(view.check(), Ok(())),
+                ControlEffect::PublishView(view) => {
                     assert_eq!(view.check(), Ok(()));
                     for shard in 0..SHARDS {
                         self.shard(ShardId(shard), ShardInput::Viewed(view.clone()));
@@ -259,7 +259,7 @@ impl Node {
                 ControlEffect::Reply { id, response } => {
                     self.control_responses.insert(id, response);
                 }
-                ControlEffect::Joined(_) | ControlEffect::Tell(_) => {}
+                ControlEffect::Joined(_) | ControlEffect::PublishClock(_) => {}
                 ControlEffect::AskShards { asker: by, ask } => {
                     for shard in 0..SHARDS {
                         self.shard(

@@ -136,6 +136,6 @@ impl ArchiveClient {
         let content = if self.encrypted.is_some() { ENCRYPTED_CONTENT } else { CONTENT };
         let uploaded = self.upload(&name, content).await;
         uploaded.map_err(|error| ArchiveError::Upload { name, error })?;
-        Ok(Some(ControlRequest::Archive { store, instead_of: view.store }))
+        Ok(Some(ControlRequest::SetObjectStore { store, instead_of: view.store }))
     }
 }

@@ -135,7 +135,7 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
                 }),
                 status = self.raft.status.changed() => Some(ControlInput::Raft(status)),
                 Some(incoming) = self.inbox.peers.recv() => self.on_peer_message(&incoming),
-                liveness = self.inbox.liveness.changed() => Some(ControlInput::Judged(liveness)),
+                liveness = self.inbox.liveness.changed() => Some(ControlInput::Liveness(liveness)),
                 Some(request) = self.raft.join_requests.recv() => {
                     Some(self.on_join_request(request))
                 }
@@ -190,7 +190,7 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
                     );
                     self.outputs.registered.set(true);
                 }
-                ControlEffect::Tell(clock) => {
+                ControlEffect::PublishClock(clock) => {
                     self.outputs.time.set(clock);
                     self.broadcast_to_shards(&ControlUpdate::Time(clock));
                 }
@@ -200,10 +200,10 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
                     self.outputs.fence.set(why.is_final().then(|| why.to_string()));
                     self.raft.halts.halt(&self.stop, HaltCause::Rejected(why));
                 }
-                ControlEffect::Show(view) => {
+                ControlEffect::PublishView(view) => {
                     self.publish_view(view.clone(), Some(&ControlUpdate::View(view)));
                 }
-                ControlEffect::Meet(view) => self.publish_view(view, None),
+                ControlEffect::PublishNodes(view) => self.publish_view(view, None),
                 ControlEffect::Reply { id, response } => self.responders.respond(id, response),
             }
         }
@@ -224,7 +224,7 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
         }
         self.pending_joins.insert(registration.disk, answer);
         let message = JoinAttempt::first(registration).into_message();
-        ControlInput::Heard { from, message }
+        ControlInput::Received { from, message }
     }
 
     /// Sends a message to another node's control state machine, or responds to its pending join
@@ -271,7 +271,7 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
             self.unregistered_peers.insert(from, incoming.from.address);
         }
         match wire::decode_any(&incoming.body) {
-            Ok(message) => Some(ControlInput::Heard { from, message }),
+            Ok(message) => Some(ControlInput::Received { from, message }),
             Err(error) => {
                 tracing::debug!(%error, node = %from.0, "failed to decode a control message");
                 None

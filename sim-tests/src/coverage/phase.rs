@@ -301,7 +301,7 @@ impl Phase {
                     report(Self::Repeat);
                 }
             }
-            ShardEffect::Report(Report::Complaint(ReplicaReport::Damaged { .. })) => {
+            ShardEffect::Report(Report::Replica(ReplicaReport::Damaged { .. })) => {
                 report(Self::Damage)
             }
             ShardEffect::Recall { .. } => report(Self::Recall),

@@ -32,7 +32,7 @@ impl FeatureLevels {
         let Self { committed, proposed } = &mut state.levels;
         for effect in effects {
             match effect {
-                ControlEffect::Show(view) | ControlEffect::Meet(view) => {
+                ControlEffect::PublishView(view) | ControlEffect::PublishNodes(view) => {
                     *committed = view.level.max(*committed);
                 }
                 ControlEffect::Propose(change) | ControlEffect::Decide(change) => {
@@ -45,7 +45,7 @@ impl FeatureLevels {
                 ControlEffect::AskShards { .. }
                 | ControlEffect::Reconfigure(_)
                 | ControlEffect::Joined(_)
-                | ControlEffect::Tell(_)
+                | ControlEffect::PublishClock(_)
                 | ControlEffect::Halt(_)
                 | ControlEffect::Reply { .. } => {}
             }
@@ -54,7 +54,7 @@ impl FeatureLevels {
         drop(state);
         check("a control machine", used, allowed, findings);
         for effect in effects {
-            if let ControlEffect::Show(view) = effect
+            if let ControlEffect::PublishView(view) = effect
                 && view.level < OLDEST_LEVEL
             {
                 let detail = format!("a node serves data at feature level {}", view.level);
@@ -133,9 +133,9 @@ mod tests {
         let check = |effect| {
             violations_of(|findings| FeatureLevels::on_control_effects(&[effect], findings))
         };
-        assert_eq!(check(ControlEffect::Meet(view_at(BASE_LEVEL))), HOLDS);
-        assert_eq!(check(ControlEffect::Show(view_at(OLDEST_LEVEL))), HOLDS);
-        let early = ControlEffect::Show(view_at(OLDEST_LEVEL - 1));
+        assert_eq!(check(ControlEffect::PublishNodes(view_at(BASE_LEVEL))), HOLDS);
+        assert_eq!(check(ControlEffect::PublishView(view_at(OLDEST_LEVEL))), HOLDS);
+        let early = ControlEffect::PublishView(view_at(OLDEST_LEVEL - 1));
         assert_eq!(check(early), ["NoDataBelowOldestLevel"]);
     }
 
@@ -143,7 +143,7 @@ mod tests {
     fn a_change_needs_a_view_of_its_level() {
         let propose_at = |level| {
             let change = Change::Set { updates: Vec::new() };
-            let effects = [ControlEffect::Meet(view_at(level)), ControlEffect::Propose(change)];
+            let effects = [ControlEffect::PublishNodes(view_at(level)), ControlEffect::Propose(change)];
             violations_of(|findings| FeatureLevels::on_control_effects(&effects, findings))
         };
         assert_eq!(propose_at(SETTINGS_LEVEL), HOLDS);

@@ -92,7 +92,7 @@ impl Partition {
                 epoch: self.log.view.epoch,
                 member: me,
             };
-            ctx.effects.push(ShardEffect::Report(Report::Complaint(report)));
+            ctx.effects.push(ShardEffect::Report(Report::Replica(report)));
         }
         if is_planted("sweeps-before-start") {
             self.archiving.sweep_early(&self.log, ctx);
@@ -295,10 +295,10 @@ impl PartitionLog {
                 ctx.scan(ScanKey { partition, to, is_backfill: is_older }, from, bytes_max);
             }
             Action::Propose(change) => {
-                ctx.effects.push(ShardEffect::Report(Report::Adjust(change)));
+                ctx.effects.push(ShardEffect::Report(Report::ChangeIsr(change)));
             }
             Action::Complain(report) => {
-                ctx.effects.push(ShardEffect::Report(Report::Complaint(report)));
+                ctx.effects.push(ShardEffect::Report(Report::Replica(report)));
             }
         }
     }

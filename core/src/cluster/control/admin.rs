@@ -160,13 +160,13 @@ impl Control {
             ControlRequest::RestoreCluster(restore) => {
                 self.propose_change(id, Change::RestoreCluster(restore), since, effects)
             }
-            ControlRequest::Regain { topic, partitions } => self.propose_change(
+            ControlRequest::ReplaceLostPartitions { topic, partitions } => self.propose_change(
                 id,
                 Change::ReplaceLostPartitions { topic, partitions },
                 since,
                 effects,
             ),
-            ControlRequest::Archive { store, instead_of } => self.propose_change(
+            ControlRequest::SetObjectStore { store, instead_of } => self.propose_change(
                 id,
                 Change::SetObjectStore { store, instead_of },
                 since,
@@ -544,8 +544,8 @@ impl Control {
                 effects.push(ControlEffect::Propose(change));
             }
             Report::Used(subscription) => self.record_use(subscription, now),
-            Report::Adjust(isr_change) => self.queue_isr_change(isr_change),
-            Report::Complaint(complaint) => self.forward_report(complaint, effects),
+            Report::ChangeIsr(isr_change) => self.queue_isr_change(isr_change),
+            Report::Replica(complaint) => self.forward_report(complaint, effects),
             Report::LogEnds { asker, ends } => self.on_shard_log_ends(asker, ends, now, effects),
         }
     }

@@ -131,7 +131,7 @@ impl Control {
                 && let Some(time) = response.time
                 && self.clock.settle(now.since_start, serving_since, time)
             {
-                effects.push(ControlEffect::Tell(self.clock));
+                effects.push(ControlEffect::PublishClock(self.clock));
             }
         }
     }
@@ -161,7 +161,7 @@ impl Control {
         let me = self.registration.disk;
         if is_used && let Some(passed) = self.clocks.catch_up(now, me, &voters, local) {
             self.clock.set(now.since_start, passed);
-            return effects.push(ControlEffect::Tell(self.clock));
+            return effects.push(ControlEffect::PublishClock(self.clock));
         }
         let target = match is_used {
             true => self.clocks.target(now, me, &voters, local),
@@ -176,6 +176,6 @@ impl Control {
         } else {
             self.clock.set(now.since_start, target);
         }
-        effects.push(ControlEffect::Tell(self.clock));
+        effects.push(ControlEffect::PublishClock(self.clock));
     }
 }

@@ -186,7 +186,7 @@ impl Control {
         let view = self.view.clone();
         let awaits_time = is_registered(&view, &self.registration) && !self.registered();
         let waits = awaits_time || !self.has_usable_level();
-        effects.push(if waits { ControlEffect::Meet(view) } else { ControlEffect::Show(view) });
+        effects.push(if waits { ControlEffect::PublishNodes(view) } else { ControlEffect::PublishView(view) });
     }
 
     /// Advances the pending requests after the view has changed.
@@ -388,10 +388,10 @@ impl Machine for Control {
                 }
                 self.tick(now, effects);
             }
-            ControlInput::Heard { from: (disk, boot), message } => {
+            ControlInput::Received { from: (disk, boot), message } => {
                 self.on_message(disk, boot, message, now, effects)
             }
-            ControlInput::Judged(liveness) => self.liveness = liveness,
+            ControlInput::Liveness(liveness) => self.liveness = liveness,
             ControlInput::Reported { from: _, report } => {
                 self.on_shard_report(report, now, effects)
             }

@@ -321,7 +321,7 @@ impl Control {
             && self.joining.serving_since.is_none()
         {
             self.clock.set(now.since_start, time);
-            effects.push(ControlEffect::Tell(self.clock));
+            effects.push(ControlEffect::PublishClock(self.clock));
             self.joining.has_time = true;
             self.start_if_time_known(now, effects);
         }

@@ -348,7 +348,7 @@ impl BrokerCluster {
                 self.transmit(self.position(disk), to, (partition, message));
             }
             ShardEffect::Task(message) => self.env.task_messages.push_back((disk, at, message)),
-            ShardEffect::Report(Report::Adjust(change)) => {
+            ShardEffect::Report(Report::ChangeIsr(change)) => {
                 self.env.isr_changes.push((disk, change))
             }
             ShardEffect::Report(report) => self.env.reports.push(report),

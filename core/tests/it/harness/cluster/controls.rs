@@ -76,7 +76,7 @@ impl Member for Process {
     fn on_packet(cluster: &mut ControlCluster, at: usize, packet: Packet<ControlMessage>) {
         // A message to the sender's own disk id is meant for a clone.
         if at != packet.sender {
-            cluster.feed(at, ControlInput::Heard { from: packet.from, message: packet.message });
+            cluster.feed(at, ControlInput::Received { from: packet.from, message: packet.message });
         }
     }
 
@@ -142,7 +142,7 @@ impl ControlCluster {
         // Gossip reports all processes that have not halted as live.
         let running = self.nodes.iter().filter(|other| other.halted.is_none());
         let known = running.map(|other| (other.registration.disk, Liveness::Live)).collect();
-        let liveness = ControlInput::Judged(Arc::new(LivenessMap(known)));
+        let liveness = ControlInput::Liveness(Arc::new(LivenessMap(known)));
         control.handle(origin, liveness, &mut Vec::new());
         let started = self.now.since_start.0;
         self.nodes.push(Process {
@@ -211,9 +211,9 @@ impl ControlCluster {
 
     fn perform(&mut self, at: usize, effect: ControlEffect) {
         match effect {
-            ControlEffect::Tell(clock) => self.nodes[at].clock = clock,
-            ControlEffect::Meet(view) => assert_eq!(view.check(), Ok(())),
-            ControlEffect::Show(view) => {
+            ControlEffect::PublishClock(clock) => self.nodes[at].clock = clock,
+            ControlEffect::PublishNodes(view) => assert_eq!(view.check(), Ok(())),
+            ControlEffect::PublishView(view) => {
                 assert_eq!(view.check(), Ok(()));
                 self.expect_time(at, &view);
             }

@@ -92,7 +92,7 @@ impl Trace<Control> for NodeTrace {
                 &format!("<- {input:?}"),
             );
         }
-        if let ControlInput::Heard { message, .. } = input {
+        if let ControlInput::Received { message, .. } = input {
             state.timeline.on_receive(self.lane(), message);
         }
     }
@@ -103,7 +103,7 @@ impl Trace<Control> for NodeTrace {
         state.event_log.record(effects);
         for effect in effects {
             match effect {
-                ControlEffect::Show(view) | ControlEffect::Meet(view) => {
+                ControlEffect::PublishView(view) | ControlEffect::PublishNodes(view) => {
                     state.on_view(self.machine, view);
                 }
                 ControlEffect::Halt(_)
@@ -137,7 +137,7 @@ impl Trace<Control> for NodeTrace {
                 }
                 ControlEffect::Propose(_)
                 | ControlEffect::AskShards { .. }
-                | ControlEffect::Tell(_)
+                | ControlEffect::PublishClock(_)
                 | ControlEffect::Reply { .. } => {}
             }
         }
@@ -195,7 +195,7 @@ impl Trace<Shard> for NodeTrace {
             if let ShardEffect::Tell { partition, message, .. } = effect {
                 leaders.on_send(self.machine, *partition, message, findings);
             }
-            if let ShardEffect::Report(Report::Adjust(wanted)) = effect {
+            if let ShardEffect::Report(Report::ChangeIsr(wanted)) = effect {
                 let entry = removals.entry(wanted.partition).or_default();
                 if entry.0 < wanted.version {
                     *entry = (wanted.version, BTreeSet::new());

@@ -53,7 +53,7 @@ impl MetadataLog {
         let level = nodes.iter().map(|node| node.level).min().unwrap_or(FEATURE_LEVEL);
         let raise = Change::Raise { level };
         log.append(raise.clone());
-        let effects = [ControlEffect::Decide(raise), ControlEffect::Show(log.view())];
+        let effects = [ControlEffect::Decide(raise), ControlEffect::PublishView(log.view())];
         FeatureLevels::on_control_effects(&effects, findings);
         for (name, topic) in plan.topic_names().into_iter().zip(&plan.topics) {
             let mut config =

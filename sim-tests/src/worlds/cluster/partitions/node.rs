@@ -236,7 +236,7 @@ impl World {
         });
         // A new node uses gossip only to find a member for its join request.
         let peers = LivenessMap(self.nodes.iter().map(|node| (node.id, Liveness::Live)).collect());
-        self.step_control(machine, ControlInput::Judged(Arc::new(peers)));
+        self.step_control(machine, ControlInput::Liveness(Arc::new(peers)));
         self.step_control(machine, ControlInput::Raft(raft));
     }
 
@@ -368,8 +368,8 @@ impl World {
     fn perform_control_effect(&mut self, machine: usize, effect: ControlEffect) {
         let mut tell_shard = |input| self.post(machine, Duration::ZERO, NodeInput::Shard(input));
         match effect {
-            ControlEffect::Show(view) => tell_shard(ShardInput::Viewed(view)),
-            ControlEffect::Tell(clock) => tell_shard(ShardInput::Timed(clock)),
+            ControlEffect::PublishView(view) => tell_shard(ShardInput::Viewed(view)),
+            ControlEffect::PublishClock(clock) => tell_shard(ShardInput::Timed(clock)),
             ControlEffect::AskShards { asker, ask } => {
                 tell_shard(ShardInput::LogEndsAsked { by: asker, ask });
             }
@@ -382,7 +382,7 @@ impl World {
             ControlEffect::Send { to, run, message } => {
                 let is_meant = |to: &Address| run.is_none_or(|boot| boot.0 == to.start);
                 if let Some(to) = self.address_of(to).filter(is_meant) {
-                    let heard = ControlInput::Heard { from: self.sender(machine), message };
+                    let heard = ControlInput::Received { from: self.sender(machine), message };
                     self.transmit(machine, to, NodeInput::Control(heard));
                 }
             }
@@ -402,7 +402,7 @@ impl World {
             ControlEffect::Halt(reason) => {
                 self.findings.violated("NodesGoOn", format!("machine {machine} halted: {reason}"));
             }
-            ControlEffect::Joined(_) | ControlEffect::Meet(_) => {}
+            ControlEffect::Joined(_) | ControlEffect::PublishNodes(_) => {}
         }
     }
 

@@ -49,7 +49,7 @@ impl World {
                 }
                 GossipEffect::Show(members) => {
                     let all = Arc::new(LivenessMap(members.all.iter().map(liveness).collect()));
-                    self.post(machine, Duration::ZERO, Input::Control(ControlInput::Judged(all)));
+                    self.post(machine, Duration::ZERO, Input::Control(ControlInput::Liveness(all)));
                 }
                 GossipEffect::Event(_) | GossipEffect::Departed => {}
             }
@@ -60,11 +60,11 @@ impl World {
         self.work(effects.len());
         for effect in effects {
             match effect {
-                ControlEffect::Show(view) => {
+                ControlEffect::PublishView(view) => {
                     self.nodes[machine].view = view.clone();
                     self.tell_shard(machine, ShardInput::Viewed(view));
                 }
-                ControlEffect::Tell(clock) => self.tell_shard(machine, ShardInput::Timed(clock)),
+                ControlEffect::PublishClock(clock) => self.tell_shard(machine, ShardInput::Timed(clock)),
                 ControlEffect::AskShards { asker, ask } => {
                     self.tell_shard(machine, ShardInput::LogEndsAsked { by: asker, ask });
                 }
@@ -78,7 +78,7 @@ impl World {
                     let to = self.address_of(to);
                     if run.is_none_or(|boot| boot == to.boot) {
                         let from = self.nodes[machine].identity();
-                        let heard = ControlInput::Heard { from, message };
+                        let heard = ControlInput::Received { from, message };
                         self.transmit(machine, to, Input::Control(heard));
                     }
                 }
@@ -86,7 +86,7 @@ impl World {
                     let detail = format!("machine {machine} halted: {reason}");
                     self.findings.violated("NodesGoOn", detail);
                 }
-                ControlEffect::Reply { .. } | ControlEffect::Joined(_) | ControlEffect::Meet(_) => {
+                ControlEffect::Reply { .. } | ControlEffect::Joined(_) | ControlEffect::PublishNodes(_) => {
                 }
             }
         }

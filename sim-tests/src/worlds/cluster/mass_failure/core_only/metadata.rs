@@ -73,7 +73,7 @@ impl MetadataLog {
         }
         let raise = Change::Raise { level: FEATURE_LEVEL };
         log.append(&raise);
-        let effects = [ControlEffect::Decide(raise), ControlEffect::Show(log.view.clone())];
+        let effects = [ControlEffect::Decide(raise), ControlEffect::PublishView(log.view.clone())];
         FeatureLevels::on_control_effects(&effects, findings);
         // Consecutive machines are in different zones.
         log.voters = log.members[..voters_wanted(nodes.len())].iter().map(|one| one.id).collect();

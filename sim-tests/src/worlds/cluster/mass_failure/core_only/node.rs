@@ -134,7 +134,7 @@ impl Input {
             messages.len()
         } else if let Self::Shard(ShardInput::LogEndsAsked { ask, .. }) = self {
             ask.partitions.len()
-        } else if let Self::Control(ControlInput::Heard { message, .. }) = self
+        } else if let Self::Control(ControlInput::Received { message, .. }) = self
             && let ControlMessage::LogEnds(response) = message
         {
             response.ends.len()
