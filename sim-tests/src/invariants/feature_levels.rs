@@ -143,7 +143,8 @@ mod tests {
     fn a_change_needs_a_view_of_its_level() {
         let propose_at = |level| {
             let change = Change::Set { updates: Vec::new() };
-            let effects = [ControlEffect::PublishNodes(view_at(level)), ControlEffect::Propose(change)];
+            let effects =
+                [ControlEffect::PublishNodes(view_at(level)), ControlEffect::Propose(change)];
             violations_of(|findings| FeatureLevels::on_control_effects(&effects, findings))
         };
         assert_eq!(propose_at(SETTINGS_LEVEL), HOLDS);

@@ -186,7 +186,11 @@ impl Control {
         let view = self.view.clone();
         let awaits_time = is_registered(&view, &self.registration) && !self.registered();
         let waits = awaits_time || !self.has_usable_level();
-        effects.push(if waits { ControlEffect::PublishNodes(view) } else { ControlEffect::PublishView(view) });
+        effects.push(if waits {
+            ControlEffect::PublishNodes(view)
+        } else {
+            ControlEffect::PublishView(view)
+        });
     }
 
     /// Advances the pending requests after the view has changed.

@@ -506,17 +506,12 @@ mod tests {
     #[test]
     fn large_snapshot_does_not_grow_with_its_tags() {
         let mut view = tagged();
+        // Real disk ids are random, and take 17 bytes in the positional form.
+        view.apply(view.version.next(), &registered(u128::MAX / 7, "k"));
         for number in 0..100 {
             let name = format!("topic-{number}").parse().expect("a name");
             let config = TopicConfig { partitions: 30, ..TopicConfig::default() };
             view.apply(view.version.next(), &Change::create_topic(name, config));
-        }
-        // Real disk ids are random, and take 17 bytes in either form.
-        for partition in view.partitions.keys().copied().collect::<Vec<_>>() {
-            let partition = Arc::make_mut(&mut view.partitions[&partition]);
-            partition.leader = DiskId(u128::MAX / 7);
-            partition.replicas = vec![partition.leader];
-            partition.in_sync = vec![IsrMember::whole(partition.leader)];
         }
         let tagged_bytes = view.snapshot().len();
         view.level = SAFE_DEFAULTS_LEVEL - 1;

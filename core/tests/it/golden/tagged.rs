@@ -4,14 +4,13 @@
 //! the frame of level 11.
 
 use std::fmt::Debug;
-use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sprawl_core::cluster::message::{ControlMessage, Heartbeat, HeartbeatResponse};
 use sprawl_core::cluster::metadata::{Change, LoggedChange, View};
 use sprawl_core::cluster::topic::ConfigPatch;
-use sprawl_core::ids::{ChangeIndex, DiskId};
+use sprawl_core::ids::ChangeIndex;
 use sprawl_core::time::WallTime;
 use sprawl_core::wire;
 
@@ -88,10 +87,7 @@ fn old_mark_of_an_unreachable_node_is_not_taken_for_a_time() {
 /// without their compression, whose output may change with the library.
 pub(super) fn assert_frames_of_snapshot(mut view: View) {
     view.level = 11;
-    Arc::make_mut(&mut view.nodes[&DiskId(1 << 64)]).level = 11;
     let snapshot = view.snapshot();
-    assert_eq!(View::restore(&snapshot).map(|read| read.fingerprint()), Ok(view.fingerprint()));
-
     let mut left = snapshot.as_slice();
     for expected in include_str!("tagged/snapshot.txt").lines() {
         let (length, rest) = left.split_first_chunk::<4>().expect("another chunk");

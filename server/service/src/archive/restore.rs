@@ -187,7 +187,10 @@ impl Archives<'_> {
         let has_salvaged = self.service.cluster().salvage_topic(name).await?;
         if !partitions.is_empty() {
             self.service
-                .change_metadata(ControlRequest::ReplaceLostPartitions { topic: name.clone(), partitions })
+                .change_metadata(ControlRequest::ReplaceLostPartitions {
+                    topic: name.clone(),
+                    partitions,
+                })
                 .await?;
         } else if !has_salvaged {
             return Err(nothing_to_restore(&view, name, all));
@@ -234,7 +237,10 @@ impl Archives<'_> {
             let origin = |point: &Option<RestorePoint>| point.as_ref().map(|point| point.origin);
             let partitions = restored.iter().map(|(id, point)| (*id, origin(point))).collect();
             self.service
-                .change_metadata(ControlRequest::ReplaceLostPartitions { topic: name.clone(), partitions })
+                .change_metadata(ControlRequest::ReplaceLostPartitions {
+                    topic: name.clone(),
+                    partitions,
+                })
                 .await?;
         }
         let subscriptions =

@@ -140,7 +140,9 @@ impl<'a> Scenario<'a> {
         let archived = retry("read the archive", || read_archive(&cluster, &view, None)).await?;
         let origin = archived.left[0].as_ref().map(|point| point.origin);
         let partitions = vec![(lost, origin)];
-        cluster.control(ControlRequest::ReplaceLostPartitions { topic: topic_name(), partitions }).await?;
+        cluster
+            .control(ControlRequest::ReplaceLostPartitions { topic: topic_name(), partitions })
+            .await?;
         // Nothing is read until then, so no cache hides a deleted segment.
         sleep(COLLECTION_TIME).await;
         workload.check_recovered(&cluster).await

@@ -64,7 +64,9 @@ impl World {
                     self.nodes[machine].view = view.clone();
                     self.tell_shard(machine, ShardInput::Viewed(view));
                 }
-                ControlEffect::PublishClock(clock) => self.tell_shard(machine, ShardInput::Timed(clock)),
+                ControlEffect::PublishClock(clock) => {
+                    self.tell_shard(machine, ShardInput::Timed(clock))
+                }
                 ControlEffect::AskShards { asker, ask } => {
                     self.tell_shard(machine, ShardInput::LogEndsAsked { by: asker, ask });
                 }
@@ -86,8 +88,9 @@ impl World {
                     let detail = format!("machine {machine} halted: {reason}");
                     self.findings.violated("NodesGoOn", detail);
                 }
-                ControlEffect::Reply { .. } | ControlEffect::Joined(_) | ControlEffect::PublishNodes(_) => {
-                }
+                ControlEffect::Reply { .. }
+                | ControlEffect::Joined(_)
+                | ControlEffect::PublishNodes(_) => {}
             }
         }
     }
