@@ -23,11 +23,8 @@ pub(crate) async fn pull(call: &Call, request: pb::PullRequest) -> CallResult<pb
     let count_max = count_max(request.max);
     let wait = wait(call, request.wait)?;
     let prefetch = call.prefetch.unwrap_or(false);
-    let deliveries = call
-        .service
-        .messages()
-        .pull_or_prefetch(&call.caller, &id, count_max, wait, prefetch)
-        .await?;
+    let deliveries =
+        call.service.messages().pull(&call.caller, &id, count_max, wait, prefetch).await?;
     let mut messages = message::delivered(&deliveries)?;
     let fitting = message::count_fitting(&messages);
     if fitting < messages.len() {

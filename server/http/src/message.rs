@@ -192,7 +192,7 @@ impl Message {
     /// # Errors
     ///
     /// [`BadEntry`] if the entry does not decode as a message, which means that it is corrupt.
-    pub fn delivered_in(
+    pub(crate) fn delivered_in(
         delivered: &Delivered,
         scope: Option<TokenScope>,
     ) -> Result<Self, BadEntry> {

@@ -27,7 +27,7 @@ impl Service {
     }
 
     /// Returns the bytes that this node has exchanged with clients since it started.
-    pub fn client_bytes(&self) -> u64 {
+    pub(crate) fn client_bytes(&self) -> u64 {
         self.0.clients.bytes()
     }
 

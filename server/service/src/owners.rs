@@ -97,7 +97,7 @@ impl<'a> Actors<'a> {
 
     /// Returns the caller whose quotas an actor uses: the anonymous one if authentication is off,
     /// and otherwise its owner, if it has one.
-    pub fn acting_caller(self, owner: Option<&Owner>) -> Option<Caller> {
+    pub(crate) fn acting_caller(self, owner: Option<&Owner>) -> Option<Caller> {
         let identity = match self.service.access().checks_permissions() {
             true => Some(Arc::new(owner?.identity(self.service.view().settings.access())?)),
             false => None,

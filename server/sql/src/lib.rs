@@ -38,7 +38,7 @@ pub const COLUMNS_MAX: usize = 256;
 /// in one setting of the metadata.
 pub const PLAN_BYTES_MAX: usize = 32 << 10;
 /// The maximum length of a job's name.
-pub const JOB_NAME_BYTES_MAX: usize = 100;
+pub(crate) const JOB_NAME_BYTES_MAX: usize = 100;
 
 /// The size of the stack on which a statement is compiled. `sqlparser` builds a run of operators as
 /// a tree with one level for each, and drops it recursively. Only the pages in use take memory.

@@ -52,7 +52,7 @@ pub enum BatchError {
 impl BatchError {
     /// Returns the error code for the batch's partition in a Produce response.
     #[must_use]
-    pub fn response_error(&self) -> ResponseError {
+    pub(crate) fn response_error(&self) -> ResponseError {
         match self {
             Self::Corrupt(_) => ResponseError::CorruptMessage,
             Self::Invalid(_) => ResponseError::InvalidRecord,

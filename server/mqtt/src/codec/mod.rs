@@ -17,7 +17,7 @@ use rmqtt_codec::{v3, v5};
 use tokio_util::codec::{Decoder as _, Encoder as _};
 
 /// The maximum size of a packet other than PUBLISH, in bytes.
-pub const CONTROL_PACKET_BYTES_MAX: usize = 64 << 10;
+pub(crate) const CONTROL_PACKET_BYTES_MAX: usize = 64 << 10;
 
 /// The maximum number of bytes that encode a packet's length.
 const LENGTH_BYTES_MAX: usize = 4;

@@ -228,7 +228,7 @@ impl<'a> Authentication<'a> {
 
     /// Commits an edit for a cluster admin. The permission is checked again for each attempt, so
     /// that a revoked admin cannot create a credential through a node whose view lags.
-    pub async fn edit_as_admin<T>(
+    pub(crate) async fn edit_as_admin<T>(
         self,
         caller: &Caller,
         decide: impl FnMut(&AccessPolicy) -> Result<(AccessEdit, T), ServiceError>,

@@ -22,7 +22,7 @@ impl Access<'_> {
 
     /// Returns the words for a topic in an error whose request has not named it: `topic 'NAME'`, or
     /// `another topic` if the caller may not see it.
-    pub fn mention_topic(self, caller: &Caller, topic: &str) -> String {
+    pub(crate) fn mention_topic(self, caller: &Caller, topic: &str) -> String {
         if self.permits(caller, Need::DescribeTopic(topic)) {
             format!("topic '{topic}'")
         } else {

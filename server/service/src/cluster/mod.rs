@@ -11,6 +11,7 @@ mod partition_health;
 pub mod probes;
 pub mod repair;
 pub mod status;
+mod view_lag;
 
 use std::sync::{Arc, OnceLock};
 

@@ -1,10 +1,8 @@
 //! Commands to group coordinators and cursors, retried while views lag or a leader is starting.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use sprawl_core::backoff::Backoff;
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::broker::request::{Request, Response};
@@ -12,13 +10,12 @@ use sprawl_core::cluster::group::groups_topic;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::error::{GroupError, Refused};
-use sprawl_core::ids::{ChangeIndex, DiskId, SubscriptionId};
-use sprawl_core::level::OLDEST_LEVEL;
+use sprawl_core::ids::{DiskId, SubscriptionId};
 use sprawl_core::tasks::groups::{GroupAction, GroupDescription, GroupReply, GroupRequest};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Groups;
-use crate::{Service, ServiceError, response};
+use crate::{ServiceError, response};
 
 /// The time for which a request that changes something is retried. It covers a failover.
 pub const CHANGE_WAIT: Duration = Duration::from_secs(10);
@@ -26,60 +23,8 @@ pub const CHANGE_WAIT: Duration = Duration::from_secs(10);
 pub const REPORT_WAIT: Duration = Duration::from_secs(3);
 /// The maximum number of commands that one request has in flight.
 pub const CONCURRENT_COMMANDS_MAX: usize = 64;
-/// The time that this node's view has to show a change that another node has confirmed.
-const VIEW_LAG_WAIT: Duration = Duration::from_secs(2);
-/// The time that a join or creation waits for the view versions of the other nodes.
-const VERSION_QUERY_WAIT: Duration = Duration::from_millis(500);
-/// The delays between attempts. The first is also the interval at which a lagging view is checked.
+/// The delays between attempts.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
-
-impl Service {
-    /// Returns the view once it meets a condition, or has every change that any node confirmed
-    /// before the call. If some node does not report its version, or this one has not registered,
-    /// waits up to [`VIEW_LAG_WAIT`].
-    pub async fn await_view(&self, condition: impl Fn(&View) -> bool) -> Arc<View> {
-        let deadline = Instant::now() + VIEW_LAG_WAIT;
-        let mut query = pin!(self.monitoring().newest_view_version().fuse());
-        let mut newest = None;
-        let me = self.identity();
-        loop {
-            let view = self.view();
-            let is_registered = view.nodes.has_registered(me.disk, me.boot);
-            if is_current(&view, is_registered, newest)
-                || condition(&view)
-                || Instant::now() >= deadline
-            {
-                return view;
-            }
-            tokio::select! {
-                biased;
-                () = sleep(BACKOFF.min) => {}
-                // The query asks the nodes in the view, and an earlier view may lack some.
-                version = &mut query, if is_registered => newest = version,
-            }
-        }
-    }
-
-    /// Waits for the changes that other nodes have confirmed, so that a group that one of them has
-    /// just deleted is not taken to exist. Does not wait if a node is down or slow.
-    /// Returns whether the view is known to have them.
-    pub async fn catch_up_view(&self) -> bool {
-        let view = self.view();
-        let me = self.identity();
-        if view.nodes.len() <= 1 {
-            // Until a node has registered, its view may lack the other nodes.
-            return view.nodes.has_registered(me.disk, me.boot);
-        }
-        let newest = timeout(VERSION_QUERY_WAIT, self.monitoring().newest_view_version()).await;
-        let Ok(Some(newest)) = newest else { return false };
-        self.await_view(|view| view.version >= newest).await.version >= newest
-    }
-
-    /// Waits for a new cluster to set its first feature level, which it does just after it starts.
-    pub async fn await_first_level(&self) {
-        self.await_view(|view| view.level >= OLDEST_LEVEL).await;
-    }
-}
 
 impl Groups<'_> {
     /// Finds a group or plain subscription, which another node may just have created.
@@ -174,18 +119,6 @@ pub fn bad_reply() -> ServiceError {
     ServiceError::Unavailable("a partition's leader sent a malformed response".to_owned())
 }
 
-/// Returns whether a node's view has every confirmed change. `newest` is the highest version that
-/// the nodes have reported.
-fn is_current(view: &View, is_registered: bool, newest: Option<ChangeIndex>) -> bool {
-    // A joining node replays the log, whose start describes a cluster of one node.
-    if !is_registered {
-        return false;
-    }
-    // A single node has every change, but raises its feature level just after it starts.
-    let may_lag = view.nodes.len() > 1 || view.level < OLDEST_LEVEL;
-    !may_lag || newest.is_some_and(|newest| view.version >= newest)
-}
-
 fn group_in<'a>(
     view: &'a View,
     id: &SubscriptionId,
@@ -220,18 +153,4 @@ fn is_transient(refused: &Refused) -> bool {
             | Refused::FeatureLevel { .. }
             | Refused::Group(GroupError::NoGroup(_))
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn view_is_not_current_until_the_node_has_registered() {
-        let mut view = View::default();
-        view.level = OLDEST_LEVEL;
-        assert!(!is_current(&view, false, None));
-        assert!(!is_current(&view, false, Some(view.version)));
-        assert!(is_current(&view, true, None));
-    }
 }

@@ -124,7 +124,7 @@ impl<'a> Groups<'a> {
     }
 
     /// Checks that the id is in use, so that a front end can reject a request to
-    /// [`configure_group`](Self::configure) before it reads the settings.
+    /// [`configure`](Self::configure) before it reads the settings.
     pub async fn prepare_group_update(
         self,
         caller: &Caller,

@@ -95,19 +95,10 @@ struct MemberStream {
 
 impl Messages<'_> {
     /// Leases up to `count_max` messages, and waits up to `wait` for the first one.
+    ///
+    /// With `prefetch`, the client has a free handler, but may buffer messages, so the expiry of a
+    /// lease counts no attempt unless it is a suspect's (rule S10).
     pub async fn pull(
-        self,
-        caller: &Caller,
-        subscription: &SubscriptionId,
-        count_max: usize,
-        wait: Duration,
-    ) -> Result<Deliveries, ServiceError> {
-        self.pull_or_prefetch(caller, subscription, count_max, wait, false).await
-    }
-
-    /// Like [`pull`](Self::pull). With `prefetch`, the client has a free handler, but may buffer
-    /// messages, so the expiry of a lease counts no attempt unless it is a suspect's (rule S10).
-    pub async fn pull_or_prefetch(
         self,
         caller: &Caller,
         subscription: &SubscriptionId,

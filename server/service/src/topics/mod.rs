@@ -141,7 +141,7 @@ impl<'a> Topics<'a> {
         Ok(TopicInfo::new(&view, topic, &mut stats, &self.service.access().visibility(caller)?))
     }
 
-    /// Checks the topic name for [`configure_topic`](Self::configure). This is a separate
+    /// Checks the topic name for [`configure`](Self::configure). This is a separate
     /// step so that a front end can reject a request before it reads the settings.
     pub fn prepare_configure(
         self,

@@ -11,9 +11,7 @@ use sprawl_core::cluster::access::ClientIdentity;
 use sprawl_server_service::auth::external::{
     PasswordVerifier, ProviderStatus, Verification, VerifyError,
 };
-use sprawl_server_service::auth::provider_settings::{
-    GroupSearch, LdapOptions, LdapSettings, ServiceAccount, UserLookup,
-};
+use sprawl_server_service::auth::provider_settings::{LdapOptions, LdapSettings, UserLookup};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 

@@ -276,8 +276,7 @@ pub(super) async fn pull(
         .map_or(Some(false), |value| value.to_str().ok()?.to_ascii_lowercase().parse().ok());
     let prefetch = prefetch
         .ok_or_else(|| Problem::new(Kind::Malformed, "Sprawl-Prefetch: must be true or false"))?;
-    let deliveries =
-        service.messages().pull_or_prefetch(&caller, &id, count_max, wait, prefetch).await?;
+    let deliveries = service.messages().pull(&caller, &id, count_max, wait, prefetch).await?;
     if format == ResponseFormat::Binary {
         return binary_read::pull_response(&deliveries);
     }

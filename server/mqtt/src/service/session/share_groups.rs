@@ -106,7 +106,7 @@ impl SessionContext {
             // Batches are for a backlog. A member waits for one message, and leaves the rest of a
             // burst to the other members.
             let wait = if count_max > 1 { Duration::ZERO } else { PULL_WAIT_MAX };
-            let pull = service.messages().pull_or_prefetch(&caller, id, count_max, wait, true);
+            let pull = service.messages().pull(&caller, id, count_max, wait, true);
             let failure = match pull.await {
                 Ok(pulled) if pulled.messages.is_empty() && count_max > 1 => {
                     count_max = 1;
