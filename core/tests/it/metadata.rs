@@ -335,7 +335,8 @@ proptest! {
             prop_assert_eq!(fingerprint.of(&view), other.fingerprint());
             prop_assert_eq!(watch.shown(&view), Ok(()));
             for (disk, retired) in before.nodes.retired() {
-                prop_assert_eq!(Some(retired), view.nodes.retired().get(disk), "retirement is permanent");
+                let now = view.nodes.retired().get(disk);
+                prop_assert_eq!(Some(retired), now, "retirement is permanent");
             }
             for (disk, node) in before.nodes.iter() {
                 let now = view.nodes.get(disk);

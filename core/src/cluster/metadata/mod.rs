@@ -83,7 +83,7 @@ pub use partitions::{IsrMember, IsrState, Partition, REPLICAS_MAX, REPLICATION_L
 use super::remote::StoreMark;
 use super::subscription::Subscription;
 use super::topic::Topic;
-use crate::ids::{ChangeIndex, ClusterId, TopicName};
+use crate::ids::{ChangeIndex, ClusterId, DiskId, TopicName};
 use crate::level::Versioned as _;
 use subscriptions::RequestedTopics;
 
@@ -276,7 +276,7 @@ pub(crate) fn single_node_view() -> View {
 pub(crate) fn restarted(boot: u64) -> Change {
     let address = core::net::SocketAddr::from(([127, 0, 0, 1], 7946));
     Change::Register(Registration {
-        disk: crate::ids::DiskId(1),
+        disk: DiskId(1),
         boot: crate::ids::Boot(boot),
         run: boot,
         name: "a".to_owned(),
