@@ -20,9 +20,8 @@ pub const BACKOFF_STEPS_MAX: usize = 32;
 pub const FILTER_TEXTS_MAX: usize = 200;
 /// The maximum total size of a filter's strings, in bytes. Thousands of filters fit in one frame.
 pub const FILTER_BYTES_MAX: usize = 32 << 10;
-/// The value of [`Delivery::expires`] that means "never". It is 1 000 years, so that nodes of
-/// release 0.1.0, which treat it as an ordinary duration, keep the subscription too.
-pub const EXPIRES_NEVER: Duration = Duration::from_secs(1_000 * 365 * 24 * 3_600);
+/// The duration as which [`Expires::Never`] is stored and sent: 1,000 years.
+const STORED_NEVER: Duration = Duration::from_secs(1_000 * 365 * 24 * 3_600);
 /// The default of [`Delivery::expires`] for Kafka groups, and for subscriptions with generated ids.
 /// Releases up to 0.3.0 gave it to every consumer.
 pub const EXPIRES_TEMPORARY: Duration = Duration::from_secs(7 * 24 * 3_600);
@@ -40,6 +39,31 @@ pub enum StartFrom {
     Time(WallTime),
 }
 
+/// When an unused subscription is deleted. It is stored and sent as a duration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(from = "Duration", into = "Duration")]
+pub enum Expires {
+    /// It stays until a client deletes it.
+    Never,
+    /// After this time without a use.
+    After(Duration),
+}
+
+impl From<Duration> for Expires {
+    fn from(stored: Duration) -> Self {
+        if stored == STORED_NEVER { Self::Never } else { Self::After(stored) }
+    }
+}
+
+impl From<Expires> for Duration {
+    fn from(expires: Expires) -> Self {
+        match expires {
+            Expires::Never => STORED_NEVER,
+            Expires::After(idle) => idle,
+        }
+    }
+}
+
 /// The delivery settings of a subscription.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Delivery {
@@ -51,8 +75,8 @@ pub struct Delivery {
     pub backoff: Vec<Duration>,
     /// Selects the messages to deliver. All others count as acknowledged.
     pub filter: Filter,
-    /// The idle time after which the subscription is deleted.
-    pub expires: Duration,
+    /// When the subscription is deleted for lack of use.
+    pub expires: Expires,
 }
 
 impl Default for Delivery {
@@ -62,7 +86,7 @@ impl Default for Delivery {
             max_deliver: 5,
             backoff: Vec::new(),
             filter: Filter::default(),
-            expires: EXPIRES_NEVER,
+            expires: Expires::Never,
         }
     }
 }
@@ -71,7 +95,10 @@ impl Delivery {
     /// The idle time after which the subscription is removed; `None` if it never expires.
     #[must_use]
     pub fn lifetime(&self) -> Option<Duration> {
-        (self.expires < EXPIRES_NEVER).then_some(self.expires)
+        match self.expires {
+            Expires::Never => None,
+            Expires::After(idle) => Some(idle),
+        }
     }
 
     /// Returns the backoff before delivery number `attempt`, which is 2 or more.
@@ -97,7 +124,7 @@ pub struct DeliveryPatch {
     /// See [`Delivery::filter`].
     pub filter: Option<Filter>,
     /// See [`Delivery::expires`].
-    pub expires: Option<Duration>,
+    pub expires: Option<Expires>,
 }
 
 impl DeliveryPatch {
@@ -278,6 +305,17 @@ mod tests {
         assert!(!passes(&[("region", "EU")]), "values are case-sensitive");
         assert!(passes(&[("region", "us"), ("Region", "eu")]));
         assert!(!passes(&[("region", "eu"), ("Region", "us")]));
+    }
+
+    #[test]
+    fn expiry_is_stored_as_a_duration() {
+        let minute = Duration::from_secs(60);
+        let millennium = Duration::from_secs(31_536_000_000);
+        for (expires, stored) in [(Expires::Never, millennium), (Expires::After(minute), minute)] {
+            let frame = crate::wire::encode(&stored);
+            assert_eq!(crate::wire::encode(&expires), frame);
+            assert_eq!(crate::wire::decode::<Expires>(&frame), Ok(expires));
+        }
     }
 
     #[test]

@@ -215,7 +215,7 @@ impl DigestWriter {
             .list(&delivery.backoff, |out, backoff| out.duration(*backoff))
             .option(delivery.filter.key.as_ref(), Self::test)
             .list(&delivery.filter.headers, |out, (name, test)| out.text(name).test(test))
-            .duration(delivery.expires)
+            .duration(delivery.expires.into())
     }
 
     fn test(self, test: &Condition) -> Self {
@@ -235,7 +235,7 @@ mod tests {
     use super::*;
     use crate::cluster::metadata::{Change, IsrMember, single_node_view};
     use crate::cluster::remote::{Origin, RemotePartition, StoreMark};
-    use crate::cluster::subscription::{EXPIRES_TEMPORARY, Filter};
+    use crate::cluster::subscription::{EXPIRES_TEMPORARY, Expires, Filter};
     use crate::ids::{Boot, ChangeIndex, ClusterId, DiskId, EntryIndex, Epoch, NodeId, Offset};
     use crate::time::WallTime;
 
@@ -247,7 +247,7 @@ mod tests {
                 ("trace".into(), Condition::Exists(true)),
             ],
         };
-        let plain = Delivery { expires: EXPIRES_TEMPORARY, ..Delivery::default() };
+        let plain = Delivery { expires: Expires::After(EXPIRES_TEMPORARY), ..Delivery::default() };
         let delivery =
             Delivery { filter, backoff: vec![Duration::from_millis(1_500)], ..plain.clone() };
         let topics =

@@ -25,7 +25,7 @@ use sprawl_core::cluster::metadata::{
 };
 use sprawl_core::cluster::remote::{Origin, RemotePartition, StoreMark};
 use sprawl_core::cluster::subscription::{
-    Condition, Delivery, DeliveryPatch, EXPIRES_TEMPORARY, Filter, StartFrom,
+    Condition, Delivery, DeliveryPatch, EXPIRES_TEMPORARY, Expires, Filter, StartFrom,
 };
 use sprawl_core::cluster::topic::{ConfigPatch, Durability, Tier, TopicConfig};
 use sprawl_core::ids::{
@@ -137,7 +137,7 @@ fn partition_change() -> PartitionChange {
 
 /// Returns the default delivery settings of the releases that the forms were recorded with.
 fn recorded_delivery() -> Delivery {
-    Delivery { expires: EXPIRES_TEMPORARY, ..Delivery::default() }
+    Delivery { expires: Expires::After(EXPIRES_TEMPORARY), ..Delivery::default() }
 }
 
 fn name<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
@@ -280,7 +280,7 @@ fn settings_and_snapshots_have_their_bytes() {
     let patch = DeliveryPatch {
         max_deliver: Some(7),
         filter: Some(Filter::default()),
-        expires: Some(Duration::from_secs(60)),
+        expires: Some(Expires::After(Duration::from_secs(60))),
         ..DeliveryPatch::default()
     };
     forms.change(

@@ -5,7 +5,7 @@ use std::time::Duration;
 use sprawl_core::broker::event::ShardInput;
 use sprawl_core::broker::request::{AckToken, LocalRequest, Request, Response, Settlement};
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
-use sprawl_core::cluster::subscription::DeliveryPatch;
+use sprawl_core::cluster::subscription::{DeliveryPatch, Expires};
 use sprawl_core::ids::{Offset, RequestId, ShardId};
 use sprawl_core::level::SETTINGS_LEVEL;
 use sprawl_core::state_machine::DiskSpace;
@@ -155,7 +155,7 @@ fn rejection_survives_a_restart_before_the_dead_letter_is_stored() {
 
 #[test]
 fn live_lease_keeps_the_subscription() {
-    let expires = Some(60 * SECOND);
+    let expires = Some(Expires::After(60 * SECOND));
     let ack_wait = Some(200 * SECOND);
     let mut node =
         with_messages(DeliveryPatch { expires, ack_wait, ..DeliveryPatch::default() }, 1);
@@ -167,7 +167,7 @@ fn live_lease_keeps_the_subscription() {
 
 #[test]
 fn waiting_pull_keeps_the_subscription() {
-    let expires = Some(60 * SECOND);
+    let expires = Some(Expires::After(60 * SECOND));
     let mut node = with_messages(DeliveryPatch { expires, ..DeliveryPatch::default() }, 0);
     node.request(Request::pull(subscription(), 1, 200 * SECOND));
     assert!(survives(&mut node, 200));

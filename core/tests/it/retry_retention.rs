@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use sprawl_core::broker::request::Settlement;
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::subscription::{DeliveryPatch, EXPIRES_NEVER};
+use sprawl_core::cluster::subscription::{DeliveryPatch, Expires};
 use sprawl_core::cluster::topic::ConfigPatch;
 use sprawl_core::health::ConcernKind;
 
@@ -96,7 +96,7 @@ fn retry_that_no_consumer_takes_is_removed_and_reported() {
 #[test]
 fn retries_extend_retention_by_at_most_eight_days() {
     let mut node =
-        node_with_job(DeliveryPatch { expires: Some(EXPIRES_NEVER), ..DeliveryPatch::default() });
+        node_with_job(DeliveryPatch { expires: Some(Expires::Never), ..DeliveryPatch::default() });
     pull_and_settle(&mut node, retry_after(7 * DAY));
     advance(&mut node, 7 * DAY);
     pull_and_settle(&mut node, retry_after(7 * DAY));
@@ -107,7 +107,7 @@ fn retries_extend_retention_by_at_most_eight_days() {
 fn node_with_slow_job() -> Node {
     node_with_job(DeliveryPatch {
         ack_wait: Some(10 * MINUTE),
-        expires: Some(EXPIRES_NEVER),
+        expires: Some(Expires::Never),
         ..DeliveryPatch::default()
     })
 }

@@ -10,7 +10,7 @@ use sprawl_core::cluster::metadata::{
     View,
 };
 use sprawl_core::cluster::subscription::{
-    Condition, Delivery, DeliveryPatch, EXPIRES_TEMPORARY, Filter, StartFrom,
+    Condition, Delivery, DeliveryPatch, EXPIRES_TEMPORARY, Expires, Filter, StartFrom,
 };
 use sprawl_core::cluster::topic::{ConfigPatch, RETENTION_DEFAULT, TopicConfig};
 use sprawl_core::ids::{Boot, ClusterId, DiskId, SubscriptionId, TopicName};
@@ -110,9 +110,9 @@ fn old_cluster() -> View {
     ];
     apply(&mut view, Change::Set { updates });
 
-    let old = Delivery { expires: EXPIRES_TEMPORARY, ..Delivery::default() };
+    let old = Delivery { expires: Expires::After(EXPIRES_TEMPORARY), ..Delivery::default() };
     subscribe(&mut view, "named", old.clone());
-    subscribe(&mut view, "daily", Delivery { expires: DAY, ..old.clone() });
+    subscribe(&mut view, "daily", Delivery { expires: Expires::After(DAY), ..old.clone() });
     subscribe(&mut view, GENERATED_ID, old.clone());
     subscribe(&mut view, &format!("private-{GENERATED_ID}-{GENERATED_ID}"), old.clone());
     let key = Some(Condition::Mqtt("a/#".parse().expect("a valid filter")));
@@ -220,7 +220,11 @@ fn restore_of_an_old_backup_is_migrated() {
 fn week_that_is_stated_after_the_upgrade_is_restored() {
     let mut source = cluster(SAFE_DEFAULTS_LEVEL);
     configure(&mut source, "table", ConfigPatch { retention: Some(WEEK), ..compacting() });
-    subscribe(&mut source, "named", Delivery { expires: EXPIRES_TEMPORARY, ..Delivery::default() });
+    subscribe(
+        &mut source,
+        "named",
+        Delivery { expires: Expires::After(EXPIRES_TEMPORARY), ..Delivery::default() },
+    );
     let mut view = cluster(SAFE_DEFAULTS_LEVEL);
     let restore = ClusterRestore::new(&source, None, Vec::new(), NOW);
     apply(&mut view, Change::RestoreCluster(Box::new(restore)));
@@ -256,7 +260,7 @@ fn old_defaults_delete_nothing_before_the_migration() {
     node.hold_level(OLD_LEVEL);
     let patch = compacting();
     node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
-    let weekly = DeliveryPatch { expires: WEEK, ..DeliveryPatch::default() };
+    let weekly = DeliveryPatch { expires: WEEK.map(Expires::After), ..DeliveryPatch::default() };
     node.subscribe_to(topic().into(), StartFrom::Earliest, weekly.clone());
     node.sync();
     node.publish("a");

@@ -5,9 +5,7 @@ use std::time::Duration;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{Change, View};
 use sprawl_core::cluster::pattern::TopicPattern;
-use sprawl_core::cluster::subscription::{
-    Condition, DeliveryPatch, EXPIRES_NEVER, Filter, StartFrom,
-};
+use sprawl_core::cluster::subscription::{Condition, DeliveryPatch, Expires, Filter, StartFrom};
 use sprawl_core::cluster::topic::{ConfigPatch, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
@@ -49,8 +47,8 @@ fn with_key_only() -> DeliveryPatch {
     DeliveryPatch { filter: Some(filter), ..DeliveryPatch::default() }
 }
 
-fn expiring(after: Duration) -> DeliveryPatch {
-    DeliveryPatch { expires: Some(after), ..DeliveryPatch::default() }
+fn expiring(expires: Expires) -> DeliveryPatch {
+    DeliveryPatch { expires: Some(expires), ..DeliveryPatch::default() }
 }
 
 fn idle(node: &mut Node, step: Duration, steps: u32) {
@@ -115,9 +113,9 @@ fn update_does_not_apply_to_a_recreated_subscription() {
 
 #[test]
 fn subscription_never_expires_until_an_expiry_is_set() {
-    let mut node = subscribed(expiring(EXPIRES_NEVER));
+    let mut node = subscribed(expiring(Expires::Never));
     idle(&mut node, 400 * 24 * 3_600 * SECOND, 12);
-    assert_eq!(errors(&mut node, [update(expiring(60 * SECOND))]), [None]);
+    assert_eq!(errors(&mut node, [update(expiring(Expires::After(60 * SECOND)))]), [None]);
     idle(&mut node, 10 * SECOND, 5);
     assert_eq!(node.view.subscriptions.len(), 1, "the idle time counts from the update");
     idle(&mut node, 10 * SECOND, 5);

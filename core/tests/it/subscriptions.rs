@@ -6,7 +6,7 @@ use sprawl_core::broker::ShardOptions;
 use sprawl_core::broker::log::{Body, ControlRecord, Record};
 use sprawl_core::broker::request::{Request, Response, Settlement};
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
-use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
+use sprawl_core::cluster::subscription::{DeliveryPatch, Expires, StartFrom};
 use sprawl_core::error::Refused;
 
 use crate::delivery::{offsets, settle, subscribed, tokens};
@@ -34,7 +34,7 @@ fn concurrent_create_with_different_settings_is_rejected() {
 
 #[test]
 fn subscription_does_not_expire_during_an_outage() {
-    let expires = Some(60 * SECOND);
+    let expires = Some(Expires::After(60 * SECOND));
     let mut node = subscribed(DeliveryPatch { expires, ..DeliveryPatch::default() });
     node.publish("a");
     node.sync();
@@ -66,7 +66,7 @@ fn recreated_subscription_starts_with_fresh_state() {
 
 #[test]
 fn unused_subscription_expires() {
-    let expires = Some(60 * SECOND);
+    let expires = Some(Expires::After(60 * SECOND));
     let mut node = subscribed(DeliveryPatch { expires, ..DeliveryPatch::default() });
     for _ in 0..10 {
         node.advance(20 * SECOND);
@@ -86,7 +86,7 @@ fn unused_subscription_expires() {
 
 #[test]
 fn unused_subscription_expires_despite_daily_restarts() {
-    let expires = Some(7 * 86_400 * SECOND + SECOND);
+    let expires = Some(Expires::After(7 * 86_400 * SECOND + SECOND));
     let mut node = subscribed(DeliveryPatch { expires, ..DeliveryPatch::default() });
     for day in 0..15 {
         assert!(day > 7 || node.view.subscriptions.contains_key(&subscription()), "day {day}");
@@ -101,7 +101,7 @@ fn unused_subscription_expires_despite_daily_restarts() {
 
 #[test]
 fn extending_a_lease_keeps_the_subscription() {
-    let expires = Some(60 * SECOND);
+    let expires = Some(Expires::After(60 * SECOND));
     let mut node = subscribed(DeliveryPatch { expires, ..DeliveryPatch::default() });
     node.publish("long");
     node.sync();

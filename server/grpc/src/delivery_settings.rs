@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sprawl_core::cluster::subscription::{Condition, Delivery, EXPIRES_NEVER, Filter, StartFrom};
+use sprawl_core::cluster::subscription::{Condition, Delivery, Filter, StartFrom};
 use sprawl_proto::v1 as pb;
 use sprawl_proto::v1::{condition, position};
 use sprawl_server_service::messages::delivery_settings::DeliverySettings;
@@ -59,10 +59,10 @@ pub(crate) fn parse(
 }
 
 pub(crate) fn describe(delivery: &Delivery) -> pb::DeliverySettings {
-    let Delivery { ack_wait, max_deliver, backoff, filter, expires } = delivery;
+    let Delivery { ack_wait, max_deliver, backoff, filter, expires: _ } = delivery;
     let headers = filter.headers.iter().map(|(name, one)| (name.clone(), describe_condition(one)));
     let key = filter.key.as_ref().map(describe_condition);
-    let expires = if *expires == EXPIRES_NEVER { Duration::ZERO } else { *expires };
+    let expires = delivery.lifetime().unwrap_or(Duration::ZERO);
     pb::DeliverySettings {
         ack_wait: Some(proto_duration(*ack_wait)),
         max_deliver: Some(*max_deliver),

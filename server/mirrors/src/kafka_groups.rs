@@ -8,7 +8,7 @@ use sprawl_core::broker::command::{Command, CommandResponse, CursorAction, Mirro
 use sprawl_core::broker::log::{CommitStamp, CommittedOffset, OFFSET_METADATA_BYTES_MAX};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, View};
-use sprawl_core::cluster::subscription::{DeliveryPatch, EXPIRES_NEVER};
+use sprawl_core::cluster::subscription::{DeliveryPatch, Expires};
 use sprawl_core::ids::{PartitionId, SubscriptionId, TopicName};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::groups::{
@@ -85,7 +85,7 @@ impl Mirrors {
                 self.change_consumer(mirror, create).await?;
             }
             if self.service.view().settings.is_kafka_group(id) {
-                let patch = DeliveryPatch { expires: Some(EXPIRES_NEVER), ..Default::default() };
+                let patch = DeliveryPatch { expires: Some(Expires::Never), ..Default::default() };
                 let keep = ControlRequest::UpdateSubscription { id: id.clone(), patch };
                 self.change_consumer(mirror, keep).await?;
             }

@@ -50,7 +50,8 @@ impl Control {
         let at = self.clock.at(now);
         let subscription = self.view.subscriptions.get(&id);
         if subscription.is_some_and(|subscription| {
-            at.0 > subscription.used.0 + resolution_ms(subscription.delivery.expires)
+            let lifetime = subscription.delivery.lifetime();
+            lifetime.is_some_and(|lifetime| at.0 > subscription.used.0 + resolution_ms(lifetime))
         }) {
             let soon = self.now + SWEEP_INTERVAL_MIN;
             self.sweep_at = self.sweep_at.map(|before| before.min(soon));

@@ -8,7 +8,7 @@ use crate::cluster::group::GroupConfig;
 use crate::cluster::metadata::{Change, Partition, View};
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{
-    Delivery, DeliveryPatch, EXPIRES_TEMPORARY, StartFrom, Subscription,
+    Delivery, DeliveryPatch, EXPIRES_TEMPORARY, Expires, StartFrom, Subscription,
 };
 use crate::error::{GroupError, Refused};
 use crate::ids::{RequestId, SubscriptionId, TopicName};
@@ -96,7 +96,7 @@ impl PendingSubscribe {
         let mut wanted = self.delivery.over(found);
         // The migration took a stated week for the old default (rule T8). The client that stated
         // it must still be able to subscribe.
-        if wanted.expires == EXPIRES_TEMPORARY && found.lifetime().is_none() {
+        if wanted.expires == Expires::After(EXPIRES_TEMPORARY) && found.lifetime().is_none() {
             wanted.expires = found.expires;
         }
         wanted != *found
@@ -136,7 +136,7 @@ impl Control {
             }
             let mut default = Delivery::default();
             if is_planted("named-subscription-expires") {
-                default.expires = EXPIRES_TEMPORARY;
+                default.expires = Expires::After(EXPIRES_TEMPORARY);
             }
             let delivery = Box::new(requested.delivery.over(&default));
             let at = self.clock.at(now);

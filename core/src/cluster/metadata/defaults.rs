@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, Settings};
-use crate::cluster::subscription::{Delivery, EXPIRES_NEVER, EXPIRES_TEMPORARY};
+use crate::cluster::subscription::{Delivery, EXPIRES_TEMPORARY, Expires};
 use crate::cluster::topic::TopicConfig;
 use crate::ids::TopicName;
 use crate::time::WallTime;
@@ -119,7 +119,7 @@ impl ClusterDefaults {
     #[must_use]
     pub fn group(&self) -> Delivery {
         let expires = self.get(ClusterDefault::GroupExpiry).map(Duration::from_millis);
-        Delivery { expires: expires.unwrap_or(EXPIRES_NEVER), ..Delivery::default() }
+        Delivery { expires: expires.map_or(Expires::Never, Expires::After), ..Delivery::default() }
     }
 
     /// Returns the writes that make these the cluster's defaults at the time `at`.

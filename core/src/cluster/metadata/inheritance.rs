@@ -383,7 +383,7 @@ mod tests {
         let id: SubscriptionId = "g".parse().expect("a name");
         apply(&mut view, Change::ExtendGroup { id: id.clone(), topics: vec![], at: WallTime(1) });
         set(&mut view, ClusterDefault::GroupExpiry, Some(3_600_000));
-        assert_eq!(view.subscriptions[&id].delivery.expires, HOUR);
+        assert_eq!(view.subscriptions[&id].delivery.lifetime(), Some(HOUR));
         assert_eq!(view.subscriptions.expired_by(NOW).count(), 0);
     }
 

@@ -14,7 +14,7 @@ use super::inheritance::mark;
 use super::retention::{LIMITS, limit_key, removal_of};
 use super::{ClusterDefault, SettingKey, SettingValue, View, WriteMode};
 use crate::cluster::subscription::{
-    Condition, Delivery, DeliveryPatch, EXPIRES_NEVER, EXPIRES_TEMPORARY, Subscription,
+    Condition, Delivery, DeliveryPatch, EXPIRES_TEMPORARY, Expires, Subscription,
 };
 use crate::cluster::topic::{ConfigPatch, TopicConfig};
 use crate::ids::{SubscriptionId, TopicName};
@@ -36,7 +36,7 @@ impl View {
     pub fn migrated_delivery(&self, subscription: &Subscription) -> Delivery {
         let mut delivery = subscription.delivery.clone();
         if self.has_outdated_expiry(subscription) {
-            delivery.expires = EXPIRES_NEVER;
+            delivery.expires = Expires::Never;
         }
         delivery
     }
@@ -47,7 +47,7 @@ impl View {
             return false;
         }
         let Subscription { id, delivery, .. } = subscription;
-        let is_built_in = delivery.expires == EXPIRES_TEMPORARY;
+        let is_built_in = delivery.expires == Expires::After(EXPIRES_TEMPORARY);
         if self.settings.is_group(id) {
             let is_default =
                 is_built_in || delivery.expires == self.settings.defaults().group().expires;
@@ -69,7 +69,7 @@ impl View {
             let patch = self.topic_migration(&topic.name, &topic.config);
             self.configure_topic(&topic.name, &patch, false);
         }
-        let never = DeliveryPatch { expires: Some(EXPIRES_NEVER), ..DeliveryPatch::default() };
+        let never = DeliveryPatch { expires: Some(Expires::Never), ..DeliveryPatch::default() };
         for subscription in self.subscriptions.clone().values() {
             if self.has_outdated_expiry(subscription) {
                 let Subscription { id, created, used, .. } = &**subscription;

@@ -13,7 +13,7 @@ use sprawl_core::cluster::access::{Action, Operation};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingValue, View};
 use sprawl_core::cluster::subscription::{
-    Delivery, DeliveryPatch, EXPIRES_NEVER, StartFrom, Subscription,
+    Delivery, DeliveryPatch, Expires, StartFrom, Subscription,
 };
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, SubscriptionId, TopicName};
@@ -210,7 +210,7 @@ impl Kafka {
                 )));
             }
             // As in Kafka, a share group lasts until it is deleted.
-            let patch = DeliveryPatch { expires: Some(EXPIRES_NEVER), ..DeliveryPatch::default() };
+            let patch = DeliveryPatch { expires: Some(Expires::Never), ..DeliveryPatch::default() };
             self.service
                 .change_metadata(ControlRequest::UpdateSubscription {
                     id: group.clone(),

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use sprawl_core::cluster::subscription::{
-    BACKOFF_STEPS_MAX, Condition, Delivery, DeliveryPatch, EXPIRES_NEVER, FILTER_BYTES_MAX,
+    BACKOFF_STEPS_MAX, Condition, Delivery, DeliveryPatch, Expires, FILTER_BYTES_MAX,
     FILTER_TEXTS_MAX, Filter,
 };
 
@@ -44,13 +44,13 @@ impl DeliverySettings {
         let ack_wait = |given| check_duration("ack_wait", given, &ACK_WAIT);
         let filter =
             |given| check_filter(given).map_err(|reason| ServiceError::invalid("filter", reason));
-        let expires = |given| check_duration("expires", given, &EXPIRES);
+        let expires = |given| check_duration("expires", given, &EXPIRES).map(Expires::After);
         Ok(DeliveryPatch {
             ack_wait: resolve(self.ack_wait, default.ack_wait, ack_wait)?,
             max_deliver: resolve(self.max_deliver, default.max_deliver, check_max_deliver)?,
             backoff: resolve(self.backoff, default.backoff, check_backoff)?,
             filter: resolve(self.filter, default.filter, filter)?,
-            expires: resolve(self.expires, EXPIRES_NEVER, expires)?,
+            expires: resolve(self.expires, Expires::Never, expires)?,
         })
     }
 }

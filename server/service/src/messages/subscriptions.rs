@@ -9,7 +9,7 @@ use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::subscription::{
-    DeliveryPatch, EXPIRES_TEMPORARY, SUBSCRIPTION_TOPICS_MAX, StartFrom, Subscription,
+    DeliveryPatch, EXPIRES_TEMPORARY, Expires, SUBSCRIPTION_TOPICS_MAX, StartFrom, Subscription,
 };
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{PartitionId, SubscriptionId, TopicName};
@@ -81,7 +81,7 @@ impl Subscriptions<'_> {
         let mut delivery = settings.validate()?;
         if is_generated {
             // A client that restarts gets another id, so this subscription would stay for ever.
-            delivery.expires = delivery.expires.or(Some(EXPIRES_TEMPORARY));
+            delivery.expires = delivery.expires.or(Some(Expires::After(EXPIRES_TEMPORARY)));
         }
         let mut authorized = Vec::new();
         if !self.service.view().subscriptions.contains_key(&id) {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
+use sprawl_core::cluster::subscription::{DeliveryPatch, Expires, StartFrom};
 
 use super::abandoned::Abandoned;
 use super::client::{Client, Timer, pull_request};
@@ -22,7 +22,8 @@ impl Client {
     /// Uses a subscription for a while, and never returns to it.
     pub(super) async fn leave_subscription(&mut self, topic: &Topic) {
         let id = self.subscription();
-        let delivery = DeliveryPatch { expires: Some(EXPIRES), ..DeliveryPatch::default() };
+        let delivery =
+            DeliveryPatch { expires: Some(Expires::After(EXPIRES)), ..DeliveryPatch::default() };
         self.subscribe(topic, StartFrom::Earliest, delivery).await;
         let until = elapsed() + if self.is_calm { EXPIRES + GRACE } else { EXPIRES / 3 };
         let mut used = elapsed();

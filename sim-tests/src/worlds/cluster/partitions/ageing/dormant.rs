@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{CatalogChange, Change, FEATURE_LEVEL};
-use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, EXPIRES_TEMPORARY, StartFrom};
+use sprawl_core::cluster::subscription::{
+    Delivery, DeliveryPatch, EXPIRES_TEMPORARY, Expires, StartFrom,
+};
 use sprawl_core::cluster::topic::{ConfigPatch, TopicConfig};
 use sprawl_core::ids::{Offset, SubscriptionId, TopicName};
 
@@ -94,7 +96,10 @@ impl AgeingWorld {
             id: name(OLD_READER),
             topics: vec![name(OLD_TABLE)],
             from: StartFrom::Earliest,
-            delivery: Box::new(Delivery { expires: EXPIRES_TEMPORARY, ..Delivery::default() }),
+            delivery: Box::new(Delivery {
+                expires: Expires::After(EXPIRES_TEMPORARY),
+                ..Delivery::default()
+            }),
             at: self.wall(),
             group: None,
             creatable: None,

@@ -7,7 +7,7 @@ use sprawl_core::broker::log::CommittedOffset;
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::group::GroupConfig;
 use sprawl_core::cluster::metadata::Change;
-use sprawl_core::cluster::subscription::{Delivery, StartFrom};
+use sprawl_core::cluster::subscription::{Delivery, Expires, StartFrom};
 use sprawl_core::ids::{Boot, MemberId, Offset, SubscriptionId};
 use sprawl_core::tasks::groups::{
     Committer, GroupAction, GroupReply, GroupRequest, OffsetsAction, OffsetsReply, OffsetsRequest,
@@ -62,7 +62,7 @@ impl AgeingWorld {
             id,
             topics: vec![name(EMPTY), name(SLOW)],
             from: StartFrom::Latest,
-            delivery: Box::new(Delivery { expires: DAY, ..Delivery::default() }),
+            delivery: Box::new(Delivery { expires: Expires::After(DAY), ..Delivery::default() }),
             at: self.wall(),
             group: None,
             creatable: None,
@@ -75,7 +75,7 @@ impl AgeingWorld {
             id: id.clone(),
             topics: vec![name(EMPTY)],
             from: StartFrom::Latest,
-            delivery: Box::new(Delivery { expires: DAY, ..Delivery::default() }),
+            delivery: Box::new(Delivery { expires: Expires::After(DAY), ..Delivery::default() }),
             at: self.wall(),
             group: Some(GroupConfig::default()),
             creatable: None,
