@@ -33,8 +33,9 @@ use crate::zoo::is_planted;
 const CHUNK_ITEMS_MAX: usize = 1_024;
 /// The maximum number of subscriptions in one chunk; each may name a thousand topics.
 const CHUNK_SUBSCRIPTIONS_MAX: usize = 64;
-/// The maximum number of settings in one chunk; each may have 64 KiB.
-const CHUNK_SETTINGS_MAX: usize = 256;
+/// The maximum number of settings in one chunk; each may have 64 KiB, and many times that with the
+/// names of its fields.
+const CHUNK_SETTINGS_MAX: usize = 32;
 /// The size of a chunk's length prefix.
 const LENGTH_BYTES: usize = 4;
 /// The first byte of a chunk that holds a compressed tagged frame. No frame begins with it.
