@@ -17,15 +17,13 @@ use sprawl_core::broker::log::{PublishOptions, PublishRequest};
 use sprawl_core::broker::request::{AckToken, Request, Response, Routed, Settlement};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::group::GroupConfig;
-use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
-use sprawl_core::level::GROUPS_LEVEL;
 use sprawl_core::state_machine::DiskSpace;
 
 use crate::delivery::NACK;
-use crate::harness::{Disk, Node, SHARDS, Unsynced, draft, subscription, topic};
+use crate::harness::{Disk, Node, SHARDS, draft, subscription, topic};
 
 pub(crate) const A: MemberId = MemberId(0xa);
 pub(crate) const B: MemberId = MemberId(0xb);
@@ -110,7 +108,7 @@ impl Fixture {
     }
 
     fn start(keys: &str, options: ShardOptions) -> Self {
-        let node = upgraded(Node::start_with(Disk::default(), options));
+        let node = Node::start_with(Disk::default(), options);
         let mut fixture = Self { node, options, published: 0 };
         fixture.publish(keys);
         fixture
@@ -226,12 +224,6 @@ impl Fixture {
         let all = self.node.shards.iter().flat_map(|shard| shard.status().partitions);
         all.filter(|one| one.topic.as_str() == "_dead.orders").map(|one| one.end.0).sum()
     }
-}
-
-fn upgraded(mut node: Node) -> Node {
-    node.unsynced.push_back(Unsynced::Change(Change::Raise { level: GROUPS_LEVEL }));
-    node.sync();
-    node
 }
 
 fn options(cache_bytes: usize) -> ShardOptions {

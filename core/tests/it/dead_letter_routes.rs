@@ -14,7 +14,6 @@ use sprawl_core::cluster::metadata::{Change, View};
 use sprawl_core::cluster::topic::ConfigPatch;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{ShardId, Source};
-use sprawl_core::level::OWNERS_LEVEL;
 
 use crate::dead_letters::{read_topic, reject};
 use crate::delivery::subscribed;
@@ -60,7 +59,6 @@ fn record_owner(node: &mut Node, target: &str) {
 /// Returns a node with three messages, whose topic has a target without an owner.
 fn routed() -> Node {
     let mut node = subscribed(Default::default());
-    commit(&mut node, |_| Change::Raise { level: OWNERS_LEVEL });
     let patch = ConfigPatch { dead_letter_topic: Some(Some(name(TARGET))), ..Default::default() };
     node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
     for id in ["a", "b", "c"] {

@@ -14,24 +14,22 @@ use sprawl_core::broker::request::{
     LocalRequest, LogRead, LogWatch, ProducerBatch, Request, Response,
 };
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{Change, DeletionRule};
+use sprawl_core::cluster::metadata::DeletionRule;
 use sprawl_core::cluster::topic::ConfigPatch;
 use sprawl_core::error::{AppendError, Refused};
 use sprawl_core::ids::*;
-use sprawl_core::level::{AGEING_LEVEL, KAFKA_LEVEL};
+use sprawl_core::level::AGEING_LEVEL;
 use sprawl_core::time::WallTime;
 
 use crate::appends::outcome_of;
 use crate::compaction::command;
-use crate::harness::{Disk, Node, Unsynced, subscription, topic};
+use crate::harness::{Disk, Node, subscription, topic};
 
 const PARTITION: PartitionId = PartitionId(1);
 const PRODUCER: KafkaProducer = KafkaProducer { id: 7, epoch: 0 };
 
 fn start(patch: ConfigPatch) -> Node {
     let mut node = Node::start(Disk::default());
-    node.unsynced.push_back(Unsynced::Change(Change::Raise { level: KAFKA_LEVEL }));
-    node.sync();
     node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: true });
     node.sync();
     node
@@ -158,8 +156,6 @@ fn idle_producer_expires_after_a_day_unless_its_transaction_is_open() {
         }
     };
     let mut node = with_transactions(ConfigPatch::default());
-    node.unsynced.push_back(Unsynced::Change(Change::Raise { level: AGEING_LEVEL }));
-    node.sync();
     assert_eq!(produce(&mut node, Some(2), 0), Ok((3, false)));
     wait(&mut node, 70);
     assert_eq!(produce(&mut node, Some(3), 0), Ok((4, false)));
@@ -231,7 +227,6 @@ fn idle_partition_that_keeps_its_messages_appends_nothing() {
 #[test]
 fn control_records_of_a_partition_without_messages_are_trimmed() {
     let mut node = start(ConfigPatch::default());
-    node.unsynced.push_back(Unsynced::Change(Change::Raise { level: AGEING_LEVEL }));
     for number in 1..=1_000 {
         mark(&mut node, number, MarkerKind::Abort);
         node.advance(Duration::from_secs(60));

@@ -9,25 +9,13 @@ use sprawl_core::cluster::subscription::{Condition, DeliveryPatch, Expires, Filt
 use sprawl_core::cluster::topic::{ConfigPatch, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
-use sprawl_core::level::SETTINGS_LEVEL;
 use sprawl_core::time::WallTime;
 
 use crate::creation_limits::errors;
-use crate::delivery;
-use crate::delivery::offsets;
-use crate::harness::{Disk, Node, Unsynced, registration, subscription, topic};
+use crate::delivery::{offsets, subscribed};
+use crate::harness::{Disk, Node, registration, subscription, topic};
 
 const SECOND: Duration = Duration::from_secs(1);
-
-fn upgraded(mut node: Node) -> Node {
-    node.unsynced.push_back(Unsynced::Change(Change::Raise { level: SETTINGS_LEVEL }));
-    node.sync();
-    node
-}
-
-fn subscribed(settings: DeliveryPatch) -> Node {
-    upgraded(delivery::subscribed(settings))
-}
 
 fn update(patch: DeliveryPatch) -> ControlRequest {
     ControlRequest::UpdateSubscription { id: subscription(), patch }
@@ -130,7 +118,7 @@ fn configure(replication: Option<u32>, min_in_sync: Option<u32>, reset: bool) ->
 
 #[test]
 fn min_in_sync_never_exceeds_replication() {
-    let mut node = upgraded(Node::start(Disk::default()));
+    let mut node = Node::start(Disk::default());
     let above = |min_in_sync, replication| {
         Some(Refused::MinInSyncAboveReplication { min_in_sync, replication })
     };

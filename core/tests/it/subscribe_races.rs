@@ -2,17 +2,14 @@
 
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::group::GroupConfig;
-use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
-use sprawl_core::level::OWNERS_LEVEL;
 
 use crate::harness::cluster::brokers::name;
-use crate::harness::{Disk, Node, Unsynced, subscription, topic};
+use crate::harness::{Disk, Node, subscription, topic};
 
-fn start(level: u32) -> Node {
+fn start() -> Node {
     let mut node = Node::start(Disk::default());
-    node.unsynced.push_back(Unsynced::Change(Change::Raise { level }));
     node.publish("a");
     node.sync();
     node
@@ -56,7 +53,7 @@ fn race(node: &mut Node, request: ControlRequest) -> bool {
 #[test]
 fn new_subscription_or_group_does_not_undo_a_deletion() {
     for (request, is_group) in [(subscribe(), false), (create_group(both_topics()), true)] {
-        let mut node = start(OWNERS_LEVEL);
+        let mut node = start();
         assert!(!race(&mut node, request));
         assert_eq!(node.view.settings.is_group(&subscription()), is_group);
     }
@@ -64,7 +61,7 @@ fn new_subscription_or_group_does_not_undo_a_deletion() {
 
 #[test]
 fn changed_group_does_not_undo_a_deletion() {
-    let mut node = start(OWNERS_LEVEL);
+    let mut node = start();
     node.request_control(create_group(vec![topic().into()]));
     node.sync();
     let id = subscription();

@@ -24,9 +24,9 @@ use crate::zoo::is_planted;
 pub const JOB_PREFIX: &str = TopicName::JOB_PREFIX;
 /// The maximum number of tasks of a job.
 pub const PARALLELISM_MAX: u32 = 16;
-/// The default and the maximum of [`JobControl::state_bytes_max`] below feature level 9.
+/// The [`JobControl::state_bytes_max`] of a job that has stored none.
 pub const STATE_BYTES_MAX: u64 = 40 << 20;
-/// The same from feature level 9: half of the size at which a log is no longer compacted.
+/// The default and the maximum for new jobs: half of the size at which a log is no longer compacted.
 pub const LARGE_STATE_BYTES_MAX: u64 = 4 << 30;
 /// The [`JobDefinition::retention`] of a table that keeps all of its windows.
 pub const UNLIMITED_RETENTION: Duration = Duration::MAX;

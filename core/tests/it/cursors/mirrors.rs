@@ -1,20 +1,17 @@
 //! A mirror's changes of cursors (rule F14a).
 
 use sprawl_core::broker::log::{CommitStamp, CommittedOffset};
-use sprawl_core::cluster::metadata::WriteMode;
+use sprawl_core::cluster::metadata::{Change, WriteMode};
 use sprawl_core::error::AppendError;
-use sprawl_core::level::{MIRROR_CURSORS_LEVEL, SAFE_DEFAULTS_LEVEL};
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 
 use super::*;
+use crate::harness::Unsynced;
 
 const TOKEN: u64 = 7;
 
 impl Fixture {
     fn mirrored(mut self) -> Self {
-        self.node
-            .unsynced
-            .push_back(Unsynced::Change(Change::Raise { level: MIRROR_CURSORS_LEVEL }));
-        self.node.sync();
         self.set_write_mode(WriteMode::Mirror(TOKEN));
         self
     }

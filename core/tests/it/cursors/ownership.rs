@@ -200,7 +200,7 @@ fn restored_cursor_keeps_its_offset_but_not_its_owner() {
     it.run(commit(1));
     tiering::advance(&mut it.node, 200);
     let source = it.node.disk.cluster;
-    it.node = upgraded(Node::start_with(tiering::only_objects(it.node.disk), it.options));
+    it.node = Node::start_with(tiering::only_objects(it.node.disk), it.options);
     tiering::restore(&mut it.node, source);
     let CursorPosition { committed, generation, owner, .. } = it.run(CursorAction::Read);
     assert_eq!((committed, generation, owner), (Offset(1), Generation(0), None));

@@ -1,7 +1,6 @@
 //! Prefetched messages pay only for failures that they may have caused (rules S10 and S11).
 
 use sprawl_core::broker::request::{PrefetchOptions, StreamId};
-use sprawl_core::level::OWNERS_LEVEL;
 
 use super::*;
 
@@ -11,8 +10,6 @@ impl Fixture {
     /// Creates a subscription, or a group with `member`, that allows one attempt per message.
     fn strict(keys: &str, member: Option<MemberId>) -> Self {
         let mut it = Self::start(keys, options(usize::MAX));
-        it.node.unsynced.push_back(Unsynced::Change(Change::Raise { level: OWNERS_LEVEL }));
-        it.node.sync();
         let delivery = DeliveryPatch { max_deliver: Some(1), ..DeliveryPatch::default() };
         if member.is_some() {
             return it.with_group(delivery);
