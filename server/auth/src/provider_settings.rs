@@ -29,7 +29,6 @@ pub struct OidcSettings {
 
 /// One of the OpenID Connect providers that a node trusts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct OidcProvider {
     /// The name that qualifies its users and groups. At most one provider has none.
     pub name: Option<String>,

@@ -10,7 +10,6 @@ use crate::external::{Verification, VerifyError};
 
 /// The registration of the console at a provider.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct OidcClient {
     /// The client id, which is the audience of its ID tokens.
     pub id: String,

@@ -8,7 +8,6 @@ use crate::batch::{SourceBatch, SourceMessage};
 
 /// A batch, with the tables that it concerns.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Changes {
     /// The deletions that the node completes before it commits the batch.
     pub sweeps: Vec<Sweep>,
@@ -22,7 +21,6 @@ pub struct Changes {
 
 /// A deletion of rows whose keys only the topic knows. The node publishes their tombstones.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Sweep {
     /// The table whose rows are deleted.
     pub table: usize,

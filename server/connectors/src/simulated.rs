@@ -41,7 +41,6 @@ pub fn open(
 
 /// A simulated node has no allow-list and no secrets.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Environment;
 
 /// The kind of a connector, and the options that its worker depends on.

@@ -5,7 +5,6 @@ pub type Labels = Vec<(&'static str, String)>;
 
 /// A metric, and all of its series.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Family {
     /// The name, without a counter's `_total`.
     pub name: &'static str,
@@ -37,7 +36,6 @@ pub enum Number {
 
 /// A distribution of observed values.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Histogram {
     /// The sum of the values.
     pub sum: f64,

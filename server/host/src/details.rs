@@ -10,7 +10,6 @@ use super::sample::percent;
 
 /// The statistics that accompany a [`HostSample`](super::HostSample).
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct HostDetails {
     /// The use of this process.
     pub process: ProcessSample,
@@ -22,7 +21,6 @@ pub struct HostDetails {
 
 /// The CPU and memory that a node's process uses, and may use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ProcessSample {
     /// CPU time since the process started.
     pub cpu_seconds: f64,
@@ -52,7 +50,6 @@ impl ProcessSample {
 
 /// The packets of all programs on a network interface. Totals count from its creation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct PacketSample {
     /// Interface name.
     pub interface: String,
@@ -76,7 +73,6 @@ pub struct PacketSample {
 
 /// The TCP sockets of all programs in the node's network namespace.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct TcpSample {
     /// The number of sockets in each state, such as `established` or `time_wait`.
     pub states: BTreeMap<String, u64>,

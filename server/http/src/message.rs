@@ -178,21 +178,12 @@ impl Message {
         }
     }
 
-    /// Converts a delivery to a subscription.
-    ///
-    /// # Errors
-    ///
-    /// [`BadEntry`] if the entry does not decode as a message, which means that it is corrupt.
-    pub fn delivered(delivered: &Delivered) -> Result<Self, BadEntry> {
-        Self::delivered_in(delivered, None)
-    }
-
     /// Converts a delivery, with an ack token that is valid only for the subscription of `scope`.
     ///
     /// # Errors
     ///
     /// [`BadEntry`] if the entry does not decode as a message, which means that it is corrupt.
-    pub(crate) fn delivered_in(
+    pub(crate) fn delivered(
         delivered: &Delivered,
         scope: Option<TokenScope>,
     ) -> Result<Self, BadEntry> {

@@ -45,7 +45,6 @@ pub enum Difference {
 
 /// The result of comparing a mirror with its source.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Comparison {
     /// The differences that a switchover cannot carry over.
     pub differences: Vec<Difference>,

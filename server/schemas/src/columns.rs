@@ -14,7 +14,6 @@ pub struct Columns {
 
 /// A top-level field.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Column {
     /// The name.
     pub name: String,

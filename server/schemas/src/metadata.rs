@@ -9,7 +9,6 @@ const DELIMITER: char = '\0';
 
 /// The metadata of a schema, which is part of its identity. Its JSON is a stored form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Metadata {
     /// The tags of each field path.
     #[serde(skip_serializing_if = "Option::is_none")]

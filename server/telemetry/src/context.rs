@@ -14,7 +14,6 @@ const VALUE_BYTES_MAX: usize = 512;
 
 /// The values of the two headers, which may be invalid.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct TraceHeaders<'a> {
     /// The value of `traceparent`.
     pub parent: Option<&'a [u8]>,

@@ -35,7 +35,6 @@ pub enum Kind {
 /// One problem. Its text names no other topic or subscription than its fields do, because these
 /// decide who sees it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Warning {
     /// The kind of problem.
     pub kind: Kind,
@@ -62,7 +61,6 @@ pub struct Warning {
 
 /// A list of warnings.
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Report {
     /// The warnings, ordered by kind and then by the time left.
     pub warnings: Vec<Warning>,

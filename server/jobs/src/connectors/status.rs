@@ -77,7 +77,6 @@ pub struct ConnectorInfo {
 
 /// The positions of a sink.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct SinkProgress {
     /// The name of the connector.
     pub name: String,

@@ -11,7 +11,6 @@ pub struct Authentication(Vec<&'static str>);
 /// A list of authentication methods is invalid.
 #[derive(Debug, thiserror::Error)]
 #[error("auth must be none, or some of plain+scram-sha-256+scram-sha-512+oauthbearer+certificate")]
-#[non_exhaustive]
 pub struct UnknownMethod;
 
 impl Authentication {

@@ -19,7 +19,6 @@ const SALVAGE_WAIT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The state of a node's replicas.
-#[non_exhaustive]
 pub struct DamageReport {
     /// The damaged replicas, by topic and partition.
     pub replicas: Vec<ReplicaDamage>,

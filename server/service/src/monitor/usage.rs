@@ -11,7 +11,6 @@ use crate::host::HostDetails;
 
 /// The complement of a node's sample. It is sent between nodes, so its fields must not change.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct NodeUsage {
     /// The writes to topics that clients can publish to.
     pub client: Writes,
@@ -25,7 +24,6 @@ pub struct NodeUsage {
 
 /// The appends of a node as a leader.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Writes {
     /// Messages since the start.
     pub messages: u64,

@@ -315,8 +315,7 @@ impl EventStream {
 
     fn event(&mut self, delivered: &Delivered) -> Bytes {
         let decoded = self.decoded.as_mut().and_then(VecDeque::pop_front);
-        let chunk = match Message::delivered_in(delivered, self.scope).map_err(fetch::corrupt_entry)
-        {
+        let chunk = match Message::delivered(delivered, self.scope).map_err(fetch::corrupt_entry) {
             Ok(mut message) => {
                 fetch::add_decoded([&mut message], decoded);
                 let sessions = &self.state.sessions;

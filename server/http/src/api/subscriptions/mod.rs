@@ -283,7 +283,7 @@ pub(super) async fn pull(
     let Deliveries { messages: delivered, scope, generation } = deliveries;
     let mut messages = Vec::with_capacity(delivered.len());
     for one in &delivered {
-        messages.push(Message::delivered_in(one, scope).map_err(fetch::corrupt_entry)?);
+        messages.push(Message::delivered(one, scope).map_err(fetch::corrupt_entry)?);
     }
     if decode {
         let payloads = encoded_payloads(delivered.iter().map(|one| &one.record));

@@ -129,7 +129,7 @@ fn encode(server_frame: &ServerFrame<'_>) -> Frame {
 
 /// Encodes a delivered message.
 pub(super) fn message(delivered: &Delivered, scope: Option<TokenScope>) -> Frame {
-    match Message::delivered_in(delivered, scope).map_err(fetch::corrupt_entry) {
+    match Message::delivered(delivered, scope).map_err(fetch::corrupt_entry) {
         Ok(message) => encode(&ServerFrame::Message(Box::new(message))),
         Err(corrupt) => problem(None, &corrupt),
     }
