@@ -19,7 +19,7 @@ pub struct PeerRequest {
     /// The hop count.
     pub hops: Hops,
     /// The time for which the sender waits for the response, counted from the request's arrival.
-    pub lasts: Duration,
+    pub timeout: Duration,
     /// The partitions of the request in ascending order, each with the leader epoch in which the
     /// sender believes that the receiver leads it. Empty if the request names no partition.
     pub leader_epochs: Vec<(PartitionId, Epoch)>,

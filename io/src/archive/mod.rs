@@ -345,7 +345,7 @@ impl ArchiveClient {
                 let job = CompactionJob { home, generation, segments, sources, bytes_max };
                 self.compact(job, Compaction::new(options).without(&aborted)).await
             }
-            ArchiveWork::Sweep { epoch, named: referenced } => {
+            ArchiveWork::Sweep { epoch, referenced } => {
                 let swept = self.sweep(cluster, partition, epoch, &referenced).await;
                 swept.map_err(ArchiveError::Request)?;
                 Ok(ArchiveDone::Done)

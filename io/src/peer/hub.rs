@@ -93,7 +93,7 @@ impl<S: Sockets> Hub<S> {
         reports: mpsc::Sender<RouteInput>,
     ) -> (Self, Inbound, NewLinks) {
         let Options { disk, boot, run, mut name, address, cluster, .. } = options;
-        let Options { key, entropy, pace, compresses, versions, .. } = options;
+        let Options { key, entropy, timeouts, compresses, versions, .. } = options;
         let rng = SharedRng::new(entropy);
         while name.len() > NAME_BYTES_MAX {
             name.pop();
@@ -104,7 +104,7 @@ impl<S: Sockets> Hub<S> {
         let security = SecurityPolicy::new(key, sockets.security());
         let hub = Self {
             sockets,
-            timeouts: pace,
+            timeouts,
             compress: compresses,
             counters: Arc::default(),
             rng,

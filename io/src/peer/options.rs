@@ -59,7 +59,7 @@ pub struct Options {
     /// The seed for nonces and jitter.
     pub entropy: [u8; 32],
     /// Timeouts and intervals.
-    pub pace: Timeouts,
+    pub timeouts: Timeouts,
     /// Whether to compress large frames. Useful on slow or metered links.
     pub compresses: bool,
     /// The oldest and newest supported protocol versions.
@@ -79,7 +79,7 @@ impl Options {
             cluster: None,
             key: None,
             entropy,
-            pace: Timeouts::default(),
+            timeouts: Timeouts::default(),
             compresses: false,
             versions: VERSIONS,
         }

@@ -58,10 +58,10 @@ impl<S: Sockets> Peers<S> {
         sockets: S,
         options: Options,
     ) -> (Self, Inbound) {
-        let pace = &options.pace;
+        let timeouts = &options.timeouts;
         assert!(
-            pace.alive_every * 2 <= pace.silence_max,
-            "alive_every must be at most half of silence_max: {pace:?}"
+            timeouts.alive_every * 2 <= timeouts.silence_max,
+            "alive_every must be at most half of silence_max: {timeouts:?}"
         );
         let (reporter, reports) = mpsc::channel(Limit::LinkReports.get(router::REPORTS_MAX));
         let (hub, inbound, new_links) = Hub::new(sockets, options, history, reporter);

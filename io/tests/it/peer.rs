@@ -34,7 +34,7 @@ async fn node_at(
     let id = (DiskId(disk.into()), Boot(1));
     let mut options = Options::new(id, address, [disk; 32]);
     options.cluster = Some(ClusterId(1));
-    options.pace = Timeouts {
+    options.timeouts = Timeouts {
         connect_max: Duration::from_millis(500),
         alive_every: Duration::from_millis(100),
         silence_max: Duration::from_millis(500),

@@ -76,9 +76,9 @@ pub(crate) async fn take(service: &Service, id: CutId) -> Result<Snapshot, Snaps
     // No partition is paused unless all leaders answer.
     clear(service, id).await?;
     let began = Instant::now();
-    let lapses = id.hold_time(service.view().partitions.len());
-    let late = |_| SnapshotError::HoldLapsed(lapses);
-    let held = timeout(lapses, hold_and_release(service, id, lapses)).await;
+    let hold_time = id.hold_time(service.view().partitions.len());
+    let late = |_| SnapshotError::HoldLapsed(hold_time);
+    let held = timeout(hold_time, hold_and_release(service, id, hold_time)).await;
     let pause = began.elapsed();
     let (view, held) = match held.map_err(late).flatten() {
         Ok(held) => held,
@@ -114,14 +114,14 @@ pub(crate) async fn clear(service: &Service, id: CutId) -> Result<(), SnapshotEr
 async fn hold_and_release(
     service: &Service,
     id: CutId,
-    lapses: Duration,
+    hold_time: Duration,
 ) -> Result<(Arc<View>, Vec<(Arc<Partition>, CutPoint)>), SnapshotError> {
     let mut cut = Cut::default();
     loop {
         let view = service.view();
         match cut.on_view(&view)? {
             CutStep::Hold(partitions) => {
-                let hold = CutCommand::Hold { cut: id, lapses };
+                let hold = CutCommand::Hold { cut: id, hold_time };
                 let holds = stream::iter(partitions)
                     .map(|partition| async move { command(service, &partition, hold).await });
                 let mut holds =

@@ -17,7 +17,7 @@ pub enum CutCommand {
         /// The attempt.
         cut: CutId,
         /// The time after which the hold lapses.
-        lapses: Duration,
+        hold_time: Duration,
     },
     /// Lets the partition commit again. Succeeds only if the hold was unbroken.
     Release {

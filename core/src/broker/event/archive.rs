@@ -28,7 +28,7 @@ pub enum ArchiveWork {
         /// The leader epoch.
         epoch: Epoch,
         /// The segments that the log references.
-        named: Vec<Segment>,
+        referenced: Vec<Segment>,
     },
     /// Rewrite consecutive segments without their superseded messages, and verify the new segments
     /// by reading them back.

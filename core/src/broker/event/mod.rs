@@ -278,7 +278,7 @@ pub enum Message {
         /// The subscription.
         subscription: SubscriptionId,
         /// The duration of the watch, counted from its arrival.
-        lasts: Duration,
+        duration: Duration,
     },
     /// The watched subscription has messages to deliver.
     Ready {

@@ -32,7 +32,7 @@ pub struct CompactionOptions {
     /// The cutoff for removing tombstones and expired messages: those due or expired by this time
     /// are removed. `None` if none has been in effect for long enough, or if older segments remain,
     /// because a key's older value would then reappear.
-    pub forgets: Option<WallTime>,
+    pub tombstone_cutoff: Option<WallTime>,
 }
 
 /// Decides which messages a compaction keeps, in two passes: call [`Compaction::see`] on every
@@ -117,7 +117,7 @@ impl Compaction {
     ///
     /// Returns [`BadEntry`] if the body cannot be decoded.
     pub fn keeps(&self, record: &Record) -> Result<bool, BadEntry> {
-        self.keeps_with_cutoff(record, self.options.forgets)
+        self.keeps_with_cutoff(record, self.options.tombstone_cutoff)
     }
 
     /// Returns the entry if all of its messages are kept, and otherwise the kept ones, expanded.
@@ -150,9 +150,9 @@ impl Compaction {
     pub(super) fn keeps_with_cutoff(
         &self,
         record: &Record,
-        forgets: Option<WallTime>,
+        tombstone_cutoff: Option<WallTime>,
     ) -> Result<bool, BadEntry> {
-        self.keeps_if(record, forgets, |key| match self.newest.find(key) {
+        self.keeps_if(record, tombstone_cutoff, |key| match self.newest.find(key) {
             Some(newest) => *newest <= record.header().offset,
             None => !is_planted("local-compaction-drops-newest"),
         })
@@ -162,7 +162,7 @@ impl Compaction {
     pub(super) fn keeps_if(
         &self,
         record: &Record,
-        forgets: Option<WallTime>,
+        tombstone_cutoff: Option<WallTime>,
         is_newest: impl FnOnce(IdHash) -> bool,
     ) -> Result<bool, BadEntry> {
         let header = record.header();
@@ -173,7 +173,7 @@ impl Compaction {
         if self.aborted.at(header.offset).is_some() {
             return Ok(false);
         }
-        let is_expired = forgets.is_some_and(|until| header.timing.is_over(until));
+        let is_expired = tombstone_cutoff.is_some_and(|until| header.timing.is_over(until));
         let Some((key, is_tombstone)) = key(record)? else {
             return Ok(!is_expired);
         };
@@ -182,7 +182,7 @@ impl Compaction {
         }
         // Keep a tombstone while its key has a delayed message, which may be older.
         let is_old_tombstone = is_tombstone
-            && forgets.is_some_and(|until| header.time.max(header.timing.due) <= until)
+            && tombstone_cutoff.is_some_and(|until| header.time.max(header.timing.due) <= until)
             && !self.delayed_keys.contains(&key);
         Ok(is_newest(key) && !is_expired && !is_old_tombstone)
     }
@@ -233,13 +233,13 @@ pub(super) mod tests {
     }
 
     /// The offsets that survive compaction.
-    fn surviving_offsets(records: &[Record], forgets: Option<u64>) -> Vec<u64> {
+    fn surviving_offsets(records: &[Record], tombstone_cutoff: Option<u64>) -> Vec<u64> {
         let end = Offset(records.len() as u64);
         let options = CompactionOptions {
             by_key: true,
             end,
             now: WallTime(1_000),
-            forgets: forgets.map(WallTime),
+            tombstone_cutoff: tombstone_cutoff.map(WallTime),
         };
         let mut compaction = Compaction::new(options);
         records.iter().for_each(|record| compaction.see(record).expect("a valid entry"));

@@ -115,7 +115,8 @@ impl CompactionRound {
         let horizon = survivors.horizon().filter(is_old);
         // A survivor that was delayed has yet to supersede others, or to be superseded (rule K3).
         let settled = survivors.blocks().take_while(|block| block.summary.delayed_after.is_none());
-        let options = CompactionOptions { by_key: true, end: end.offset, now, forgets: None };
+        let options =
+            CompactionOptions { by_key: true, end: end.offset, now, tombstone_cutoff: None };
         let aborted = state.transactions.aborted().overlapping(Offset(0), end.offset);
         let kept: usize = survivors.blocks().map(|block| block.summary.messages as usize).sum();
         let keys_max =
@@ -219,9 +220,9 @@ impl CompactionRound {
         let header = message.header();
         let has_passed =
             |one: &TombstoneHorizon| header.offset < one.below && header.timing.due <= one.cutoff;
-        let forgets = self.horizon.filter(has_passed).map(|horizon| horizon.cutoff);
+        let tombstone_cutoff = self.horizon.filter(has_passed).map(|horizon| horizon.cutoff);
         let is_same_entry = self.open.end.is_some_and(|end| header.index < end.first);
-        if !self.rules.keeps_with_cutoff(message, forgets)? {
+        if !self.rules.keeps_with_cutoff(message, tombstone_cutoff)? {
             if is_same_entry {
                 self.open.removed_tail = Some(*header);
             }

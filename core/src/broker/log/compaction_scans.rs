@@ -112,7 +112,7 @@ impl CompactionScans {
         self.rules.filter_entry(self.partition, entry, |message| {
             let is_newest = !self.superseded.contains(self.position);
             self.position += 1;
-            self.rules.keeps_if(message, self.rules.options().forgets, |_| is_newest)
+            self.rules.keeps_if(message, self.rules.options().tombstone_cutoff, |_| is_newest)
         })
     }
 }
@@ -155,7 +155,7 @@ mod tests {
                 1..100,
             ),
             keys_max in 1..8_usize,
-            forgets in prop::option::of(0..3_000_u64),
+            tombstone_cutoff in prop::option::of(0..3_000_u64),
         ) {
             let mut records = Vec::new();
             for (number, (key, is_tombstone, is_delayed)) in (0..).zip(writes) {
@@ -168,7 +168,7 @@ mod tests {
                 by_key: true,
                 end: records[records.len() - 1].header().offset.next(),
                 now: WallTime(5_000),
-                forgets: forgets.map(WallTime),
+                tombstone_cutoff: tombstone_cutoff.map(WallTime),
             };
             let rules = || Compaction::new(options).without(&[(Offset(30), Offset(45))]);
             let mut expected = rules();

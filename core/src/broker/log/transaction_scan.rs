@@ -398,7 +398,7 @@ pub(super) mod tests {
             Segment { last, end, to, messages: end.0, compaction: 1.into(), ..segments[0] };
         log.append(&Body::Note(ControlRecord::Compacted { segments: vec![merged] }));
 
-        let options = CompactionOptions { by_key: false, end, now: to, forgets: None };
+        let options = CompactionOptions { by_key: false, end, now: to, tombstone_cutoff: None };
         let mut merge = CompactionScans::new(Compaction::new(options), HOME.partition);
         let kept = log.records.iter().flat_map(|one| merge.survivors(one).expect("a valid entry"));
         log.records = kept.collect();

@@ -423,8 +423,8 @@ impl ArchiveState {
         let copies = if may_copy { next_copies(log, ctx) } else { None };
         if (may_put || copies.is_some()) && !self.is_swept {
             let all = !is_planted("sweeps-what-is-named");
-            let named = if all { archive.referenced() } else { Vec::new() };
-            return Some((Operation::Sweep, ArchiveWork::Sweep { epoch, named }));
+            let referenced = if all { archive.referenced() } else { Vec::new() };
+            return Some((Operation::Sweep, ArchiveWork::Sweep { epoch, referenced }));
         }
         if may_put {
             let first = log.replica.next_archived();
@@ -469,14 +469,14 @@ impl ArchiveState {
     /// of the previous leader epoch is committed.
     pub(super) fn sweep_early(&mut self, log: &PartitionLog, ctx: &mut Context<'_>) {
         let epoch = log.replica.epoch();
-        let named = log.replica.state.archive.referenced();
+        let referenced = log.replica.state.archive.referenced();
         if let Some(cluster) = ctx.resources.view.cluster
             && log.replica.leading()
             && self.in_flight.is_none()
             && ctx.resources.options.archive.is_some()
             && !log.replica.serving()
         {
-            let work = ArchiveWork::Sweep { epoch, named };
+            let work = ArchiveWork::Sweep { epoch, referenced };
             self.start_operation(cluster, Operation::Sweep, work, log, ctx);
         }
     }

@@ -121,8 +121,9 @@ impl ArchiveState {
         };
         let segments = segments.or_else(|| archive.smallest_pair(below, options.segment_bytes))?;
         let includes_oldest = archive.begins_with(segments.first()?);
-        let forgets = if includes_oldest { tombstone_cutoff(options, log, ctx) } else { None };
-        let rules = CompactionOptions { by_key, end: segments.last()?.end, now, forgets };
+        let tombstone_cutoff =
+            if includes_oldest { tombstone_cutoff(options, log, ctx) } else { None };
+        let rules = CompactionOptions { by_key, end: segments.last()?.end, now, tombstone_cutoff };
         // Do not produce more segments than the input has, even if they were written with a larger
         // segment size.
         let bytes: u64 = segments.iter().map(|one| one.log_bytes).sum();
@@ -199,8 +200,8 @@ fn moves_horizon(segments: &[Segment], options: &CompactionOptions, log: &Partit
     let state = &log.replica.state;
     // A horizon stays until its tombstones are removed. Otherwise that of a table that is
     // compacted often would never get old enough.
-    let may_move =
-        state.archive_horizon.is_none() || options.forgets.is_some_and(|cutoff| cutoff < last.to);
+    let may_move = state.archive_horizon.is_none()
+        || options.tombstone_cutoff.is_some_and(|cutoff| cutoff < last.to);
     options.by_key && state.archive.begins_with(&segments[0]) && may_move
 }
 

@@ -52,7 +52,9 @@ impl Partition {
             return ctx.refuse(reply, self.log.not_serving());
         }
         let result = match command {
-            CutCommand::Hold { cut, lapses } => self.hold(cut, lapses, ctx).map(CutResponse::Held),
+            CutCommand::Hold { cut, hold_time } => {
+                self.hold(cut, hold_time, ctx).map(CutResponse::Held)
+            }
             CutCommand::Release { cut, point } => return self.release(reply, cut, point, ctx),
             CutCommand::ReadState { cut, at } => self.read_state(cut, at),
             CutCommand::ReadEntries { partition, .. } if partition != self.log.view.id => {
@@ -138,7 +140,7 @@ impl Partition {
     fn hold(
         &mut self,
         id: CutId,
-        lapses: Duration,
+        hold_time: Duration,
         ctx: &mut Context<'_>,
     ) -> Result<CutPoint, Refused> {
         // A repeated command gets the same cut, and a late one must not replace a newer cut.
@@ -153,7 +155,7 @@ impl Partition {
         let epoch = self.log.replica.epoch();
         let index = self.log.replica.last();
         let point = CutPoint { partition: self.log.view.id, epoch, index };
-        let wakeup = ctx.now.since_start + lapses;
+        let wakeup = ctx.now.since_start + hold_time;
         self.cut = Some(Box::new(HeldCut { id, point, wakeup, state: None }));
         self.log.replica.commit_limit =
             if is_planted("hold-commits-on") { None } else { Some(index) };

@@ -89,7 +89,7 @@ pub enum Request {
         /// The subscription.
         subscription: SubscriptionId,
         /// Maximum time to wait.
-        lasts: Duration,
+        duration: Duration,
         /// The time for which the sender's oldest pull has waited, which gives the request its
         /// place among the waiting pulls (rule S12).
         waited: Duration,

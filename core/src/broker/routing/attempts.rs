@@ -174,7 +174,7 @@ impl Forwarder {
         };
         let is_retry = forwarded.retry.attempts > 0;
         forwarded.retry.attempts += 1;
-        Some((PeerRequest { hops, lasts: timeout, leader_epochs: epochs, request }, is_retry))
+        Some((PeerRequest { hops, timeout, leader_epochs: epochs, request }, is_retry))
     }
 
     /// Updates the circuit breaker and the route cache from the result of a call. Returns `None` if

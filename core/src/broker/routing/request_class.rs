@@ -61,7 +61,7 @@ impl ClassCounts {
 pub(super) fn wait_of(request: &Request) -> Duration {
     match request {
         Request::Fetch { wait, .. } => *wait,
-        Request::Await { lasts, .. } => *lasts,
+        Request::Await { duration, .. } => *duration,
         Request::Publish(_)
         | Request::PublishBatch(..)
         | Request::Trim { .. }

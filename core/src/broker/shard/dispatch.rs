@@ -37,8 +37,8 @@ impl Shard {
             Request::Settle { subscription, tokens, settlement } => {
                 self.settle(reply, &subscription, tokens, settlement, ctx);
             }
-            Request::Await { subscription, lasts, waited } => {
-                self.serve_remote_watch(reply, subscription, lasts, waited, ctx);
+            Request::Await { subscription, duration, waited } => {
+                self.serve_remote_watch(reply, subscription, duration, waited, ctx);
             }
             Request::Command(request) if self.view.level < request.command.level() => {
                 let needed = request.command.level();

@@ -109,7 +109,7 @@ impl Shard {
         {
             self.resources.counters.calls += 1;
             self.resources.counters.call_retries += u64::from(is_retry);
-            let wait = call.lasts;
+            let wait = call.timeout;
             ctx.effects.push(ShardEffect::Call { call: id, to, address, ask: call, wait });
         } else {
             self.on_attempt_done(id, Err(CallFailed::NotDelivered), false, ctx);

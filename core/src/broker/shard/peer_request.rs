@@ -84,9 +84,9 @@ impl Shard {
                 let poll = Poll { subscription, count_max, received, prefetch };
                 self.pull(reply, poll, Duration::ZERO, ctx);
             }
-            Request::Await { subscription, lasts, waited } => {
-                let lasts = lasts.min(INBOUND_WAIT_MAX);
-                self.serve_remote_watch(reply, subscription, lasts, waited, ctx);
+            Request::Await { subscription, duration, waited } => {
+                let duration = duration.min(INBOUND_WAIT_MAX);
+                self.serve_remote_watch(reply, subscription, duration, waited, ctx);
             }
             Request::Fetch { topic, partition, from, count_max, wait } => {
                 let wait = wait.min(INBOUND_WAIT_MAX);
@@ -210,7 +210,7 @@ impl InboundRequests {
         call: PeerRequest,
         now: Time,
     ) -> Option<Request> {
-        let PeerRequest { hops, lasts: timeout, leader_epochs: epochs, request } = call;
+        let PeerRequest { hops, timeout, leader_epochs: epochs, request } = call;
         if !hops.hold() {
             self.miscounted_hops = Some(hops);
         }
@@ -269,7 +269,7 @@ mod tests {
                 let id = RequestId(last_id);
                 let call = PeerRequest {
                     hops: Hops::NONE,
-                    lasts: INBOUND_WAIT_MAX,
+                    timeout: INBOUND_WAIT_MAX,
                     leader_epochs: Vec::new(),
                     request: Arc::new(request.clone()),
                 };

@@ -135,12 +135,12 @@ impl Shard {
         }
         let Some(queue) = self.pulls.queues.get(subscription) else { return };
         let id = queue.id;
-        let lasts = queue.deadline.since(ctx.now.since_start);
+        let duration = queue.deadline.since(ctx.now.since_start);
         let subscription = subscription.clone();
         if shard == self.placement.shard {
-            self.watchers.add(subscription, (shard, id), lasts, ctx.now.since_start);
+            self.watchers.add(subscription, (shard, id), duration, ctx.now.since_start);
         } else {
-            let message = Message::Watch { id, subscription, lasts };
+            let message = Message::Watch { id, subscription, duration };
             ctx.effects.push(ShardEffect::Send { to: shard, message });
         }
     }

@@ -25,13 +25,13 @@ impl Shard {
         ctx: &mut InputContext<'_>,
     ) {
         let Some((since, _)) = self.pulls.oldest_idle_client(subscription) else { return };
-        let lasts = REMOTE_WATCH_DURATION;
+        let duration = REMOTE_WATCH_DURATION;
         let waited = if takes_turns(subscription) {
             ctx.now.since_start.since(since)
         } else {
             Duration::ZERO
         };
-        let request = Request::Await { subscription: subscription.clone(), lasts, waited };
+        let request = Request::Await { subscription: subscription.clone(), duration, waited };
         let allocate_id = || self.request_ids.allocate();
         if let Some(id) =
             self.forwarder.start_watch(subscription.clone(), node, request, allocate_id)
@@ -111,7 +111,7 @@ impl Shard {
         // Like a poll, the call is not retried. No pull has this id, so its response is dropped.
         let purpose = ForwardPurpose::Pull(self.request_ids.allocate());
         let request =
-            Request::Await { subscription, lasts: Duration::ZERO, waited: Duration::ZERO };
+            Request::Await { subscription, duration: Duration::ZERO, waited: Duration::ZERO };
         let target = ForwardTarget { disk: node, epochs: Vec::new() };
         let retry = RetryState::new(ctx.now.since_start + REMOTE_POLL_WAIT);
         self.start_forward(purpose, request, target, retry, ctx);

@@ -62,8 +62,8 @@ impl Shard {
                 self.on_sibling_request(ReplyTo::Shard(from, id), request, ctx);
             }
             Message::Answer { id, response } => self.on_sibling_response(id, response, ctx),
-            Message::Watch { id, subscription, lasts } => {
-                self.watchers.add(subscription, (from, id), lasts, ctx.now.since_start);
+            Message::Watch { id, subscription, duration } => {
+                self.watchers.add(subscription, (from, id), duration, ctx.now.since_start);
             }
             Message::Ready { id } => self.on_shard_ready(id, from, ctx),
         }

@@ -32,7 +32,7 @@ fn token() -> AckToken {
 fn encode(level: u32, request: &Request) -> Bytes {
     let call = PeerRequest {
         hops: Hops::NONE,
-        lasts: DURATION,
+        timeout: DURATION,
         leader_epochs: vec![(PartitionId(1), Epoch(2))],
         request: Arc::new(request.clone()),
     };
@@ -166,11 +166,11 @@ fn requests_have_their_bytes() {
         ("release", settle(Settlement::Release)),
         (
             "await",
-            Request::Await { subscription: name("s"), lasts: DURATION, waited: Duration::ZERO },
+            Request::Await { subscription: name("s"), duration: DURATION, waited: Duration::ZERO },
         ),
         (
             "await-turn",
-            Request::Await { subscription: name("s"), lasts: DURATION, waited: DURATION },
+            Request::Await { subscription: name("s"), duration: DURATION, waited: DURATION },
         ),
     ] {
         forms.add(label, &round_trip(10, &request));

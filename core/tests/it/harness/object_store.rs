@@ -158,15 +158,16 @@ impl Disk {
         &mut self,
         (cluster, partition): (ClusterId, PartitionId),
         epoch: Epoch,
-        named: &[Segment],
+        referenced: &[Segment],
     ) -> ArchiveDone {
-        let named: Vec<String> = named.iter().map(|one| one.name(cluster, partition)).collect();
+        let referenced: Vec<String> =
+            referenced.iter().map(|one| one.name(cluster, partition)).collect();
         let prefix = Segment::prefix(cluster, partition);
         let is_orphan = |name: &String| {
             let is_older = Segment::epoch_of(name).is_some_and(|of| of < epoch);
             is_older && name.starts_with(&prefix)
         };
-        self.objects.retain(|name, _| !is_orphan(name) || named.contains(name));
+        self.objects.retain(|name, _| !is_orphan(name) || referenced.contains(name));
         ArchiveDone::Done
     }
 
@@ -222,8 +223,8 @@ impl Disk {
                 let rules = Compaction::new(options).without(&aborted);
                 Ok(self.compact((cluster, partition), (epoch, id), &segments, &sources, rules))
             }
-            ArchiveWork::Sweep { epoch, named } => {
-                Ok(self.sweep((cluster, partition), epoch, &named))
+            ArchiveWork::Sweep { epoch, referenced } => {
+                Ok(self.sweep((cluster, partition), epoch, &referenced))
             }
             ArchiveWork::Copy { epoch, segments } => {
                 self.copy((cluster, partition), (epoch, number), &segments)

@@ -91,7 +91,7 @@ fn member(disk: u128, boot: u64, address: SocketAddr) -> Options {
     entropy[16..24].copy_from_slice(&boot.to_le_bytes());
     let options = Options::new((DiskId(disk), Boot(boot)), address, entropy);
     let name = format!("node-{disk}");
-    Options { cluster: Some(CLUSTER), run: boot, pace: test_timeouts(), name, ..options }
+    Options { cluster: Some(CLUSTER), run: boot, timeouts: test_timeouts(), name, ..options }
 }
 
 fn start<S: Sockets>(sockets: S, options: impl FnOnce(SocketAddr) -> Options) -> Node<S> {

@@ -57,8 +57,8 @@ async fn cut_connection_is_reestablished() {
 #[tokio::test]
 async fn inbound_connection_ends_the_reconnect_backoff() {
     let long_backoff = |options: &mut Options| {
-        options.pace.retry_delay_min = 2 * TIMEOUT;
-        options.pace.retry_delay_max = 2 * TIMEOUT;
+        options.timeouts.retry_delay_min = 2 * TIMEOUT;
+        options.timeouts.retry_delay_max = 2 * TIMEOUT;
     };
     let (one, mut inbound) = node(1, long_backoff).await;
     echo(&mut inbound, Lane::Control);
@@ -131,7 +131,7 @@ async fn flipped_bit_closes_the_connection() {
 #[tokio::test]
 async fn idle_connection_is_closed_and_reopened() {
     let (one, _) = node(1, |options| {
-        options.pace.idle_max = Duration::from_millis(50);
+        options.timeouts.idle_max = Duration::from_millis(50);
     })
     .await;
     let (other, mut inbound) = node(2, |_| {}).await;

@@ -48,8 +48,8 @@ fn security(keys: &str, tls: Option<(PeerTlsMode, &Arc<dyn PeerTls>)>) -> PeerSe
 
 async fn secured(disk: u8, security: &PeerSecurity) -> (Peers<TcpSockets>, Inbound) {
     let sockets = Loopback.fresh().await.with_security(security.clone());
-    let pace = Timeouts { connect_max: TIMEOUT, silence_max: TIMEOUT, ..Timeouts::default() };
-    node_at(disk, sockets, |options| options.pace = pace).await
+    let timeouts = Timeouts { connect_max: TIMEOUT, silence_max: TIMEOUT, ..Timeouts::default() };
+    node_at(disk, sockets, |options| options.timeouts = timeouts).await
 }
 
 /// Makes one call from a new node to another.

@@ -301,7 +301,7 @@ pub fn encode_request(level: u32, peer_request: &PeerRequest) -> Bytes {
 
 /// Splits a request into its frame and the payloads that follow it.
 fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
-    let PeerRequest { hops, lasts, leader_epochs, request } = peer_request;
+    let PeerRequest { hops, timeout, leader_epochs, request } = peer_request;
     let mut rest = Vec::new();
     let mut redrives = BTreeMap::new();
     let mut split = |item| split_message(item, &mut rest, &mut redrives);
@@ -333,16 +333,18 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
             tokens: tokens.clone(),
             settlement: *settlement,
         },
-        Request::Await { subscription, lasts, waited } => {
-            RequestHead::Await { subscription: subscription.clone(), wait: *lasts, waited: *waited }
-        }
+        Request::Await { subscription, duration, waited } => RequestHead::Await {
+            subscription: subscription.clone(),
+            wait: *duration,
+            waited: *waited,
+        },
         Request::Command(command) => RequestHead::Command(command.clone()),
         Request::Describe | Request::Local(_) => panic!("this request is never forwarded"),
     };
     let frame = RequestFrame {
         hops_left: hops.left,
         hops_taken: hops.taken,
-        timeout: *lasts,
+        timeout: *timeout,
         leader_epochs: leader_epochs.clone(),
         request,
         redrives,
@@ -398,12 +400,12 @@ pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
         }
         RequestHead::Command(command) => Request::Command(command),
         RequestHead::Await { subscription, wait, waited } => {
-            Request::Await { subscription, lasts: cap_wait(wait), waited }
+            Request::Await { subscription, duration: cap_wait(wait), waited }
         }
     };
     let hops = Hops { left: hops_left, taken: hops_taken };
     let request = Arc::new(request);
-    Ok(PeerRequest { hops, lasts: cap_wait(timeout), leader_epochs, request })
+    Ok(PeerRequest { hops, timeout: cap_wait(timeout), leader_epochs, request })
 }
 
 fn cap_wait(duration: Duration) -> Duration {

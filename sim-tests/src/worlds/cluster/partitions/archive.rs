@@ -129,13 +129,14 @@ impl ArchiveModel {
                 let last = stored.last().ok_or("the first segment does not exist")?;
                 Ok(ArchiveDone::Seen(last.last.next()))
             }
-            ArchiveWork::Sweep { epoch, named } => {
-                let named: Vec<_> = named.iter().map(|one| one.name(CLUSTER, partition)).collect();
+            ArchiveWork::Sweep { epoch, referenced } => {
+                let referenced: Vec<_> =
+                    referenced.iter().map(|one| one.name(CLUSTER, partition)).collect();
                 let prefix = Segment::prefix(CLUSTER, partition);
                 self.remove(|name| {
                     name.starts_with(&prefix)
                         && Segment::epoch_of(name).is_some_and(|uploaded| uploaded < epoch)
-                        && !named.contains(name)
+                        && !referenced.contains(name)
                 });
                 Ok(ArchiveDone::Done)
             }
