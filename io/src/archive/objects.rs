@@ -1,6 +1,6 @@
 //! The object store interface, and the options for S3.
 
-use std::fmt::Debug;
+use std::fmt::{self, Debug};
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;

@@ -62,10 +62,6 @@ pub(super) async fn connect<S: Sockets>(
         };
         let mut channel = hub.security.connect(stream).await?;
         let dialed = hub.handshaker().dial(&mut channel, class, dialed, None).await?;
-        // The return to the direct link needs `Drain`, which not all older nodes know.
-        if route.relay.is_some() {
-            require_relay_version(&dialed)?;
-        }
         Ok((channel, dialed))
     })
     .await

@@ -26,7 +26,7 @@ pub const JOB_PREFIX: &str = TopicName::JOB_PREFIX;
 pub const PARALLELISM_MAX: u32 = 16;
 /// The [`JobControl::state_bytes_max`] of a job that has stored none.
 pub const STATE_BYTES_MAX: u64 = 40 << 20;
-/// The default and the maximum for new jobs: half of the size at which a log is no longer compacted.
+/// The default and maximum for new jobs: half of the size at which a log is no longer compacted.
 pub const LARGE_STATE_BYTES_MAX: u64 = 4 << 30;
 /// The [`JobDefinition::retention`] of a table that keeps all of its windows.
 pub const UNLIMITED_RETENTION: Duration = Duration::MAX;

@@ -4,7 +4,7 @@ use sprawl_core::broker::ShardOptions;
 use sprawl_core::broker::log::{TASK_WRITERS_MAX, WRITERS_MAX};
 use sprawl_core::error::{AppendError, Refused};
 
-use super::{append, by, outcome, prepared, raise, rejected, send, started};
+use super::{append, by, outcome, prepared, rejected, send, started};
 use crate::harness::{Disk, Node};
 use crate::tiering;
 
@@ -112,7 +112,6 @@ fn restore_keeps_the_writers_of_archived_batches_only() {
     tiering::advance(&mut node, 5);
     let cluster = node.disk.cluster;
     let mut node = Node::start_with(tiering::only_objects(node.disk), tiering::options());
-    raise(&mut node);
     let point = tiering::restore(&mut node, cluster);
     assert_eq!((point.end.0, point.lost), (50, 2));
     assert_eq!(append(&mut node, by("w", 0, 0, 50)), Ok((0, true)));
