@@ -15,12 +15,19 @@ const CHANGED_AT: &str = "defaults.changed-at";
 /// A setting that has a default for the whole cluster. Times are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClusterDefault {
+    /// The number of partitions of a new topic.
     Partitions,
+    /// The replication factor of a new topic.
     Replication,
+    /// The minimum ISR size.
     MinInSync,
+    /// The time for which a topic keeps messages.
     Retention,
+    /// The retention limit by size.
     RetentionBytes,
+    /// The size limit of one message.
     MessageBytesMax,
+    /// The idle time after which the group of a Kafka client is deleted.
     GroupExpiry,
 }
 
