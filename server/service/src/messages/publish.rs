@@ -148,6 +148,7 @@ impl Messages<'_> {
             delay: message.delay,
             priority: message.priority.map_or(Ok(Priority::NORMAL), parse_priority)?,
             expected: expected.map_err(|error| ServiceError::invalid("expected_offset", error))?,
+            redrive: None,
         };
 
         let topic = parse_topic(&message.topic)?;
