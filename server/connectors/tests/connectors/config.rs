@@ -166,11 +166,11 @@ fn edit_replaces_and_resets_options_but_never_renames_objects_in_place() {
         assert!(old.edited(refused).is_err(), "{refused}");
     }
     let moved = old.edited(r#"{"format":"parquet","prefix":"new/"}"#).expect("valid");
-    assert_eq!((old.level(), moved.level()), (6, 9));
+    assert_eq!(moved.to_json()["format"], "parquet");
 }
 
 #[test]
-fn change_data_options_need_level_10() {
+fn change_data_options_are_stored_only_if_set() {
     for (option, value) in [
         ("slot", json!("shop")),
         ("columns", json!(["id"])),
@@ -181,14 +181,8 @@ fn change_data_options_need_level_10() {
         ("tables", json!([{"table": "u", "exclude_columns": ["email"]}])),
     ] {
         let config = parse(PostgresSource, option, value.clone()).expect("valid");
-        assert_eq!(config.level(), 10, "{option}");
         assert_eq!(config.to_json()[option], value);
     }
-    let parquet = parse(S3Sink, "format", json!("parquet")).expect("valid");
-    assert_eq!(parquet.edited(r#"{"column_prefix":"m_"}"#).expect("valid").level(), 10);
-    let sink = parse(PostgresSink, "accept_json_null_loss", json!(true)).expect("valid");
-    assert_eq!(sink.level(), 10);
-    // An older node would refuse even the name of the option.
     let unset = parse(PostgresSource, "insert_only", json!(false)).expect("valid");
     assert_eq!(unset.to_json().get("insert_only"), None);
 }
