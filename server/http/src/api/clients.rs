@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 
 use super::codec::query::{MESSAGES_DEFAULT, NoQuery, PathParam, Query};
 use super::json;
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Kind, Problem};
 
 /// An open connection of a client.
 #[derive(Serialize, ToSchema)]
@@ -101,8 +101,7 @@ impl From<ClientInfo> for ConnectedClient {
     ),
     responses(
         (status = 200, description = "The connections", body = ConnectedClients),
-        (status = "4XX", description = "A parameter is invalid, or the node does not exist",
-            body = ProblemDocument),
+        (status = "4XX", description = "A parameter is invalid, or the node does not exist"),
     )
 )]
 pub(super) async fn list_clients(
@@ -131,8 +130,8 @@ pub(super) async fn list_clients(
     params(("id" = String, Path, min_length = 1, description = "Connection id")),
     responses(
         (status = 200, description = "The connection that was closed", body = ConnectedClient),
-        (status = 404, description = "The connection does not exist", body = ProblemDocument),
-        (status = 503, description = "Its node did not respond; retry", body = ProblemDocument),
+        (status = 404, description = "The connection does not exist"),
+        (status = 503, description = "Its node did not respond; retry"),
     )
 )]
 pub(super) async fn close_client(

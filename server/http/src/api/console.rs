@@ -5,7 +5,7 @@ use axum::response::Response;
 
 use super::codec::query::{NoQuery, PathParam};
 use crate::console;
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Kind, Problem};
 
 /// Returns a file of the web console.
 ///
@@ -19,7 +19,7 @@ use crate::problem::{Kind, Problem, ProblemDocument};
             (String = "text/plain"),
         )),
         (status = 304, description = "The file matches `If-None-Match`"),
-        (status = 404, description = "The file does not exist", body = ProblemDocument),
+        (status = 404, description = "The file does not exist"),
     )
 )]
 pub(super) async fn console_file(

@@ -15,7 +15,7 @@ use utoipa::ToSchema;
 use super::codec::query::{MESSAGES_DEFAULT, NoQuery, PathParam, Query};
 use super::codec::schema::Deleted;
 use super::json;
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Kind, Problem};
 
 /// The session of an MQTT client.
 #[derive(Serialize, ToSchema)]
@@ -171,8 +171,8 @@ impl From<RetainedMessage> for MqttRetainedPayload {
     ),
     responses(
         (status = 200, description = "The sessions", body = MqttSessions),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-        (status = 504, description = "The request timed out; retry", body = ProblemDocument),
+        (status = 503),
+        (status = 504, description = "The request timed out; retry"),
     )
 )]
 pub(super) async fn list_mqtt_sessions(
@@ -191,12 +191,11 @@ pub(super) async fn list_mqtt_sessions(
 /// Returns the state and the subscriptions of an MQTT session.
 #[utoipa::path(
     get, path = "/mqtt/sessions/{client_id}", tag = "mqtt",
-    params(("client_id" = String, Path, min_length = 1, description = "Client id")),
     responses(
         (status = 200, description = "The session", body = MqttSession),
-        (status = 404, description = "The session does not exist", body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-        (status = 504, description = "The request timed out; retry", body = ProblemDocument),
+        (status = 404, description = "The session does not exist"),
+        (status = 503),
+        (status = 504, description = "The request timed out; retry"),
     )
 )]
 pub(super) async fn get_mqtt_session(
@@ -212,12 +211,11 @@ pub(super) async fn get_mqtt_session(
 /// Deletes an MQTT session with its subscriptions and queued messages, and closes its connection.
 #[utoipa::path(
     delete, path = "/mqtt/sessions/{client_id}", tag = "mqtt",
-    params(("client_id" = String, Path, min_length = 1, description = "Client id")),
     responses(
         (status = 200, description = "The session was deleted", body = Deleted),
-        (status = 404, description = "The session does not exist", body = ProblemDocument),
-        (status = 503, description = "The session was not deleted; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 404, description = "The session does not exist"),
+        (status = 503, description = "The session was not deleted; retry"),
+        (status = 504),
     )
 )]
 pub(super) async fn delete_mqtt_session(
@@ -243,8 +241,8 @@ pub(super) async fn delete_mqtt_session(
     ),
     responses(
         (status = 200, description = "The messages", body = MqttRetainedMessages),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-        (status = 504, description = "The request timed out; retry", body = ProblemDocument),
+        (status = 503),
+        (status = 504, description = "The request timed out; retry"),
     )
 )]
 pub(super) async fn list_mqtt_retained(
@@ -273,9 +271,9 @@ pub(super) async fn list_mqtt_retained(
     ),
     responses(
         (status = 200, description = "The message", body = MqttRetainedPayload),
-        (status = 404, description = "No message is retained", body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-        (status = 504, description = "The request timed out; retry", body = ProblemDocument),
+        (status = 404, description = "No message is retained"),
+        (status = 503),
+        (status = 504, description = "The request timed out; retry"),
     )
 )]
 pub(super) async fn get_mqtt_retained(
@@ -294,14 +292,12 @@ pub(super) async fn get_mqtt_retained(
 /// Deletes the retained message of one MQTT topic name.
 #[utoipa::path(
     delete, path = "/mqtt/retained", tag = "mqtt",
-    params(
-        ("name" = String, Query, min_length = 1, description = "MQTT topic name; no wildcards"),
-    ),
+    params(("name" = String, Query, min_length = 1, description = "MQTT topic name; no wildcards")),
     responses(
         (status = 200, description = "The message was deleted", body = Deleted),
-        (status = 404, description = "No message is retained", body = ProblemDocument),
-        (status = 503, description = "The message was not deleted; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 404, description = "No message is retained"),
+        (status = 503, description = "The message was not deleted; retry"),
+        (status = 504),
     )
 )]
 pub(super) async fn delete_mqtt_retained(

@@ -20,7 +20,7 @@ use super::codec::query::{NoQuery, PathParam};
 use super::codec::schema::Deleted;
 use super::codec::{body, decode, integer, schema};
 use super::{caller, connection, json};
-use crate::problem::{Kind, Problem, ProblemDocument, Stored};
+use crate::problem::{Kind, Problem, Stored};
 
 /// The definition of a quota. An omitted field keeps its value, and a `null` limit means no limit.
 #[derive(Deserialize, ToSchema)]
@@ -180,14 +180,14 @@ pub(super) async fn list_quotas(
 
 /// Creates a quota.
 #[utoipa::path(
-    post, path = "/quotas", tag = "quotas", request_body = QuotaSettings,
+    post, path = "/quotas", tag = "quotas",
+    request_body = QuotaSettings,
     responses(
         (status = 201, description = "The new quota", body = Quota),
         (status = 409, description = "The name is in use, a limit is reached, or a node has not \
-             been upgraded yet",
-            body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+             been upgraded yet"),
+        (status = 503),
+        (status = 504),
     )
 )]
 pub(super) async fn create_quota(
@@ -207,10 +207,9 @@ pub(super) async fn create_quota(
 /// Returns the limits and the usage of a quota.
 #[utoipa::path(
     get, path = "/quotas/{name}", tag = "quotas",
-    params(("name" = String, Path, description = "Quota name")),
     responses(
         (status = 200, description = "The quota", body = Quota),
-        (status = 404, description = "The quota does not exist", body = ProblemDocument),
+        (status = 404, description = "The quota does not exist"),
     )
 )]
 pub(super) async fn get_quota(
@@ -225,13 +224,13 @@ pub(super) async fn get_quota(
 
 /// Changes the given settings of a quota. `null` removes a limit.
 #[utoipa::path(
-    put, path = "/quotas/{name}", tag = "quotas", request_body = QuotaSettings,
-    params(("name" = String, Path, description = "Quota name")),
+    put, path = "/quotas/{name}", tag = "quotas",
+    request_body = QuotaSettings,
     responses(
         (status = 200, description = "The updated quota", body = Quota),
-        (status = 404, description = "The quota does not exist", body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 404, description = "The quota does not exist"),
+        (status = 503),
+        (status = 504),
     )
 )]
 pub(super) async fn put_quota(
@@ -255,12 +254,11 @@ pub(super) async fn put_quota(
 /// Deletes a quota.
 #[utoipa::path(
     delete, path = "/quotas/{name}", tag = "quotas",
-    params(("name" = String, Path, description = "Quota name")),
     responses(
         (status = 200, description = "The quota was deleted", body = Deleted),
-        (status = 404, description = "The quota does not exist", body = ProblemDocument),
-        (status = 503, description = "The quota was not deleted; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 404, description = "The quota does not exist"),
+        (status = 503, description = "The quota was not deleted; retry"),
+        (status = 504),
     )
 )]
 pub(super) async fn delete_quota(

@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 use crate::api::codec::decode;
 use crate::api::codec::query::{MESSAGES_DEFAULT, Query};
 use crate::api::json;
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Kind, Problem};
 
 /// A page of the audit log.
 #[derive(Serialize, ToSchema)]
@@ -47,10 +47,7 @@ pub(crate) struct StoredAuditRecord {
             description = "Only this action, such as `topic.delete`, or kind, such as `topic`"),
         ("outcome" = Option<AuditOutcome>, Query, description = "Only events with this outcome"),
     ),
-    responses(
-        (status = 200, description = "The events", body = AuditEvents),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-    )
+    responses((status = 200, description = "The events", body = AuditEvents), (status = 503))
 )]
 pub(crate) async fn search_audit(
     State(service): State<Service>,

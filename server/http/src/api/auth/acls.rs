@@ -64,9 +64,7 @@ struct AclList {
 /// as roles instead, whose names start with `kafka-acls`.
 #[utoipa::path(
     get, path = "/auth/acls", tag = "auth",
-    responses(
-        (status = 200, description = "The ACLs", body = AclList),
-    )
+    responses((status = 200, description = "The ACLs", body = AclList))
 )]
 pub(in crate::api) async fn list_acls(
     State(service): State<Service>,

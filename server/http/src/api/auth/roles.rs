@@ -15,7 +15,7 @@ use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::schema::Deleted;
 use crate::api::codec::{body, decode};
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 const ACTIONS: [Action; 4] = [Action::Publish, Action::Consume, Action::Manage, Action::Admin];
 const ACCESS_LEVELS: [ClusterAccess; 3] =
@@ -158,9 +158,7 @@ struct RoleList {
 /// Lists the roles.
 #[utoipa::path(
     get, path = "/auth/roles", tag = "auth",
-    responses(
-        (status = 200, description = "The roles", body = RoleList),
-    )
+    responses((status = 200, description = "The roles", body = RoleList))
 )]
 pub(in crate::api) async fn list_roles(
     State(service): State<Service>,
@@ -178,8 +176,8 @@ pub(in crate::api) async fn list_roles(
     request_body = RoleDefinition,
     responses(
         (status = 201, description = "The new role", body = RoleDefinition),
-        (status = 409, description = "The role exists", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 409, description = "The role exists"),
+        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn create_role(
@@ -199,10 +197,9 @@ pub(in crate::api) async fn create_role(
 /// Returns a role.
 #[utoipa::path(
     get, path = "/auth/roles/{name}", tag = "auth",
-    params(("name" = String, Path, description = "Role name")),
     responses(
         (status = 200, description = "The role", body = RoleDefinition),
-        (status = 404, description = "The role does not exist", body = ProblemDocument),
+        (status = 404, description = "The role does not exist"),
     )
 )]
 pub(in crate::api) async fn get_role(
@@ -220,14 +217,13 @@ pub(in crate::api) async fn get_role(
 /// Omitted fields stay as they are, and an empty list removes all grants or members.
 #[utoipa::path(
     put, path = "/auth/roles/{name}", tag = "auth",
-    params(("name" = String, Path, description = "Role name")),
     request_body = RoleDefinition,
     responses(
         (status = 200, description = "The updated role", body = RoleDefinition),
         (status = 201, description = "The new role", body = RoleDefinition),
-        (status = 404, description = "The role of `version` is gone", body = ProblemDocument),
-        (status = 409, description = "It is built in, or has changed", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The role of `version` is gone"),
+        (status = 409, description = "It is built in, or has changed"),
+        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn put_role(
@@ -248,12 +244,11 @@ pub(in crate::api) async fn put_role(
 /// Deletes a role, and removes it from all users and tokens.
 #[utoipa::path(
     delete, path = "/auth/roles/{name}", tag = "auth",
-    params(("name" = String, Path, description = "Role name")),
     responses(
         (status = 200, description = "The role was deleted", body = Deleted),
-        (status = 404, description = "The role does not exist", body = ProblemDocument),
-        (status = 409, description = "The role is built in", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The role does not exist"),
+        (status = 409, description = "The role is built in"),
+        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn delete_role(

@@ -16,7 +16,7 @@ use super::roles::RoleGrant;
 use crate::api::codec::decode;
 use crate::api::codec::query::NoQuery;
 use crate::api::json;
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Kind, Problem};
 
 /// The maximum size of a login's body. Anyone can send one, so it is not taken from the request
 /// buffer that authenticated clients share.
@@ -114,13 +114,14 @@ pub(super) struct LoginSession {
 
 /// Exchanges a password for a session token.
 #[utoipa::path(
-    post, path = "/auth/login", tag = "auth", security(()),
+    post, path = "/auth/login", tag = "auth",
+    security(()),
     request_body = LoginRequest,
     responses(
         (status = 200, description = "The session", body = LoginSession),
-        (status = 401, description = "The name or the password is wrong", body = ProblemDocument),
-        (status = 429, description = "Too many attempts", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 401, description = "The name or the password is wrong"),
+        (status = 429, description = "Too many attempts"),
+        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn login(
@@ -156,8 +157,8 @@ pub(super) fn session_response(IssuedToken { token, text }: IssuedToken) -> Resp
     post, path = "/auth/logout", tag = "auth",
     responses(
         (status = 204, description = "The session has ended"),
-        (status = 409, description = "The credential is not a session", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 409, description = "The credential is not a session"),
+        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn logout(

@@ -14,7 +14,7 @@ use super::session::{LoginSession, read_login, session_response};
 use crate::api::codec::decode;
 use crate::api::codec::query::NoQuery;
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// The providers that offer single sign-on.
 #[derive(Serialize, ToSchema)]
@@ -53,7 +53,8 @@ struct SignOnRequest {
 
 /// Lists the providers that offer single sign-on.
 #[utoipa::path(
-    get, path = "/auth/sso", tag = "auth", security(()),
+    get, path = "/auth/sso", tag = "auth",
+    security(()),
     responses((status = 200, description = "The providers, possibly none", body = SignOnOptions))
 )]
 pub(in crate::api) async fn list_sign_on(State(service): State<Service>, _: NoQuery) -> Response {
@@ -70,14 +71,15 @@ pub(in crate::api) async fn list_sign_on(State(service): State<Service>, _: NoQu
 
 /// Exchanges an authorization code for a session token.
 #[utoipa::path(
-    post, path = "/auth/sso", tag = "auth", security(()),
+    post, path = "/auth/sso", tag = "auth",
+    security(()),
     request_body = SignOnRequest,
     responses(
         (status = 200, description = "The session", body = LoginSession),
-        (status = 401, description = "The code or its ID token is invalid", body = ProblemDocument),
-        (status = 404, description = "The issuer offers no single sign-on", body = ProblemDocument),
-        (status = 429, description = "Too many attempts", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 401, description = "The code or its ID token is invalid"),
+        (status = 404, description = "The issuer offers no single sign-on"),
+        (status = 429, description = "Too many attempts"),
+        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn sign_on(

@@ -17,7 +17,7 @@ use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::schema::Deleted;
 use crate::api::codec::{body, decode, integer, schema};
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// An API token or a session.
 #[derive(Serialize, ToSchema)]
@@ -181,9 +181,7 @@ fn expiry(lifetime: Option<Span>, time: Option<String>) -> Result<Expiry, Proble
 /// Lists the API tokens and sessions, without their secrets.
 #[utoipa::path(
     get, path = "/auth/tokens", tag = "auth",
-    responses(
-        (status = 200, description = "The tokens", body = TokenList),
-    )
+    responses((status = 200, description = "The tokens", body = TokenList))
 )]
 pub(in crate::api) async fn list_tokens(
     State(service): State<Service>,
@@ -203,8 +201,8 @@ pub(in crate::api) async fn list_tokens(
     request_body = NewToken,
     responses(
         (status = 201, description = "The new token", body = TokenInfo),
-        (status = 409, description = "The name is taken", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 409, description = "The name is taken"),
+        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn create_token(
@@ -229,10 +227,9 @@ pub(in crate::api) async fn create_token(
 /// Returns a token, without its secret.
 #[utoipa::path(
     get, path = "/auth/tokens/{id}", tag = "auth",
-    params(("id" = String, Path, description = "Token id, or the name of an API token")),
     responses(
         (status = 200, description = "The token", body = TokenInfo),
-        (status = 404, description = "The token does not exist", body = ProblemDocument),
+        (status = 404, description = "The token does not exist"),
     )
 )]
 pub(in crate::api) async fn get_token(
@@ -248,13 +245,12 @@ pub(in crate::api) async fn get_token(
 /// Changes the roles or the expiry of an API token.
 #[utoipa::path(
     patch, path = "/auth/tokens/{id}", tag = "auth",
-    params(("id" = String, Path, description = "Token id, or the name of an API token")),
     request_body = TokenPatch,
     responses(
         (status = 200, description = "The updated token", body = TokenInfo),
-        (status = 404, description = "The token does not exist", body = ProblemDocument),
-        (status = 409, description = "It is a session, or has changed", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The token does not exist"),
+        (status = 409, description = "It is a session, or has changed"),
+        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn update_token(
@@ -279,13 +275,12 @@ pub(in crate::api) async fn update_token(
 /// Only this response holds the new token. If it is lost, rotate again.
 #[utoipa::path(
     post, path = "/auth/tokens/{id}/rotate", tag = "auth",
-    params(("id" = String, Path, description = "Token id, or the name of an API token")),
     request_body = TokenRotation,
     responses(
         (status = 200, description = "The token with its new secret", body = TokenInfo),
-        (status = 404, description = "The token does not exist", body = ProblemDocument),
-        (status = 409, description = "The token cannot be rotated now", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The token does not exist"),
+        (status = 409, description = "The token cannot be rotated now"),
+        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn rotate_token(
@@ -311,12 +306,11 @@ pub(in crate::api) async fn rotate_token(
 /// Ends the overlap of a rotation: revokes every secret of a token except the newest.
 #[utoipa::path(
     delete, path = "/auth/tokens/{id}/previous-secrets", tag = "auth",
-    params(("id" = String, Path, description = "Token id, or the name of an API token")),
     responses(
         (status = 200, description = "The token", body = TokenInfo),
-        (status = 404, description = "The token does not exist", body = ProblemDocument),
-        (status = 409, description = "The token was rotated meanwhile", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The token does not exist"),
+        (status = 409, description = "The token was rotated meanwhile"),
+        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn end_token_overlap(
@@ -332,11 +326,10 @@ pub(in crate::api) async fn end_token_overlap(
 /// Revokes an API token or a session.
 #[utoipa::path(
     delete, path = "/auth/tokens/{id}", tag = "auth",
-    params(("id" = String, Path, description = "Token id, or the name of an API token")),
     responses(
         (status = 200, description = "The token was revoked", body = Deleted),
-        (status = 404, description = "The token does not exist", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The token does not exist"),
+        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn revoke_token(

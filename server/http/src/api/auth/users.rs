@@ -15,7 +15,7 @@ use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::schema::Deleted;
 use crate::api::codec::{body, decode};
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// A local user.
 #[derive(Serialize, ToSchema)]
@@ -84,9 +84,7 @@ struct UserPatch {
 /// Lists the local users.
 #[utoipa::path(
     get, path = "/auth/users", tag = "auth",
-    responses(
-        (status = 200, description = "The users", body = UserList),
-    )
+    responses((status = 200, description = "The users", body = UserList))
 )]
 pub(in crate::api) async fn list_users(
     State(service): State<Service>,
@@ -104,8 +102,8 @@ pub(in crate::api) async fn list_users(
     request_body = NewUser,
     responses(
         (status = 201, description = "The new user", body = UserInfo),
-        (status = 409, description = "The user exists", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 409, description = "The user exists"),
+        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn create_user(
@@ -124,10 +122,9 @@ pub(in crate::api) async fn create_user(
 /// Returns a user.
 #[utoipa::path(
     get, path = "/auth/users/{name}", tag = "auth",
-    params(("name" = String, Path, description = "User name")),
     responses(
         (status = 200, description = "The user", body = UserInfo),
-        (status = 404, description = "The user does not exist", body = ProblemDocument),
+        (status = 404, description = "The user does not exist"),
     )
 )]
 pub(in crate::api) async fn get_user(
@@ -145,13 +142,12 @@ pub(in crate::api) async fn get_user(
 /// Users may change their own password by also sending the current one.
 #[utoipa::path(
     patch, path = "/auth/users/{name}", tag = "auth",
-    params(("name" = String, Path, description = "User name")),
     request_body = UserPatch,
     responses(
         (status = 200, description = "The updated user", body = UserInfo),
-        (status = 404, description = "The user does not exist", body = ProblemDocument),
-        (status = 409, description = "The user has another version", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The user does not exist"),
+        (status = 409, description = "The user has another version"),
+        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn update_user(
@@ -175,11 +171,10 @@ pub(in crate::api) async fn update_user(
 /// Deletes a user, and ends the user's sessions.
 #[utoipa::path(
     delete, path = "/auth/users/{name}", tag = "auth",
-    params(("name" = String, Path, description = "User name")),
     responses(
         (status = 200, description = "The user was deleted", body = Deleted),
-        (status = 404, description = "The user does not exist", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The user does not exist"),
+        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn delete_user(

@@ -16,7 +16,7 @@ use crate::api::codec::query::{NoQuery, PathParam, Query};
 use crate::api::codec::schema::nullable_duration;
 use crate::api::codec::{body, decode, schema};
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 use documents::{
     Backup, BackupEntry, BackupList, BackupOperation, BackupOperationList, BackupRequest,
     BackupSchedule, BackupScheduleList, BackupScheduleSettings, RestoreAdvice, RestoreQuestion,
@@ -68,9 +68,9 @@ fn started(operation: Operation) -> Response {
     post, path = "/backup", tag = "store",
     responses(
         (status = 200, description = "The backup is complete", body = Backup),
-        (status = 409, description = "The node has no object store", body = ProblemDocument),
-        (status = 503, description = "The backup is incomplete; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 409, description = "The node has no object store"),
+        (status = 503, description = "The backup is incomplete; retry"),
+        (status = 504),
     )
 )]
 pub(super) async fn back_up(
@@ -85,12 +85,14 @@ pub(super) async fn back_up(
 /// Lists the backups of all clusters in one location.
 #[utoipa::path(
     get, path = "/backups", tag = "store",
-    params(("location" = Option<String>, Query,
-        description = "A bucket or folder instead of the object store. Needs an administrator")),
+    params(
+        ("location" = Option<String>, Query,
+        description = "A bucket or folder instead of the object store. Needs an administrator"),
+    ),
     responses(
         (status = 200, description = "The backups", body = BackupList),
-        (status = 409, description = "The location cannot be used", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 409, description = "The location cannot be used"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn list_backups(
@@ -119,9 +121,8 @@ pub(super) async fn list_backups(
     request_body = BackupRequest,
     responses(
         (status = 202, description = "The operation has started", body = BackupOperation),
-        (status = 409, description = "The location cannot be used, or another operation is running",
-            body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 409, description = "The location cannot be used, or another operation is running"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn start_backup(
@@ -140,13 +141,12 @@ pub(super) async fn start_backup(
 /// Returns the contents of a backup.
 #[utoipa::path(
     get, path = "/backups/{name}", tag = "store",
-    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), BackupQuery),
+    params(BackupQuery),
     responses(
         (status = 200, description = "The backup", body = Backup),
-        (status = 404, description = "The backup does not exist",
-            body = ProblemDocument),
-        (status = 409, description = "The location cannot be used", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The backup does not exist"),
+        (status = 409, description = "The location cannot be used"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn get_backup(
@@ -162,14 +162,12 @@ pub(super) async fn get_backup(
 /// Starts to delete a backup, and the objects that no other one uses.
 #[utoipa::path(
     delete, path = "/backups/{name}", tag = "store",
-    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), BackupQuery),
+    params(BackupQuery),
     responses(
         (status = 202, description = "The operation has started", body = BackupOperation),
-        (status = 404, description = "The backup does not exist",
-            body = ProblemDocument),
-        (status = 409, description = "The location cannot be used, or another operation is running",
-            body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The backup does not exist"),
+        (status = 409, description = "The location cannot be used, or another operation is running"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn delete_backup(
@@ -184,14 +182,12 @@ pub(super) async fn delete_backup(
 /// Starts to read and check every object of a backup.
 #[utoipa::path(
     post, path = "/backups/{name}/verify", tag = "store",
-    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), BackupQuery),
+    params(BackupQuery),
     responses(
         (status = 202, description = "The operation has started", body = BackupOperation),
-        (status = 404, description = "The backup does not exist",
-            body = ProblemDocument),
-        (status = 409, description = "The location cannot be used, or another operation is running",
-            body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The backup does not exist"),
+        (status = 409, description = "The location cannot be used, or another operation is running"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn verify_backup(
@@ -209,15 +205,13 @@ pub(super) async fn verify_backup(
 /// Repeating the request completes a restore that has failed.
 #[utoipa::path(
     post, path = "/backups/{name}/restore", tag = "store",
-    params(("name" = inline(schema::BackupName), Path, description = "Backup name"), BackupQuery),
+    params(BackupQuery),
     request_body = RestoreRequest,
     responses(
         (status = 202, description = "The operation has started", body = BackupOperation),
-        (status = 404, description = "The backup does not exist",
-            body = ProblemDocument),
-        (status = 409, description = "The location cannot be used, or another operation is running",
-            body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The backup does not exist"),
+        (status = 409, description = "The location cannot be used, or another operation is running"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn restore_backup(
@@ -246,8 +240,8 @@ pub(super) async fn restore_backup(
     request_body = RestoreQuestion,
     responses(
         (status = 200, description = "The sources", body = RestoreAdvice),
-        (status = 409, description = "The node has no object store", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 409, description = "The node has no object store"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn plan_restore(
@@ -300,12 +294,11 @@ pub(super) async fn list_backup_schedules(
 /// Creates a backup schedule, whose first backup starts at once, or changes one.
 #[utoipa::path(
     put, path = "/backup-schedules/{name}", tag = "store",
-    params(("name" = inline(schema::BackupName), Path, description = "Schedule name")),
     request_body = BackupScheduleSettings,
     responses(
         (status = 200, description = "The schedule", body = BackupSchedule),
-        (status = 409, description = "The location cannot be used", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 409, description = "The location cannot be used"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn put_backup_schedule(
@@ -327,11 +320,10 @@ pub(super) async fn put_backup_schedule(
 /// Deletes a backup schedule. Its backups stay.
 #[utoipa::path(
     delete, path = "/backup-schedules/{name}", tag = "store",
-    params(("name" = inline(schema::BackupName), Path, description = "Schedule name")),
     responses(
         (status = 204, description = "The schedule is deleted"),
-        (status = 404, description = "The schedule does not exist", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The schedule does not exist"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn delete_backup_schedule(

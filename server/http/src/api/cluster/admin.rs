@@ -14,7 +14,7 @@ use super::nodes::NodeShown;
 use crate::api::codec::query::{PathParam, Query};
 use crate::api::codec::schema;
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// The result of a decommission request.
 #[derive(Serialize, ToSchema)]
@@ -44,15 +44,16 @@ pub(crate) struct Balance {
 /// The node leaves the cluster permanently once all its replicas have moved to other nodes.
 #[utoipa::path(
     post, path = "/cluster/leave", tag = "cluster",
-    params(("at_once" = Option<bool>, Query,
+    params(
+        ("at_once" = Option<bool>, Query,
         description = "If `true`, leave as soon as each of the node's partitions has a replica \
-             on another running node")),
+             on another running node"),
+    ),
     responses(
         (status = 200, description = "The decommission has started", body = Leaves),
-        (status = 409, description = "The last node of a cluster cannot leave",
-            body = ProblemDocument),
-        (status = 503, description = "The change was not committed; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 409, description = "The last node of a cluster cannot leave"),
+        (status = 503, description = "The change was not committed; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn leave(
@@ -77,11 +78,10 @@ pub(crate) async fn leave(
     ),
     responses(
         (status = 200, description = "The decommission has started", body = Leaves),
-        (status = 404, description = "The node does not exist", body = ProblemDocument),
-        (status = 409, description = "The last node of a cluster cannot leave",
-            body = ProblemDocument),
-        (status = 503, description = "The change was not committed; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 404, description = "The node does not exist"),
+        (status = 409, description = "The last node of a cluster cannot leave"),
+        (status = 503, description = "The change was not committed; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn decommission(
@@ -101,9 +101,8 @@ pub(crate) async fn decommission(
     post, path = "/cluster/rebalance", tag = "cluster",
     responses(
         (status = 200, description = "The controller has accepted the request", body = Balance),
-        (status = 503, description = "There is no controller at the moment; retry",
-            body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 503, description = "There is no controller at the moment; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn rebalance(

@@ -15,7 +15,7 @@ use crate::api::codec::query::NoQuery;
 use crate::api::codec::schema::{given, nullable_duration};
 use crate::api::codec::{body, byte_size, decode, integer, schema};
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// A change of the cluster's defaults. An omitted field keeps its value.
 #[derive(Deserialize, ToSchema)]
@@ -97,9 +97,9 @@ pub(crate) async fn get_defaults(
     request_body = DefaultsChange,
     responses(
         (status = 200, description = "The new defaults", body = DefaultsDocument),
-        (status = 422, description = "Out of range, or contradictory", body = ProblemDocument),
-        (status = 503, description = "Nothing was changed; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 422, description = "Out of range, or contradictory"),
+        (status = 503, description = "Nothing was changed; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn update_defaults(

@@ -17,7 +17,7 @@ use super::nodes;
 use super::nodes::NodeShown;
 use crate::api::codec::query::Query;
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// The routing table of the cluster.
 #[derive(Serialize, ToSchema)]
@@ -56,7 +56,7 @@ struct Owned {
     params(("detailed" = Option<bool>, Query, description = "If `true`, also list the nodes")),
     responses(
         (status = 200, description = "The routing table", body = Dht),
-        (status = 422, description = "`detailed` is not a boolean", body = ProblemDocument),
+        (status = 422, description = "`detailed` is not a boolean"),
     )
 )]
 pub(crate) async fn dht(

@@ -25,7 +25,7 @@ use utoipa::ToSchema;
 
 use super::codec::query::NoQuery;
 use super::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 use nodes::NodeShown;
 
 /// Maximum number of partitions in each list of the response.
@@ -103,8 +103,8 @@ struct PartitionsShown {
     get, path = "/cluster/status", tag = "cluster",
     responses(
         (status = 200, description = "The state of the cluster", body = ClusterShown),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-        (status = 504, description = "The request timed out; retry", body = ProblemDocument),
+        (status = 503),
+        (status = 504, description = "The request timed out; retry"),
     )
 )]
 pub(super) async fn status(

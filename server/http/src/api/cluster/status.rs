@@ -14,7 +14,7 @@ use super::nodes;
 use super::nodes::NodeShown;
 use crate::api::codec::query::NoQuery;
 use crate::api::{ApiState, json};
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// A summary of the node and its cluster.
 #[derive(Serialize, ToSchema)]
@@ -107,7 +107,7 @@ struct Partitions {
     get, path = "/status", tag = "status",
     responses(
         (status = 200, description = "The node and its cluster", body = Status),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 503),
     )
 )]
 pub(crate) async fn status(

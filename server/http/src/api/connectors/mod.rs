@@ -11,15 +11,13 @@ use sprawl_server_service::{Caller, Service};
 use crate::api::codec::query::{NoQuery, PathParam, Query};
 use crate::api::codec::{body, decode};
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 use documents::{Connector, ConnectorDefinition, ConnectorEdit, ConnectorList};
 
 /// Lists the connectors.
 #[utoipa::path(
     get, path = "/connectors", tag = "connectors",
-    responses(
-        (status = 200, description = "The connectors", body = ConnectorList),
-    )
+    responses((status = 200, description = "The connectors", body = ConnectorList))
 )]
 pub(super) async fn list_connectors(
     State(connectors): State<Connectors>,
@@ -40,9 +38,8 @@ pub(super) async fn list_connectors(
     request_body = ConnectorDefinition,
     responses(
         (status = 201, description = "The connector", body = Connector),
-        (status = 409, description = "The name is taken, or there are too many connectors",
-            body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 409, description = "The name is taken, or there are too many connectors"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn create_connector(
@@ -61,10 +58,9 @@ pub(super) async fn create_connector(
 /// Returns the settings, the status and the lag of a connector.
 #[utoipa::path(
     get, path = "/connectors/{name}", tag = "connectors",
-    params(("name" = String, Path, description = "Connector name")),
     responses(
         (status = 200, description = "The connector", body = Connector),
-        (status = 404, description = "The connector does not exist", body = ProblemDocument),
+        (status = 404, description = "The connector does not exist"),
     )
 )]
 pub(super) async fn get_connector(
@@ -80,13 +76,12 @@ pub(super) async fn get_connector(
 /// Changes the settings of a connector. It keeps its position, and tries again if it had failed.
 #[utoipa::path(
     patch, path = "/connectors/{name}", tag = "connectors",
-    params(("name" = String, Path, description = "Connector name")),
     request_body = ConnectorEdit,
     responses(
         (status = 200, description = "The connector", body = Connector),
-        (status = 404, description = "The connector does not exist", body = ProblemDocument),
-        (status = 409, description = "The connector changed meanwhile", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The connector does not exist"),
+        (status = 409, description = "The connector changed meanwhile"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn edit_connector(
@@ -109,15 +104,14 @@ pub(super) async fn edit_connector(
 #[utoipa::path(
     delete, path = "/connectors/{name}", tag = "connectors",
     params(
-        ("name" = String, Path, description = "Connector name"),
         ("force" = Option<bool>, Query,
             description = "Delete the connector even if its replication slot cannot be dropped"),
     ),
     responses(
         (status = 204, description = "The connector was deleted"),
-        (status = 404, description = "The connector does not exist", body = ProblemDocument),
-        (status = 409, description = "The connector changed meanwhile", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The connector does not exist"),
+        (status = 409, description = "The connector changed meanwhile"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn delete_connector(
@@ -135,12 +129,11 @@ pub(super) async fn delete_connector(
 /// Makes the client the owner of a connector, which then runs under its grants and quotas.
 #[utoipa::path(
     post, path = "/connectors/{name}/take-ownership", tag = "connectors",
-    params(("name" = String, Path, description = "Connector name")),
     responses(
         (status = 200, description = "The connector", body = Connector),
-        (status = 404, description = "The connector does not exist", body = ProblemDocument),
-        (status = 409, description = "Authentication is off", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The connector does not exist"),
+        (status = 409, description = "Authentication is off"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn take_connector(
@@ -155,11 +148,10 @@ pub(super) async fn take_connector(
 /// Pauses a connector. It keeps its position.
 #[utoipa::path(
     post, path = "/connectors/{name}/pause", tag = "connectors",
-    params(("name" = String, Path, description = "Connector name")),
     responses(
         (status = 200, description = "The connector", body = Connector),
-        (status = 404, description = "The connector does not exist", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The connector does not exist"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn pause_connector(
@@ -177,11 +169,10 @@ pub(super) async fn pause_connector(
 /// A sink that failed because its input is gone continues with the messages that are left.
 #[utoipa::path(
     post, path = "/connectors/{name}/resume", tag = "connectors",
-    params(("name" = String, Path, description = "Connector name")),
     responses(
         (status = 200, description = "The connector", body = Connector),
-        (status = 404, description = "The connector does not exist", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The connector does not exist"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn resume_connector(

@@ -18,12 +18,12 @@ use utoipa::ToSchema;
 
 use super::codec::query::{NoQuery, PathParam};
 use super::codec::schema::Deleted;
-use super::codec::{body, decode, schema};
+use super::codec::{body, decode};
 use super::json;
 use super::subscriptions::filter::Filter;
 use super::subscriptions::member::AssignedPartition;
 use super::subscriptions::start_position;
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Kind, Problem};
 use settings::ConsumerGroupSettings;
 
 /// A consumer group.
@@ -184,10 +184,7 @@ impl GroupMember {
 /// Lists all consumer groups.
 #[utoipa::path(
     get, path = "/consumer-groups", tag = "groups",
-    responses(
-        (status = 200, description = "The groups", body = ConsumerGroups),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-    )
+    responses((status = 200, description = "The groups", body = ConsumerGroups), (status = 503))
 )]
 pub(super) async fn list_groups(
     State(service): State<Service>,
@@ -201,16 +198,16 @@ pub(super) async fn list_groups(
 
 /// Creates a consumer group without members.
 #[utoipa::path(
-    post, path = "/consumer-groups", tag = "groups", request_body = ConsumerGroupSettings,
+    post, path = "/consumer-groups", tag = "groups",
+    request_body = ConsumerGroupSettings,
     responses(
         (status = 201, description = "The group exists, and its start position is fixed",
             body = ConsumerGroup),
         (status = 409, description = "The id is in use, a limit is reached, or a node has not been \
-             upgraded yet",
-            body = ProblemDocument),
-        (status = "4XX", description = "No group was created", body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+             upgraded yet"),
+        (status = "4XX", description = "No group was created"),
+        (status = 503),
+        (status = 504),
     )
 )]
 pub(super) async fn create_group(
@@ -228,11 +225,10 @@ pub(super) async fn create_group(
 /// Returns the settings, members and lag of a consumer group.
 #[utoipa::path(
     get, path = "/consumer-groups/{id}", tag = "groups",
-    params(("id" = inline(schema::Name), Path, description = "Group id")),
     responses(
         (status = 200, description = "The group", body = ConsumerGroup),
-        (status = 404, description = "The group does not exist", body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The group does not exist"),
+        (status = 503),
     )
 )]
 pub(super) async fn get_group(
@@ -252,14 +248,14 @@ pub(super) async fn get_group(
 
 /// Changes the topics and settings of a consumer group, which keeps its members and offsets.
 #[utoipa::path(
-    put, path = "/consumer-groups/{id}", tag = "groups", request_body = ConsumerGroupSettings,
-    params(("id" = inline(schema::Name), Path, description = "Group id")),
+    put, path = "/consumer-groups/{id}", tag = "groups",
+    request_body = ConsumerGroupSettings,
     responses(
         (status = 200, description = "The updated group", body = ConsumerGroup),
-        (status = 404, description = "The group does not exist", body = ProblemDocument),
-        (status = "4XX", description = "The group was not changed", body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 404, description = "The group does not exist"),
+        (status = "4XX", description = "The group was not changed"),
+        (status = 503),
+        (status = 504),
     )
 )]
 pub(super) async fn put_group(
@@ -284,13 +280,12 @@ pub(super) async fn put_group(
 /// Deletes a consumer group with its offsets and members, unless those are Kafka clients.
 #[utoipa::path(
     delete, path = "/consumer-groups/{id}", tag = "groups",
-    params(("id" = inline(schema::Name), Path, description = "Group id")),
     responses(
         (status = 200, description = "The group was deleted", body = Deleted),
-        (status = 404, description = "The group does not exist", body = ProblemDocument),
-        (status = 409, description = "The group has Kafka members", body = ProblemDocument),
-        (status = 503, description = "The group was not deleted; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 404, description = "The group does not exist"),
+        (status = 409, description = "The group has Kafka members"),
+        (status = 503, description = "The group was not deleted; retry"),
+        (status = 504),
     )
 )]
 pub(super) async fn delete_group(

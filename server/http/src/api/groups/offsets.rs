@@ -22,7 +22,7 @@ use crate::api::codec::query::{NoQuery, PathParam, Query};
 use crate::api::codec::{body, decode, integer, schema};
 use crate::api::subscriptions::start_position::StartText;
 use crate::api::{ApiState, json};
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Kind, Problem};
 
 /// The position of a group or subscription in one partition. If the partition's leader did not
 /// respond, the values are `null`.
@@ -171,9 +171,8 @@ pub(crate) struct TopicAndGroup(TopicName, SubscriptionId);
     ),
     responses(
         (status = 200, description = "The offsets", body = Offsets),
-        (status = 404, description = "The group, topic or partition does not exist",
-            body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The group, topic or partition does not exist"),
+        (status = 503),
     )
 )]
 pub(crate) async fn list_offsets(
@@ -204,17 +203,16 @@ pub(crate) async fn list_offsets(
 
 /// Commits the offset of a group or subscription in one partition.
 #[utoipa::path(
-    post, path = "/offsets", tag = "groups", request_body = CommitOffset,
+    post, path = "/offsets", tag = "groups",
+    request_body = CommitOffset,
     responses(
         (status = 200, description = "The offset is committed", body = CommittedOffset),
-        (status = 404, description = "The group, topic or partition does not exist",
-            body = ProblemDocument),
+        (status = 404, description = "The group, topic or partition does not exist"),
         (status = 409, description = "The generation is not current, the member does not own the \
-             partition, or the group has Kafka members",
-            body = ProblemDocument),
-        (status = "4XX", description = "Nothing was committed", body = ProblemDocument),
-        (status = 503, description = "Nothing was committed; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+             partition, or the group has Kafka members"),
+        (status = "4XX", description = "Nothing was committed"),
+        (status = 503, description = "Nothing was committed; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn commit_offset(
@@ -244,14 +242,9 @@ pub(crate) async fn commit_offset(
 /// Returns the offsets and lag of a group or subscription in each partition of a topic.
 #[utoipa::path(
     get, path = "/offsets/{topic}/{group}", tag = "groups",
-    params(
-        ("topic" = inline(schema::Name), Path, description = "Topic name"),
-        ("group" = inline(schema::Name), Path, description = "Group or subscription id"),
-    ),
     responses(
         (status = 200, description = "The offsets", body = TopicOffsets),
-        (status = 404, description = "The group does not exist, or does not consume the topic",
-            body = ProblemDocument),
+        (status = 404, description = "The group does not exist, or does not consume the topic"),
     )
 )]
 pub(crate) async fn get_offsets(
@@ -269,17 +262,14 @@ pub(crate) async fn get_offsets(
 /// Members may keep running, unless they are Kafka clients. The ack tokens of earlier deliveries
 /// expire.
 #[utoipa::path(
-    put, path = "/offsets/{topic}/{group}", tag = "groups", request_body = ResetOffsets,
-    params(
-        ("topic" = inline(schema::Name), Path, description = "Topic name"),
-        ("group" = inline(schema::Name), Path, description = "Group or subscription id"),
-    ),
+    put, path = "/offsets/{topic}/{group}", tag = "groups",
+    request_body = ResetOffsets,
     responses(
         (status = 200, description = "The offsets after the reset", body = TopicOffsets),
-        (status = 409, description = "The group has Kafka members", body = ProblemDocument),
-        (status = "4XX", description = "Nothing was reset", body = ProblemDocument),
-        (status = 503, description = "Nothing was reset; retry", body = ProblemDocument),
-        (status = 504, description = "Some partitions may be reset; retry", body = ProblemDocument),
+        (status = 409, description = "The group has Kafka members"),
+        (status = "4XX", description = "Nothing was reset"),
+        (status = 503, description = "Nothing was reset; retry"),
+        (status = 504, description = "Some partitions may be reset; retry"),
     )
 )]
 pub(crate) async fn reset_offsets(
@@ -301,14 +291,15 @@ pub(crate) async fn reset_offsets(
 
 /// Moves a subscription or group to another position, in all of its topics or in one.
 #[utoipa::path(
-    post, path = "/subscriptions/{id}/seek", tag = "subscriptions", request_body = ResetOffsets,
+    post, path = "/subscriptions/{id}/seek", tag = "subscriptions",
+    request_body = ResetOffsets,
     params(("id" = inline(schema::Name), Path, description = "Subscription or group id")),
     responses(
         (status = 200, description = "The offsets of the partitions that moved", body = Offsets),
-        (status = 409, description = "The group has Kafka members", body = ProblemDocument),
-        (status = "4XX", description = "Nothing was moved", body = ProblemDocument),
-        (status = 503, description = "Nothing was moved; retry", body = ProblemDocument),
-        (status = 504, description = "Some partitions may be moved; retry", body = ProblemDocument),
+        (status = 409, description = "The group has Kafka members"),
+        (status = "4XX", description = "Nothing was moved"),
+        (status = 503, description = "Nothing was moved; retry"),
+        (status = 504, description = "Some partitions may be moved; retry"),
     )
 )]
 pub(crate) async fn seek(

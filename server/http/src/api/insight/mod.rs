@@ -19,7 +19,7 @@ use utoipa::ToSchema;
 use crate::api::codec::query::{NoQuery, PathParam, Query};
 use crate::api::codec::schema;
 use crate::api::json;
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Kind, Problem};
 
 /// The horizon if the request names none.
 const HORIZON_DEFAULT: Duration = Duration::from_secs(3_600);
@@ -66,7 +66,7 @@ pub(crate) struct LoadPrediction {
     get, path = "/ai", tag = "insight",
     responses(
         (status = 200, description = "The models", body = InsightStatus),
-        (status = 503, description = "The leader does not answer; retry", body = ProblemDocument),
+        (status = 503, description = "The leader does not answer; retry"),
     )
 )]
 pub(crate) async fn insight_overview(
@@ -82,7 +82,7 @@ pub(crate) async fn insight_overview(
     get, path = "/ai/status", tag = "insight",
     responses(
         (status = 200, description = "The models", body = InsightStatus),
-        (status = 503, description = "The leader does not answer; retry", body = ProblemDocument),
+        (status = 503, description = "The leader does not answer; retry"),
     )
 )]
 pub(crate) async fn insight_status(
@@ -106,8 +106,8 @@ pub(crate) async fn insight_status(
     ),
     responses(
         (status = 200, description = "The forecast, or `learning`", body = LoadPrediction),
-        (status = 404, description = "The topic or node does not exist", body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The topic or node does not exist"),
+        (status = 503),
     )
 )]
 pub(crate) async fn predictions(
@@ -143,7 +143,7 @@ pub(crate) async fn predictions(
     get, path = "/ai/anomalies", tag = "insight",
     responses(
         (status = 200, description = "The anomalies", body = AnomalyList),
-        (status = 503, description = "The leader does not answer; retry", body = ProblemDocument),
+        (status = 503, description = "The leader does not answer; retry"),
     )
 )]
 pub(crate) async fn anomalies(
@@ -159,7 +159,7 @@ pub(crate) async fn anomalies(
     get, path = "/ai/recommendations", tag = "insight",
     responses(
         (status = 200, description = "The advice", body = RecommendationList),
-        (status = 503, description = "The leader does not answer; retry", body = ProblemDocument),
+        (status = 503, description = "The leader does not answer; retry"),
     )
 )]
 pub(crate) async fn recommendations(
@@ -175,7 +175,7 @@ pub(crate) async fn recommendations(
     post, path = "/ai/train", tag = "insight",
     responses(
         (status = 200, description = "The models were refitted", body = TrainingResult),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 503),
     )
 )]
 pub(crate) async fn train(

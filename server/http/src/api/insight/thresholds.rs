@@ -16,7 +16,7 @@ use crate::api::codec::query::NoQuery;
 use crate::api::codec::schema::given;
 use crate::api::codec::{body, decode};
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// Threshold values. In a request, an omitted field keeps its value, and `null` resets it.
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -127,9 +127,9 @@ pub(crate) async fn get_thresholds(
     request_body = ThresholdValues,
     responses(
         (status = 200, description = "The new thresholds", body = ThresholdDocument),
-        (status = 422, description = "Out of range, or contradictory", body = ProblemDocument),
-        (status = 503, description = "Nothing was changed; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 422, description = "Out of range, or contradictory"),
+        (status = 503, description = "Nothing was changed; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn put_thresholds(
@@ -148,7 +148,7 @@ pub(crate) async fn put_thresholds(
     post, path = "/ai/thresholds/reload", tag = "insight",
     responses(
         (status = 200, description = "The new thresholds", body = ThresholdDocument),
-        (status = 422, description = "Invalid file; nothing changed", body = ProblemDocument),
+        (status = 422, description = "Invalid file; nothing changed"),
     )
 )]
 pub(crate) async fn reload_thresholds(

@@ -23,7 +23,7 @@ use crate::api::codec::query::{NoQuery, PartitionPath};
 use crate::api::codec::{body, decode, schema};
 use crate::api::json;
 use crate::message::{Headers, TextOrInteger};
-use crate::problem::{Kind, Problem, ProblemDocument, Stored};
+use crate::problem::{Kind, Problem, Stored};
 
 /// A batch to append atomically.
 #[derive(Deserialize, ToSchema)]
@@ -146,11 +146,11 @@ pub(crate) struct Appended {
         (status = 200, description = "The whole batch was stored with the topic's durability",
             body = Appended),
         (status = 409, description = "The writer's epoch or sequence, a message id or the expected \
-             offset conflicts with the partition", body = ProblemDocument),
-        (status = "4XX", description = "Nothing was stored", body = ProblemDocument),
-        (status = 503, description = "Nothing was stored; retry", body = ProblemDocument),
+             offset conflicts with the partition"),
+        (status = "4XX", description = "Nothing was stored"),
+        (status = 503, description = "Nothing was stored; retry"),
         (status = 504, description = "The batch is stored as a whole or not at all; append it \
-             again with the same writer or ids", body = ProblemDocument),
+             again with the same writer or ids"),
     )
 )]
 pub(crate) async fn append(

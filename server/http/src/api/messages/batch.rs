@@ -15,7 +15,7 @@ use crate::api::codec::body::BufferedBody;
 use crate::api::codec::format::{NDJSON, ResponseFormat, has_binary_body, prefers_lines};
 use crate::api::codec::query::Query;
 use crate::api::codec::{body, decode};
-use crate::problem::{Kind, Problem, ProblemDocument, Stored};
+use crate::problem::{Kind, Problem, Stored};
 
 /// Approximate size of one result, for preallocating the response.
 const RESULT_BYTES: usize = 192;
@@ -39,8 +39,8 @@ type Outcome = Result<Published, Problem>;
         (status = 207, description = "Some messages failed. One result or problem document per \
              message, in request order",
             body = Vec<serde_json::Value>),
-        (status = "4XX", description = "Nothing was stored", body = ProblemDocument),
-        (status = 503, description = "Nothing was stored; retry", body = ProblemDocument),
+        (status = "4XX", description = "Nothing was stored"),
+        (status = 503, description = "Nothing was stored; retry"),
     )
 )]
 pub(crate) async fn publish_batch(

@@ -13,7 +13,7 @@ use crate::api::codec::bounded_list::BoundedList;
 use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::{body, decode, integer, schema};
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// A request to redrive dead letters.
 #[derive(Default, Deserialize, ToSchema)]
@@ -70,11 +70,10 @@ pub(crate) struct Redriven {
     request_body = Redrive,
     responses(
         (status = 200, description = "The messages were redriven", body = Redriven),
-        (status = 422, description = "The oldest or a chosen message is not a dead letter",
-            body = ProblemDocument),
-        (status = "4XX", description = "Nothing was redriven", body = ProblemDocument),
-        (status = 503, description = "The redrive is incomplete; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 422, description = "The oldest or a chosen message is not a dead letter"),
+        (status = "4XX", description = "Nothing was redriven"),
+        (status = 503, description = "The redrive is incomplete; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn redrive(

@@ -26,7 +26,7 @@ use crate::api::codec::schema;
 use crate::api::compress::ChargedTo;
 use crate::api::json;
 use crate::message::Message;
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Kind, Problem};
 
 /// The size that the read budget assumes for a message that has not been read yet.
 const MESSAGE_BYTES_ESTIMATE: usize = 1 << 10;
@@ -54,7 +54,6 @@ pub(crate) struct Messages {
 #[utoipa::path(
     get, path = "/topics/{topic}/messages", tag = "messages",
     params(
-        ("topic" = inline(schema::Name), Path, description = "Topic name"),
         ("partition" = Option<u32>, Query, description = "Partition number. Defaults to 0"),
         ("offset" = inline(Option<schema::Position>), Query,
             description = "First offset to read. Defaults to 0"),
@@ -79,12 +78,10 @@ pub(crate) struct Messages {
     ),
     responses(
         (status = 200, description = "The available messages, possibly none", body = Messages),
-        (status = 409, description = "The offset is beyond the end, or the topic was re-created",
-            body = ProblemDocument),
-        (status = "4XX", description = "The request is invalid, or the topic does not exist",
-            body = ProblemDocument),
-        (status = 500, description = "Stored data is corrupt", body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 409, description = "The offset is beyond the end, or the topic was re-created"),
+        (status = "4XX", description = "The request is invalid, or the topic does not exist"),
+        (status = 500, description = "Stored data is corrupt"),
+        (status = 503),
     )
 )]
 pub(crate) async fn fetch(

@@ -29,7 +29,7 @@ use crate::api::codec::body::BufferedBody;
 use crate::api::codec::query::{PathParam, Query};
 use crate::api::codec::{body, schema};
 use crate::api::json;
-use crate::problem::{Kind, Problem, ProblemDocument, Stored};
+use crate::problem::{Kind, Problem, Stored};
 
 /// The result of a successful publish.
 #[derive(Serialize, ToSchema)]
@@ -72,14 +72,14 @@ impl Published {
 
 /// Publishes one message.
 #[utoipa::path(
-    post, path = "/publish", tag = "messages", request_body = Publish,
+    post, path = "/publish", tag = "messages",
+    request_body = Publish,
     responses(
         (status = 200, description = "The message was stored with the topic's durability",
             body = Published),
-        (status = "4XX", description = "Nothing was stored", body = ProblemDocument),
-        (status = 503, description = "Nothing was stored; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; publish again with the same id",
-            body = ProblemDocument),
+        (status = "4XX", description = "Nothing was stored"),
+        (status = 503, description = "Nothing was stored; retry"),
+        (status = 504, description = "The outcome is unknown; publish again with the same id"),
     )
 )]
 pub(crate) async fn publish(
@@ -188,10 +188,9 @@ pub(crate) fn outcome(
     responses(
         (status = 200, description = "The message was stored with the topic's durability",
             body = Published),
-        (status = "4XX", description = "Nothing was stored", body = ProblemDocument),
-        (status = 503, description = "Nothing was stored; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; publish again with the same id",
-            body = ProblemDocument),
+        (status = "4XX", description = "Nothing was stored"),
+        (status = 503, description = "Nothing was stored; retry"),
+        (status = 504, description = "The outcome is unknown; publish again with the same id"),
     )
 )]
 pub(crate) async fn publish_raw(

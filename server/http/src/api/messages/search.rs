@@ -25,7 +25,7 @@ use crate::api::codec::query::{PathParam, Query};
 use crate::api::codec::{decode, schema};
 use crate::api::json;
 use crate::message::Message;
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Kind, Problem};
 
 /// The maximum length of the text in bytes.
 const TEXT_BYTES_MAX: usize = 1_024;
@@ -64,7 +64,6 @@ struct Search {
 #[utoipa::path(
     get, path = "/topics/{topic}/search", tag = "messages",
     params(
-        ("topic" = inline(schema::Name), Path, description = "Topic name"),
         ("text" = Option<String>, Query,
             description = "Text to find in the id, key, headers or payload, ignoring case. \
                  Without it, every message matches"),
@@ -78,10 +77,9 @@ struct Search {
     ),
     responses(
         (status = 200, description = "The matches, possibly none", body = SearchResult),
-        (status = 409, description = "The offset is beyond the end, or the topic was re-created",
-            body = ProblemDocument),
-        (status = 500, description = "Stored data is corrupt", body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 409, description = "The offset is beyond the end, or the topic was re-created"),
+        (status = 500, description = "Stored data is corrupt"),
+        (status = 503),
     )
 )]
 pub(crate) async fn search_messages(

@@ -22,9 +22,7 @@ use documents::{
 /// Lists the mirrors.
 #[utoipa::path(
     get, path = "/mirrors", tag = "mirrors",
-    responses(
-        (status = 200, description = "The mirrors", body = MirrorList),
-    )
+    responses((status = 200, description = "The mirrors", body = MirrorList))
 )]
 pub(super) async fn list_mirrors(
     State(mirrors): State<Mirrors>,
@@ -44,9 +42,8 @@ pub(super) async fn list_mirrors(
     request_body = MirrorDefinition,
     responses(
         (status = 201, description = "The mirror", body = Mirror),
-        (status = 409, description = "The name is taken, or there are too many mirrors",
-            body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 409, description = "The name is taken, or there are too many mirrors"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn create_mirror(
@@ -63,10 +60,9 @@ pub(super) async fn create_mirror(
 /// Returns the settings, the status and the lag of a mirror.
 #[utoipa::path(
     get, path = "/mirrors/{name}", tag = "mirrors",
-    params(("name" = String, Path, description = "Mirror name")),
     responses(
         (status = 200, description = "The mirror", body = Mirror),
-        (status = 404, description = "The mirror does not exist", body = ProblemDocument),
+        (status = 404, description = "The mirror does not exist"),
     )
 )]
 pub(super) async fn get_mirror(
@@ -81,14 +77,12 @@ pub(super) async fn get_mirror(
 /// Changes the source or the topics of a mirror, and restarts it if it has failed.
 #[utoipa::path(
     patch, path = "/mirrors/{name}", tag = "mirrors",
-    params(("name" = String, Path, description = "Mirror name")),
     request_body = MirrorChange,
     responses(
         (status = 200, description = "The mirror", body = Mirror),
-        (status = 404, description = "The mirror does not exist", body = ProblemDocument),
-        (status = 409, description = "The mirror has been promoted",
-            body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The mirror does not exist"),
+        (status = 409, description = "The mirror has been promoted"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn update_mirror(
@@ -109,16 +103,12 @@ pub(super) async fn update_mirror(
 /// Deletes a mirror. Its topics are kept.
 #[utoipa::path(
     delete, path = "/mirrors/{name}", tag = "mirrors",
-    params(
-        ("name" = String, Path, description = "Mirror name"),
-        ("force" = Option<bool>, Query, description = "Promote its topics by force first"),
-    ),
+    params(("force" = Option<bool>, Query, description = "Promote its topics by force first")),
     responses(
         (status = 204, description = "The mirror was deleted"),
-        (status = 404, description = "The mirror does not exist", body = ProblemDocument),
-        (status = 409, description = "The mirror has topics that are not promoted",
-            body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The mirror does not exist"),
+        (status = 409, description = "The mirror has topics that are not promoted"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn delete_mirror(
@@ -136,12 +126,11 @@ pub(super) async fn delete_mirror(
 /// Makes the client the owner of a mirror, which then runs under its grants and quotas.
 #[utoipa::path(
     post, path = "/mirrors/{name}/take-ownership", tag = "mirrors",
-    params(("name" = String, Path, description = "Mirror name")),
     responses(
         (status = 200, description = "The mirror", body = Mirror),
-        (status = 404, description = "The mirror does not exist", body = ProblemDocument),
-        (status = 409, description = "Authentication is off", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The mirror does not exist"),
+        (status = 409, description = "Authentication is off"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn take_mirror(
@@ -156,13 +145,11 @@ pub(super) async fn take_mirror(
 /// Pauses a mirror. Its topics stay read-only.
 #[utoipa::path(
     post, path = "/mirrors/{name}/pause", tag = "mirrors",
-    params(("name" = String, Path, description = "Mirror name")),
     responses(
         (status = 200, description = "The mirror", body = Mirror),
-        (status = 404, description = "The mirror does not exist", body = ProblemDocument),
-        (status = 409, description = "The mirror has been promoted",
-            body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The mirror does not exist"),
+        (status = 409, description = "The mirror has been promoted"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn pause_mirror(
@@ -178,13 +165,11 @@ pub(super) async fn pause_mirror(
 /// them.
 #[utoipa::path(
     post, path = "/mirrors/{name}/resume", tag = "mirrors",
-    params(("name" = String, Path, description = "Mirror name")),
     responses(
         (status = 200, description = "The mirror", body = Mirror),
-        (status = 404, description = "The mirror does not exist", body = ProblemDocument),
-        (status = 409, description = "The mirror has been promoted",
-            body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The mirror does not exist"),
+        (status = 409, description = "The mirror has been promoted"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn resume_mirror(
@@ -202,15 +187,13 @@ pub(super) async fn resume_mirror(
 /// request can be repeated.
 #[utoipa::path(
     post, path = "/mirrors/{name}/promote", tag = "mirrors",
-    params(("name" = String, Path, description = "Mirror name")),
     request_body = PromoteOptions,
     responses(
         (status = 200, description = "The offsets at the promotion", body = PromotionReport),
         (status = 204, description = "A dry run found nothing that stops a switchover"),
-        (status = 404, description = "The mirror does not exist", body = ProblemDocument),
-        (status = 409, description = "The mirror cannot switch over",
-            body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The mirror does not exist"),
+        (status = 409, description = "The mirror cannot switch over"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn promote_mirror(
@@ -251,14 +234,12 @@ pub(super) async fn promote_mirror(
 /// 409 with their ranges in `diverged`, unless the request says what to do with them.
 #[utoipa::path(
     post, path = "/mirrors/{name}/failback", tag = "mirrors",
-    params(("name" = String, Path, description = "Mirror name")),
     request_body = FailbackOptions,
     responses(
         (status = 200, description = "The new mirror", body = FailbackReport),
-        (status = 404, description = "The mirror does not exist", body = ProblemDocument),
-        (status = 409, description = "Messages diverged, or there is no such promotion",
-            body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The mirror does not exist"),
+        (status = 409, description = "Messages diverged, or there is no such promotion"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn fail_back(
@@ -307,10 +288,9 @@ fn refuse_failback(count: u64, diverged: Vec<DivergedRange>) -> Response {
     request_body = SourceRequest,
     responses(
         (status = 200, description = "The reply", content_type = "application/octet-stream"),
-        (status = 404, description = "The mirror does not exist", body = ProblemDocument),
-        (status = 409, description = "The mirror is not promoted, or the schema does not exist",
-            body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The mirror does not exist"),
+        (status = 409, description = "The mirror is not promoted, or the schema does not exist"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn answer_mirror(
@@ -334,10 +314,9 @@ pub(super) async fn answer_mirror(
     request_body = SealRequest,
     responses(
         (status = 204, description = "The topics were changed"),
-        (status = 404, description = "A topic does not exist", body = ProblemDocument),
-        (status = 409, description = "A topic is a mirror",
-            body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "A topic does not exist"),
+        (status = 409, description = "A topic is a mirror"),
+        (status = "5XX"),
     )
 )]
 pub(super) async fn seal_topics(

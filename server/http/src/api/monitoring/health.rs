@@ -15,7 +15,7 @@ use utoipa::ToSchema;
 use crate::api::ApiState;
 use crate::api::codec::query::NoQuery;
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// Severity of a health finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
@@ -150,8 +150,7 @@ pub(crate) async fn healthz(
     get, path = "/health/check", tag = "health",
     responses(
         (status = 200, description = "The node accepts requests", body = Probe),
-        (status = 503, description = "The node is starting or shutting down",
-            body = ProblemDocument),
+        (status = 503, description = "The node is starting or shutting down"),
     )
 )]
 pub(crate) async fn load_balancer_check(
@@ -167,7 +166,7 @@ pub(crate) async fn load_balancer_check(
     get, path = "/health/live", tag = "health",
     responses(
         (status = 200, description = "The node is running", body = Probe),
-        (status = 503, description = "The node has stopped", body = ProblemDocument),
+        (status = 503, description = "The node has stopped"),
     )
 )]
 pub(crate) async fn live(State(service): State<Service>, _: NoQuery) -> Result<Response, Problem> {
@@ -183,8 +182,7 @@ pub(crate) async fn live(State(service): State<Service>, _: NoQuery) -> Result<R
     get, path = "/health/ready", tag = "health",
     responses(
         (status = 200, description = "The node is ready", body = Probe),
-        (status = 503, description = "The node is starting or shutting down",
-            body = ProblemDocument),
+        (status = 503, description = "The node is starting or shutting down"),
     )
 )]
 pub(crate) async fn ready(State(service): State<Service>, _: NoQuery) -> Result<Response, Problem> {

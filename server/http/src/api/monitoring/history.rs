@@ -24,7 +24,7 @@ use utoipa::ToSchema;
 use crate::api::codec::query::Query;
 use crate::api::codec::schema;
 use crate::api::json;
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Kind, Problem};
 
 /// Number of topics and subscriptions to list if the `limit` parameter is omitted.
 const LIMIT_DEFAULT: usize = 20;
@@ -228,7 +228,7 @@ pub(super) struct MetricsHistory {
     ),
     responses(
         (status = 200, description = "The metrics", body = ClusterMetrics),
-        (status = 404, description = "A selector matches nothing", body = ProblemDocument),
+        (status = 404, description = "A selector matches nothing"),
     )
 )]
 pub(crate) async fn cluster_metrics(

@@ -14,7 +14,7 @@ use super::history::{self, MetricsHistory, SubscriptionMetrics, TopicMetrics};
 use crate::api::codec::query::Query;
 use crate::api::codec::schema;
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// The traffic that the caller may see. Rates are per second.
 #[derive(Serialize, ToSchema)]
@@ -45,7 +45,7 @@ struct VisibleRates {
     ),
     responses(
         (status = 200, description = "The rates", body = VisibleRates),
-        (status = 404, description = "A selector matches nothing", body = ProblemDocument),
+        (status = 404, description = "A selector matches nothing"),
     )
 )]
 pub(crate) async fn visible_rates(

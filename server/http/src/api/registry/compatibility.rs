@@ -24,7 +24,6 @@ struct RegistryCompatibility {
 #[utoipa::path(
     post, path = "/registry/compatibility/subjects/{subject}/versions", tag = "registry",
     params(
-        ("subject" = String, Path, min_length = 1, description = "Subject name"),
         ("verbose" = Option<bool>, Query, description = "Whether to list the incompatibilities"),
     ),
     request_body = RegistrySchemaRequest,
@@ -44,7 +43,6 @@ pub(in crate::api) async fn check_subject(
 #[utoipa::path(
     post, path = "/registry/compatibility/subjects/{subject}/versions/{version}", tag = "registry",
     params(
-        ("subject" = String, Path, min_length = 1, description = "Subject name"),
         ("version" = String, Path, min_length = 1, description = "Version number, or `latest`"),
         ("verbose" = Option<bool>, Query, description = "Whether to list the incompatibilities"),
     ),

@@ -37,7 +37,6 @@ struct RegistryEncoded {
 /// Encodes JSON with a schema.
 #[utoipa::path(
     post, path = "/registry/schemas/ids/{id}/encode", tag = "registry",
-    params(("id" = u32, Path, description = "Schema id")),
     request_body = RegistryEncodeRequest,
     responses((status = 200, description = "The payload", body = RegistryEncoded))
 )]

@@ -32,7 +32,6 @@ pub(in crate::api) async fn list_schema_types() -> Reply {
 #[utoipa::path(
     get, path = "/registry/schemas/ids/{id}", tag = "registry",
     params(
-        ("id" = u32, Path, description = "Schema id"),
         ("format" = Option<String>, Query,
             description = "`serialized` returns Protobuf as a `FileDescriptorProto` in base64"),
     ),
@@ -53,7 +52,6 @@ pub(in crate::api) async fn get_schema(
 #[utoipa::path(
     get, path = "/registry/schemas/ids/{id}/schema", tag = "registry",
     params(
-        ("id" = u32, Path, description = "Schema id"),
         ("format" = Option<String>, Query,
             description = "`serialized` returns Protobuf as a `FileDescriptorProto` in base64"),
     ),
@@ -72,7 +70,6 @@ pub(in crate::api) async fn get_schema_text(
 #[utoipa::path(
     get, path = "/registry/schemas/ids/{id}/subjects", tag = "registry",
     params(
-        ("id" = u32, Path, description = "Schema id"),
         ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
         ("offset" = Option<i32>, Query, description = "Number of items to skip"),
         ("limit" = Option<i32>, Query, description = "Maximum number of items; -1 for all"),
@@ -95,7 +92,6 @@ pub(in crate::api) async fn list_schema_subjects(
 #[utoipa::path(
     get, path = "/registry/schemas/ids/{id}/versions", tag = "registry",
     params(
-        ("id" = u32, Path, description = "Schema id"),
         ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
         ("offset" = Option<i32>, Query, description = "Number of items to skip"),
         ("limit" = Option<i32>, Query, description = "Maximum number of items; -1 for all"),

@@ -73,7 +73,6 @@ pub(in crate::api) async fn get_schema_by_guid(
 #[utoipa::path(
     get, path = "/registry/subjects/{subject}/metadata", tag = "registry",
     params(
-        ("subject" = String, Path, min_length = 1, description = "Subject name"),
         ("key" = Option<Vec<String>>, Query, description = "The name of each property"),
         ("value" = Option<Vec<String>>, Query, description = "The value of each property"),
         ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),

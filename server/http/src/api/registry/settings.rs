@@ -79,7 +79,6 @@ pub(in crate::api) async fn delete_registry_config(
 #[utoipa::path(
     get, path = "/registry/config/{subject}", tag = "registry",
     params(
-        ("subject" = String, Path, min_length = 1, description = "Subject name"),
         ("defaultToGlobal" = Option<bool>, Query,
             description = "Whether to fall back to the setting of the registry"),
     ),
@@ -98,7 +97,6 @@ pub(in crate::api) async fn get_subject_config(
 /// Sets the compatibility level of a subject.
 #[utoipa::path(
     put, path = "/registry/config/{subject}", tag = "registry",
-    params(("subject" = String, Path, min_length = 1, description = "Subject name")),
     request_body = RegistryConfigChange,
     responses((status = 200, description = "The new level", body = RegistryConfigChange))
 )]
@@ -114,7 +112,6 @@ pub(in crate::api) async fn put_subject_config(
 /// Makes a subject use the compatibility level of the registry.
 #[utoipa::path(
     delete, path = "/registry/config/{subject}", tag = "registry",
-    params(("subject" = String, Path, min_length = 1, description = "Subject name")),
     responses((status = 200, description = "The previous level", body = RegistryConfig))
 )]
 pub(in crate::api) async fn delete_subject_config(
@@ -162,7 +159,6 @@ pub(in crate::api) async fn put_registry_mode(
 #[utoipa::path(
     get, path = "/registry/mode/{subject}", tag = "registry",
     params(
-        ("subject" = String, Path, min_length = 1, description = "Subject name"),
         ("defaultToGlobal" = Option<bool>, Query,
             description = "Whether to fall back to the setting of the registry"),
     ),
@@ -182,7 +178,6 @@ pub(in crate::api) async fn get_subject_mode(
 #[utoipa::path(
     put, path = "/registry/mode/{subject}", tag = "registry",
     params(
-        ("subject" = String, Path, min_length = 1, description = "Subject name"),
         ("force" = Option<bool>, Query, description = "Whether to import although versions exist"),
     ),
     request_body = RegistryMode,
@@ -201,7 +196,6 @@ pub(in crate::api) async fn put_subject_mode(
 /// Makes a subject use the mode of the registry.
 #[utoipa::path(
     delete, path = "/registry/mode/{subject}", tag = "registry",
-    params(("subject" = String, Path, min_length = 1, description = "Subject name")),
     responses((status = 200, description = "The previous mode", body = RegistryMode))
 )]
 pub(in crate::api) async fn delete_subject_mode(

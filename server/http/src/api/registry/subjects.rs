@@ -38,7 +38,6 @@ pub(in crate::api) async fn list_subjects(
 #[utoipa::path(
     post, path = "/registry/subjects/{subject}", tag = "registry",
     params(
-        ("subject" = String, Path, min_length = 1, description = "Subject name"),
         ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
         ("format" = Option<String>, Query,
             description = "`serialized` returns Protobuf as a `FileDescriptorProto` in base64"),
@@ -69,7 +68,6 @@ pub(in crate::api) async fn look_up_schema(
 #[utoipa::path(
     delete, path = "/registry/subjects/{subject}", tag = "registry",
     params(
-        ("subject" = String, Path, min_length = 1, description = "Subject name"),
         ("permanent" = Option<bool>, Query,
             description = "Whether to remove for good what was deleted before"),
     ),

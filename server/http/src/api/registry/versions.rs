@@ -25,7 +25,6 @@ struct RegistrySchemaId {
 #[utoipa::path(
     get, path = "/registry/subjects/{subject}/versions", tag = "registry",
     params(
-        ("subject" = String, Path, min_length = 1, description = "Subject name"),
         ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
         ("deletedOnly" = Option<bool>, Query, description = "Whether to list only deleted ones"),
         ("offset" = Option<i32>, Query, description = "Number of items to skip"),
@@ -52,7 +51,6 @@ pub(in crate::api) async fn list_subject_versions(
 #[utoipa::path(
     post, path = "/registry/subjects/{subject}/versions", tag = "registry",
     params(
-        ("subject" = String, Path, min_length = 1, description = "Subject name"),
         ("normalize" = Option<bool>, Query,
             description = "Whether to ignore the order of Protobuf's imports and fields"),
     ),
@@ -77,8 +75,6 @@ pub(in crate::api) async fn register_schema(
 #[utoipa::path(
     get, path = "/registry/subjects/{subject}/versions/{version}", tag = "registry",
     params(
-        ("subject" = String, Path, min_length = 1, description = "Subject name"),
-        ("version" = String, Path, min_length = 1, description = "Version number, or `latest`"),
         ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
         ("format" = Option<String>, Query,
             description = "`serialized` returns Protobuf as a `FileDescriptorProto` in base64"),
@@ -102,8 +98,6 @@ pub(in crate::api) async fn get_subject_version(
 #[utoipa::path(
     get, path = "/registry/subjects/{subject}/versions/{version}/schema", tag = "registry",
     params(
-        ("subject" = String, Path, min_length = 1, description = "Subject name"),
-        ("version" = String, Path, min_length = 1, description = "Version number, or `latest`"),
         ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
         ("format" = Option<String>, Query,
             description = "`serialized` returns Protobuf as a `FileDescriptorProto` in base64"),
@@ -125,8 +119,6 @@ pub(in crate::api) async fn get_subject_version_text(
 #[utoipa::path(
     get, path = "/registry/subjects/{subject}/versions/{version}/referencedby", tag = "registry",
     params(
-        ("subject" = String, Path, min_length = 1, description = "Subject name"),
-        ("version" = String, Path, min_length = 1, description = "Version number, or `latest`"),
         ("offset" = Option<i32>, Query, description = "Number of items to skip"),
         ("limit" = Option<i32>, Query, description = "Maximum number of items; -1 for all"),
     ),
@@ -148,8 +140,6 @@ pub(in crate::api) async fn list_referring_schemas(
 #[utoipa::path(
     delete, path = "/registry/subjects/{subject}/versions/{version}", tag = "registry",
     params(
-        ("subject" = String, Path, min_length = 1, description = "Subject name"),
-        ("version" = String, Path, min_length = 1, description = "Version number, or `latest`"),
         ("permanent" = Option<bool>, Query,
             description = "Whether to remove for good what was deleted before"),
     ),

@@ -31,11 +31,10 @@ use tokio::time::Instant;
 
 use super::ApiState;
 use super::codec::query::{PathParam, Query};
-use super::codec::schema;
 use super::messages::fetch;
 use super::subscriptions::ack;
 use crate::message::Message;
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Kind, Problem};
 
 /// Number of events after which a stream ends.
 const EVENTS_MAX: usize = 1_000;
@@ -54,7 +53,6 @@ const RETRY_DIRECTIVE: &[u8] = b"retry: 100\n\n";
 #[utoipa::path(
     get, path = "/subscriptions/{id}/stream", tag = "subscriptions",
     params(
-        ("id" = inline(schema::Consumer), Path, description = "Subscription or member id"),
         ("Last-Event-ID" = Option<String>, Header,
             description = "Id of the last event received. Acknowledges all messages that the \
                  previous stream sent up to and including that event"),
@@ -73,9 +71,8 @@ const RETRY_DIRECTIVE: &[u8] = b"retry: 100\n\n";
              keepalives. The server ends the stream periodically; reconnect to acknowledge and \
              continue",
             content_type = "text/event-stream", body = String),
-        (status = "4XX", description = "The request is invalid, or the subscription does not exist",
-            body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = "4XX", description = "The request is invalid, or the subscription does not exist"),
+        (status = 503),
     )
 )]
 pub(super) async fn stream(

@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::{body, decode, schema};
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// A request to restore the access policy.
 #[derive(Deserialize, ToSchema)]
@@ -46,12 +46,11 @@ pub(crate) struct RestoredAccess {
     request_body = RestoreAccess,
     responses(
         (status = 200, description = "The records were restored", body = RestoredAccess),
-        (status = 404, description = "The archive does not exist", body = ProblemDocument),
-        (status = 409, description = "A name is in use, or the node has no object store",
-            body = ProblemDocument),
-        (status = 500, description = "The archive is corrupt", body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 404, description = "The archive does not exist"),
+        (status = 409, description = "A name is in use, or the node has no object store"),
+        (status = 500, description = "The archive is corrupt"),
+        (status = 503),
+        (status = 504),
     )
 )]
 pub(crate) async fn restore_access(

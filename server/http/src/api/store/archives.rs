@@ -24,7 +24,7 @@ use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::schema::{given, nullable_duration};
 use crate::api::codec::{body, decode, integer, schema};
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// The archives in the object store.
 #[derive(Serialize, ToSchema)]
@@ -199,9 +199,8 @@ pub(super) fn parse_name<T: FromStr<Err: Display>>(text: String) -> Result<T, Pr
     get, path = "/store/archives", tag = "store",
     responses(
         (status = 200, description = "The archives", body = Archives),
-        (status = 409, description = "The node has no object store", body = ProblemDocument),
-        (status = 503, description = "The object store is unavailable; retry",
-            body = ProblemDocument),
+        (status = 409, description = "The node has no object store"),
+        (status = 503, description = "The object store is unavailable; retry"),
     )
 )]
 pub(crate) async fn archives(
@@ -229,9 +228,8 @@ pub(crate) struct Adopted {
     responses(
         (status = 200, description = "The cluster now archives to this object store",
             body = Adopted),
-        (status = 409, description = "The node has no object store", body = ProblemDocument),
-        (status = 503, description = "The object store is unavailable; retry",
-            body = ProblemDocument),
+        (status = 409, description = "The node has no object store"),
+        (status = 503, description = "The object store is unavailable; retry"),
     )
 )]
 pub(crate) async fn adopt(
@@ -256,15 +254,12 @@ pub(crate) async fn adopt(
     request_body = Wanted,
     responses(
         (status = 200, description = "The topic was restored", body = Restored),
-        (status = 404, description = "The cluster or topic is not in the archive",
-            body = ProblemDocument),
+        (status = 404, description = "The cluster or topic is not in the archive"),
         (status = 409, description = "The topic already exists, no partition of this cluster's \
-             topic is lost, compaction prevents `until`, or the node has no object store",
-            body = ProblemDocument),
-        (status = 500, description = "Objects of the topic are missing or corrupt",
-            body = ProblemDocument),
-        (status = 503, description = "Nothing was restored; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+             topic is lost, compaction prevents `until`, or the node has no object store"),
+        (status = 500, description = "Objects of the topic are missing or corrupt"),
+        (status = 503, description = "Nothing was restored; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn restore(
@@ -301,10 +296,9 @@ pub(crate) async fn restore(
     request_body = CopyQuestion,
     responses(
         (status = 200, description = "The progress of the copy", body = CopyProgress),
-        (status = 404, description = "The topic does not exist", body = ProblemDocument),
-        (status = 409, description = "The node has no object store", body = ProblemDocument),
-        (status = 503, description = "The object store is unavailable; retry",
-            body = ProblemDocument),
+        (status = 404, description = "The topic does not exist"),
+        (status = 409, description = "The node has no object store"),
+        (status = 503, description = "The object store is unavailable; retry"),
     )
 )]
 pub(crate) async fn copy_status(
@@ -329,11 +323,9 @@ pub(crate) async fn copy_status(
     request_body = Check,
     responses(
         (status = 200, description = "The result of the check", body = Checked),
-        (status = 404, description = "The cluster or topic is not in the archive",
-            body = ProblemDocument),
-        (status = 409, description = "The node has no object store", body = ProblemDocument),
-        (status = 503, description = "The object store is unavailable; retry",
-            body = ProblemDocument),
+        (status = 404, description = "The cluster or topic is not in the archive"),
+        (status = 409, description = "The node has no object store"),
+        (status = 503, description = "The object store is unavailable; retry"),
     )
 )]
 pub(crate) async fn check(

@@ -15,7 +15,7 @@ use crate::api::ApiState;
 use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::{body, decode, schema};
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// A request to restore the catalog.
 #[derive(Deserialize, ToSchema)]
@@ -94,12 +94,12 @@ impl From<RestoredEntry> for CatalogEntry {
     request_body = RestoreCatalog,
     responses(
         (status = 200, description = "The result for each entry", body = RestoredCatalog),
-        (status = 404, description = "The archive does not exist", body = ProblemDocument),
+        (status = 404, description = "The archive does not exist"),
         (status = 409, description = "The archive is this cluster's, or the node has no object \
-             store", body = ProblemDocument),
-        (status = 500, description = "The archive is corrupt", body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+             store"),
+        (status = 500, description = "The archive is corrupt"),
+        (status = 503),
+        (status = 504),
     )
 )]
 pub(crate) async fn restore_catalog(

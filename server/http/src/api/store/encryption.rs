@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 
 use crate::api::codec::query::NoQuery;
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// The state of a node's encryption at rest. Key ids are public fingerprints.
 #[derive(Default, Serialize, ToSchema)]
@@ -87,9 +87,8 @@ pub(crate) async fn encryption_status(
     post, path = "/store/encryption/rotate", tag = "store",
     responses(
         (status = 200, description = "The state of the keys after the rotation", body = Encryption),
-        (status = 409, description = "Encryption is off, or the root keys are unusable",
-            body = ProblemDocument),
-        (status = 503, description = "A key could not be stored; retry", body = ProblemDocument),
+        (status = 409, description = "Encryption is off, or the root keys are unusable"),
+        (status = 503, description = "A key could not be stored; retry"),
     )
 )]
 pub(crate) async fn rotate_encryption_keys(

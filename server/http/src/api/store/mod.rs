@@ -24,7 +24,7 @@ use utoipa::ToSchema;
 
 use super::codec::query::NoQuery;
 use super::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// Maximum number of archive errors in a response.
 const PROBLEMS_MAX: usize = 8;
@@ -171,10 +171,7 @@ impl From<ReclaimProgress> for Compaction {
 /// Returns the storage usage of this node, by tier.
 #[utoipa::path(
     get, path = "/store", tag = "store",
-    responses(
-        (status = 200, description = "The storage usage", body = Store),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-    )
+    responses((status = 200, description = "The storage usage", body = Store), (status = 503))
 )]
 pub(super) async fn store(
     State(service): State<Service>,

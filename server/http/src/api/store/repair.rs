@@ -14,7 +14,7 @@ use utoipa::ToSchema;
 use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::{body, decode, integer, schema};
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// The damage on a node's disk.
 #[derive(Serialize, ToSchema)]
@@ -133,10 +133,7 @@ impl From<ReplicaDamage> for DamagedReplica {
 /// Lists the unreadable entries on this node, and the progress of its scrubber.
 #[utoipa::path(
     get, path = "/store/damage", tag = "store",
-    responses(
-        (status = 200, description = "The known damage", body = Damage),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-    )
+    responses((status = 200, description = "The known damage", body = Damage), (status = 503))
 )]
 pub(crate) async fn list_damage(
     State(service): State<Service>,
@@ -184,10 +181,10 @@ pub(crate) async fn scrub(
     request_body = NamedLoss,
     responses(
         (status = 200, description = "What was given up, or would be", body = Loss),
-        (status = 404, description = "The partition does not exist", body = ProblemDocument),
-        (status = 409, description = "These entries are not lost", body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-        (status = 504, description = "The salvage has not finished yet", body = ProblemDocument),
+        (status = 404, description = "The partition does not exist"),
+        (status = 409, description = "These entries are not lost"),
+        (status = 503),
+        (status = 504, description = "The salvage has not finished yet"),
     )
 )]
 pub(crate) async fn salvage(

@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::{body, decode, schema};
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// The tiering policy and the pinned topics.
 #[derive(Serialize, ToSchema)]
@@ -89,10 +89,10 @@ pub(crate) async fn tiers(
     request_body = Pin,
     responses(
         (status = 200, description = "The topic's new tier", body = Pinned),
-        (status = 404, description = "The topic does not exist", body = ProblemDocument),
-        (status = 409, description = "The node has no object store", body = ProblemDocument),
-        (status = 503, description = "Nothing was changed; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 404, description = "The topic does not exist"),
+        (status = 409, description = "The node has no object store"),
+        (status = 503, description = "Nothing was changed; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn pin(

@@ -14,9 +14,9 @@ use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
 use crate::api::codec::query::{NoQuery, PathParam};
-use crate::api::codec::{body, decode, schema};
+use crate::api::codec::{body, decode};
 use crate::api::json;
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Kind, Problem};
 
 /// A custom function to register. Give either `wat` or `wasm_base64`.
 #[derive(Deserialize, ToSchema)]
@@ -82,10 +82,9 @@ pub(crate) async fn list_functions(
 /// Describes a custom function.
 #[utoipa::path(
     get, path = "/functions/{name}", tag = "streams",
-    params(("name" = inline(schema::Name), Path, description = "Function name")),
     responses(
         (status = 200, description = "The function", body = CustomFunction),
-        (status = 404, description = "The function does not exist", body = ProblemDocument),
+        (status = 404, description = "The function does not exist"),
     )
 )]
 pub(crate) async fn get_function(
@@ -101,15 +100,13 @@ pub(crate) async fn get_function(
 /// Registers a WebAssembly function for use in SQL, or replaces one that no job uses.
 #[utoipa::path(
     put, path = "/functions/{name}", tag = "streams",
-    params(("name" = inline(schema::Name), Path, description = "Function name")),
     request_body = NewFunction,
     responses(
         (status = 200, description = "The function is registered", body = CustomFunction),
-        (status = 409, description = "A job uses the function, or a limit is reached",
-            body = ProblemDocument),
-        (status = 422, description = "The name or the module is invalid", body = ProblemDocument),
-        (status = 503, description = "Nothing was changed; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 409, description = "A job uses the function, or a limit is reached"),
+        (status = 422, description = "The name or the module is invalid"),
+        (status = 503, description = "Nothing was changed; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn put_function(
@@ -143,13 +140,12 @@ pub(crate) async fn put_function(
 /// Deletes a custom function that no job uses.
 #[utoipa::path(
     delete, path = "/functions/{name}", tag = "streams",
-    params(("name" = inline(schema::Name), Path, description = "Function name")),
     responses(
         (status = 204, description = "The function was deleted"),
-        (status = 404, description = "The function does not exist", body = ProblemDocument),
-        (status = 409, description = "A job uses the function", body = ProblemDocument),
-        (status = 503, description = "The function was not deleted; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 404, description = "The function does not exist"),
+        (status = 409, description = "A job uses the function"),
+        (status = 503, description = "The function was not deleted; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn delete_function(

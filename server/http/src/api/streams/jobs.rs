@@ -13,10 +13,10 @@ use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
 use crate::api::codec::query::{NoQuery, PathParam};
-use crate::api::codec::{body, byte_size, decode, schema};
+use crate::api::codec::{body, byte_size, decode};
 use crate::api::json;
 use crate::api::owners::{Suspension, owner_fields};
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// A continuous query that writes its results to a topic. Its figures cover the tasks that
 /// responded.
@@ -202,10 +202,9 @@ pub(crate) async fn list_jobs(
 /// Returns the definition, status and progress of a job.
 #[utoipa::path(
     get, path = "/jobs/{name}", tag = "streams",
-    params(("name" = inline(schema::Name), Path, description = "Job name")),
     responses(
         (status = 200, description = "The job", body = Job),
-        (status = 404, description = "The job does not exist", body = ProblemDocument),
+        (status = 404, description = "The job does not exist"),
     )
 )]
 pub(crate) async fn get_job(
@@ -220,12 +219,11 @@ pub(crate) async fn get_job(
 /// Drops a job and its state. Its output and errors topics stay.
 #[utoipa::path(
     delete, path = "/jobs/{name}", tag = "streams",
-    params(("name" = inline(schema::Name), Path, description = "Job name")),
     responses(
         (status = 204, description = "The job was dropped"),
-        (status = 404, description = "The job does not exist", body = ProblemDocument),
-        (status = 503, description = "The job was not dropped; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 404, description = "The job does not exist"),
+        (status = 503, description = "The job was not dropped; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn drop_job(
@@ -241,12 +239,11 @@ pub(crate) async fn drop_job(
 /// Makes the client the owner of a job, which then runs under its grants and quotas.
 #[utoipa::path(
     post, path = "/jobs/{name}/take-ownership", tag = "streams",
-    params(("name" = inline(schema::Name), Path, description = "Job name")),
     responses(
         (status = 200, description = "The job", body = Job),
-        (status = 404, description = "The job does not exist", body = ProblemDocument),
-        (status = 409, description = "Authentication is off", body = ProblemDocument),
-        (status = "5XX", description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The job does not exist"),
+        (status = 409, description = "Authentication is off"),
+        (status = "5XX"),
     )
 )]
 pub(crate) async fn take_job(
@@ -261,12 +258,11 @@ pub(crate) async fn take_job(
 /// Pauses a job. It keeps its state and its positions.
 #[utoipa::path(
     post, path = "/jobs/{name}/pause", tag = "streams",
-    params(("name" = inline(schema::Name), Path, description = "Job name")),
     responses(
         (status = 200, description = "The job is paused", body = Job),
-        (status = 404, description = "The job does not exist", body = ProblemDocument),
-        (status = 503, description = "Nothing was changed; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 404, description = "The job does not exist"),
+        (status = 503, description = "Nothing was changed; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn pause_job(
@@ -281,13 +277,12 @@ pub(crate) async fn pause_job(
 /// Resumes a paused or failed job.
 #[utoipa::path(
     post, path = "/jobs/{name}/resume", tag = "streams",
-    params(("name" = inline(schema::Name), Path, description = "Job name")),
     request_body = ResumeOptions,
     responses(
         (status = 200, description = "The job is resumed", body = Job),
-        (status = 404, description = "The job does not exist", body = ProblemDocument),
-        (status = 503, description = "Nothing was changed; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 404, description = "The job does not exist"),
+        (status = 503, description = "Nothing was changed; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn resume_job(

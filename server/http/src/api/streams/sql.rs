@@ -100,12 +100,11 @@ pub(crate) struct SqlProblem<'a> {
              unless it reaches its LIMIT",
             content((SqlResult = "application/json"), (String = "application/x-ndjson"))),
         (status = 201, description = "The job was created", body = SqlSummary),
-        (status = 409, description = "The job conflicts with another job or a topic",
-            body = ProblemDocument),
+        (status = 409, description = "The job conflicts with another job or a topic"),
         (status = 422, description = "The statement is invalid, or exceeds a limit",
             body = SqlProblem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 503),
+        (status = 504),
     )
 )]
 pub(crate) async fn run_sql(

@@ -11,7 +11,7 @@ use sprawl_server_service::Caller;
 use super::rows::{SqlRows, rows_response};
 use crate::api::codec::query::{PathParam, Query};
 use crate::api::codec::{decode, schema};
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Kind, Problem};
 
 /// Returns the rows of a table in the order of their keys.
 ///
@@ -29,9 +29,9 @@ use crate::problem::{Kind, Problem, ProblemDocument};
     ),
     responses(
         (status = 200, description = "The rows", body = SqlRows),
-        (status = 404, description = "The table does not exist", body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-        (status = 504, description = "The request timed out; retry", body = ProblemDocument),
+        (status = 404, description = "The table does not exist"),
+        (status = 503),
+        (status = 504, description = "The request timed out; retry"),
     )
 )]
 pub(crate) async fn table_rows(

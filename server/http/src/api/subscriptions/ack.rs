@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::{body, decode, schema};
 use crate::api::{ApiState, json};
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// A request to acknowledge messages.
 #[derive(Deserialize, ToSchema)]
@@ -109,14 +109,13 @@ impl TryFrom<Extend> for SettleRequest {
 /// Acknowledges messages, so that they are not redelivered.
 #[utoipa::path(
     post, path = "/subscriptions/{id}/ack", tag = "subscriptions",
-    params(("id" = inline(schema::Consumer), Path, description = "Subscription or member id")),
     request_body = Acknowledge,
     responses(
         (status = 200, description = "The request was processed; `expired` lists the rejected \
              tokens", body = Settled),
-        (status = "4XX", description = "Nothing was acknowledged", body = ProblemDocument),
-        (status = 503, description = "Nothing was acknowledged; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = "4XX", description = "Nothing was acknowledged"),
+        (status = 503, description = "Nothing was acknowledged; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn acknowledge(
@@ -132,16 +131,14 @@ pub(crate) async fn acknowledge(
 /// Nacks messages, so that they are redelivered after a delay, or dead-lettered.
 #[utoipa::path(
     post, path = "/subscriptions/{id}/nack", tag = "subscriptions",
-    params(("id" = inline(schema::Consumer), Path, description = "Subscription or member id")),
     request_body = GiveBack,
     responses(
         (status = 200, description = "The request was processed; `expired` lists the rejected \
              tokens", body = Settled),
-        (status = "4XX", description = "Nothing was nacked", body = ProblemDocument),
-        (status = 503, description = "Nothing was nacked; retry", body = ProblemDocument),
+        (status = "4XX", description = "Nothing was nacked"),
+        (status = 503, description = "Nothing was nacked; retry"),
         (status = 504, description = "The outcome is unknown; the deliveries end at their ack \
-             deadlines in any case",
-            body = ProblemDocument),
+             deadlines in any case"),
     )
 )]
 pub(crate) async fn give_back(
@@ -157,16 +154,14 @@ pub(crate) async fn give_back(
 /// Returns messages that no handler has seen, without counting a delivery attempt.
 #[utoipa::path(
     post, path = "/subscriptions/{id}/release", tag = "subscriptions",
-    params(("id" = inline(schema::Consumer), Path, description = "Subscription or member id")),
     request_body = Release,
     responses(
         (status = 200, description = "The request was processed; `expired` lists the rejected \
              tokens", body = Settled),
-        (status = "4XX", description = "Nothing was released", body = ProblemDocument),
-        (status = 503, description = "Nothing was released; retry", body = ProblemDocument),
+        (status = "4XX", description = "Nothing was released"),
+        (status = 503, description = "Nothing was released; retry"),
         (status = 504, description = "The outcome is unknown; the deliveries end at their ack \
-             deadlines in any case",
-            body = ProblemDocument),
+             deadlines in any case"),
     )
 )]
 pub(crate) async fn release(
@@ -182,14 +177,13 @@ pub(crate) async fn release(
 /// Extends the ack deadlines of messages that are still being processed.
 #[utoipa::path(
     post, path = "/subscriptions/{id}/extend", tag = "subscriptions",
-    params(("id" = inline(schema::Consumer), Path, description = "Subscription or member id")),
     request_body = Extend,
     responses(
         (status = 200, description = "The request was processed; `expired` lists the rejected \
              tokens", body = Settled),
-        (status = "4XX", description = "Nothing was extended", body = ProblemDocument),
-        (status = 503, description = "Nothing was extended; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = "4XX", description = "Nothing was extended"),
+        (status = 503, description = "Nothing was extended; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn extend(

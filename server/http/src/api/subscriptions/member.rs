@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 use crate::api::codec::query::{NoQuery, PathParam};
 use crate::api::codec::schema;
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// A partition that is assigned to a member.
 #[derive(Serialize, ToSchema)]
@@ -60,11 +60,10 @@ impl AssignedPartition {
     params(("id" = inline(schema::Consumer), Path, description = "Member id")),
     responses(
         (status = 200, description = "The session was renewed", body = MemberAssignment),
-        (status = 404, description = "The member is gone; join again", body = ProblemDocument),
-        (status = 409, description = "The id names no member", body = ProblemDocument),
-        (status = 503, description = "The coordinator is unavailable; retry",
-            body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 404, description = "The member is gone; join again"),
+        (status = 409, description = "The id names no member"),
+        (status = 503, description = "The coordinator is unavailable; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn heartbeat(

@@ -28,7 +28,7 @@ use super::codec::{body, decode, schema};
 use super::json;
 use super::messages::{binary_read, fetch};
 use crate::message::Message;
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Kind, Problem};
 use delivery_settings::SubscriptionPatch;
 use filter::Filter;
 use member::{AssignedPartition, GroupLink};
@@ -113,7 +113,7 @@ pub(super) struct Subscriptions {
     get, path = "/subscriptions", tag = "subscriptions",
     responses(
         (status = 200, description = "The subscriptions", body = Subscriptions),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 503),
     )
 )]
 pub(super) async fn list(
@@ -133,11 +133,10 @@ pub(super) async fn list(
 /// For a member, they are those of its group, and its assignment is added.
 #[utoipa::path(
     get, path = "/subscriptions/{id}", tag = "subscriptions",
-    params(("id" = inline(schema::Consumer), Path, description = "Subscription or member id")),
     responses(
         (status = 200, description = "The subscription", body = Subscription),
-        (status = 404, description = "The subscription does not exist", body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The subscription does not exist"),
+        (status = 503),
     )
 )]
 pub(super) async fn one(
@@ -171,13 +170,12 @@ pub(super) async fn one(
     request_body = SubscriptionPatch,
     responses(
         (status = 200, description = "The updated subscription", body = Subscription),
-        (status = 404, description = "The subscription does not exist", body = ProblemDocument),
+        (status = 404, description = "The subscription does not exist"),
         (status = 409, description = "The subscription was re-created during the request, or a \
-             node has not been upgraded yet",
-            body = ProblemDocument),
-        (status = "4XX", description = "Nothing was changed", body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+             node has not been upgraded yet"),
+        (status = "4XX", description = "Nothing was changed"),
+        (status = 503),
+        (status = 504),
     )
 )]
 pub(super) async fn update(
@@ -199,16 +197,13 @@ pub(super) async fn update(
 /// Deletes a subscription and its position, or removes a member from its group.
 #[utoipa::path(
     delete, path = "/subscriptions/{id}", tag = "subscriptions",
-    params(("id" = inline(schema::Consumer), Path, description = "Subscription or member id")),
     responses(
         (status = 200, description = "The subscription was deleted", body = Deleted),
-        (status = 404, description = "The subscription does not exist", body = ProblemDocument),
+        (status = 404, description = "The subscription does not exist"),
         (status = 409, description = "The subscription was re-created during the request, or \
-             holds the offsets of Kafka members",
-            body = ProblemDocument),
-        (status = 503, description = "The subscription was not deleted; retry",
-            body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+             holds the offsets of Kafka members"),
+        (status = 503, description = "The subscription was not deleted; retry"),
+        (status = 504),
     )
 )]
 pub(super) async fn delete(
@@ -238,7 +233,6 @@ pub(super) struct Pulled {
 #[utoipa::path(
     get, path = "/subscriptions/{id}/messages", tag = "subscriptions",
     params(
-        ("id" = inline(schema::Consumer), Path, description = "Subscription or member id"),
         ("max" = Option<usize>, Query, minimum = 1, maximum = 1000,
             description = "Maximum number of messages, from 1 to 1000. Defaults to 100"),
         ("wait" = inline(Option<schema::SpanText>), Query,
@@ -251,10 +245,9 @@ pub(super) struct Pulled {
     ),
     responses(
         (status = 200, description = "The available messages, possibly none", body = Pulled),
-        (status = "4XX", description = "The request is invalid, or the subscription does not exist",
-            body = ProblemDocument),
-        (status = 500, description = "Stored data is corrupt", body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = "4XX", description = "The request is invalid, or the subscription does not exist"),
+        (status = 500, description = "Stored data is corrupt"),
+        (status = 503),
     )
 )]
 pub(super) async fn pull(

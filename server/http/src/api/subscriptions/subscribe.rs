@@ -25,7 +25,7 @@ use crate::api::codec::query::NoQuery;
 use crate::api::codec::schema::given;
 use crate::api::codec::{body, decode, integer, schema};
 use crate::api::json;
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Kind, Problem};
 
 /// A request to create a subscription, or to join a consumer group.
 #[derive(Deserialize, ToSchema)]
@@ -137,17 +137,16 @@ impl Modify for RequireTopicsOrGroup {
 ///
 /// With `group`, joins a consumer group as a new member.
 #[utoipa::path(
-    post, path = "/subscribe", tag = "subscriptions", request_body = Subscribe,
+    post, path = "/subscribe", tag = "subscriptions",
+    request_body = Subscribe,
     responses(
         (status = 200, description = "The subscription exists, and its start position is fixed",
             body = Subscribed),
         (status = 409, description = "A subscription with this id has different settings, the \
-             group has different topics, a limit is reached, or a node has not been upgraded yet",
-            body = ProblemDocument),
-        (status = "4XX", description = "Nothing was created", body = ProblemDocument),
-        (status = 503, description = "Nothing was created; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; subscribe again with the same id",
-            body = ProblemDocument),
+             group has different topics, a limit is reached, or a node has not been upgraded yet"),
+        (status = "4XX", description = "Nothing was created"),
+        (status = 503, description = "Nothing was created; retry"),
+        (status = 504, description = "The outcome is unknown; subscribe again with the same id"),
     )
 )]
 pub(crate) async fn subscribe(

@@ -22,7 +22,7 @@ use crate::api::codec::query::{NoQuery, PathParam, Query};
 use crate::api::codec::schema::{Deleted, given, nullable_duration};
 use crate::api::codec::{body, byte_size, decode, integer, schema};
 use crate::api::json;
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Kind, Problem};
 
 /// Topic settings. An omitted field keeps its value, or takes its default in a new topic.
 #[derive(Deserialize, ToSchema)]
@@ -200,18 +200,16 @@ impl From<Wishes> for TopicSettings {
 #[utoipa::path(
     put, path = "/topics/{topic}", tag = "topics",
     params(
-        ("topic" = inline(schema::Name), Path, description = "Topic name"),
         ("If-None-Match" = Option<String>, Header,
             description = "With `*`, the request only creates the topic"),
     ),
     request_body = Wishes,
     responses(
-        (status = 412, description = "The topic exists, and `If-None-Match` is `*`",
-            body = ProblemDocument),
+        (status = 412, description = "The topic exists, and `If-None-Match` is `*`"),
         (status = 200, description = "The topic's new settings", body = Config),
-        (status = "4XX", description = "Nothing was changed", body = ProblemDocument),
-        (status = 503, description = "Nothing was changed; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = "4XX", description = "Nothing was changed"),
+        (status = 503, description = "Nothing was changed; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn put(
@@ -232,13 +230,12 @@ pub(crate) async fn put(
 /// Omitted settings keep their values.
 #[utoipa::path(
     patch, path = "/topics/{topic}", tag = "topics",
-    params(("topic" = inline(schema::Name), Path, description = "Topic name")),
     request_body = Wishes,
     responses(
         (status = 200, description = "The topic's new settings", body = Config),
-        (status = "4XX", description = "Nothing was changed", body = ProblemDocument),
-        (status = 503, description = "Nothing was changed; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = "4XX", description = "Nothing was changed"),
+        (status = 503, description = "Nothing was changed; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn patch(
@@ -283,14 +280,12 @@ async fn configure(
 /// Deletes a topic and all its messages.
 #[utoipa::path(
     delete, path = "/topics/{topic}", tag = "topics",
-    params(("topic" = inline(schema::Name), Path, description = "Topic name")),
     responses(
         (status = 200, description = "The topic was deleted", body = Deleted),
-        (status = 404, description = "The topic does not exist", body = ProblemDocument),
-        (status = 409, description = "The topic was re-created during the request",
-            body = ProblemDocument),
-        (status = 503, description = "The topic was not deleted; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = 404, description = "The topic does not exist"),
+        (status = 409, description = "The topic was re-created during the request"),
+        (status = 503, description = "The topic was not deleted; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn delete(
@@ -328,7 +323,6 @@ struct Left {
 #[utoipa::path(
     delete, path = "/topics/{topic}/messages", tag = "messages",
     params(
-        ("topic" = inline(schema::Name), Path, description = "Topic name"),
         ("partition" = Option<u32>, Query, description = "Partition to purge. Defaults to all \
              partitions"),
         ("before" = inline(Option<schema::Position>), Query,
@@ -336,9 +330,9 @@ struct Left {
     ),
     responses(
         (status = 200, description = "The messages were purged", body = Purged),
-        (status = "4XX", description = "Nothing was purged", body = ProblemDocument),
-        (status = 503, description = "The purge is incomplete; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; retry", body = ProblemDocument),
+        (status = "4XX", description = "Nothing was purged"),
+        (status = 503, description = "The purge is incomplete; retry"),
+        (status = 504),
     )
 )]
 pub(crate) async fn purge(

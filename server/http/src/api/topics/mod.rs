@@ -19,9 +19,8 @@ use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
 use super::codec::query::{NoQuery, PathParam, Query};
-use super::codec::schema;
 use super::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 use auto_split::AutoSplitState;
 use config::Config;
 use resize::{KeyRange, PendingRangeMove};
@@ -146,12 +145,11 @@ struct Partition {
 /// Lists all topics.
 #[utoipa::path(
     get, path = "/topics", tag = "topics",
-    params(("internal" = Option<bool>, Query,
-        description = "If `true`, also list the broker's own `_sys` topics")),
-    responses(
-        (status = 200, description = "The topics", body = Topics),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
-    )
+    params(
+        ("internal" = Option<bool>, Query,
+        description = "If `true`, also list the broker's own `_sys` topics"),
+    ),
+    responses((status = 200, description = "The topics", body = Topics), (status = 503))
 )]
 pub(super) async fn list(
     State(service): State<Service>,
@@ -168,11 +166,10 @@ pub(super) async fn list(
 /// Returns the settings and partitions of a topic.
 #[utoipa::path(
     get, path = "/topics/{topic}", tag = "topics",
-    params(("topic" = inline(schema::Name), Path, description = "Topic name")),
     responses(
         (status = 200, description = "The topic", body = Topic),
-        (status = 404, description = "The topic does not exist", body = ProblemDocument),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 404, description = "The topic does not exist"),
+        (status = 503),
     )
 )]
 pub(super) async fn one(

@@ -13,9 +13,9 @@ use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
 use crate::api::codec::query::{NoQuery, PartitionPath};
-use crate::api::codec::{body, decode, integer, schema};
+use crate::api::codec::{body, decode, integer};
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::Problem;
 
 /// A range of key hashes. A key's hash is the first 64 bits of its SHA-256.
 #[derive(Serialize, ToSchema)]
@@ -88,17 +88,13 @@ impl PendingRangeMove {
 /// messages stay where they are. Repeating the request splits the partition again.
 #[utoipa::path(
     post, path = "/topics/{topic}/partitions/{partition}/split", tag = "topics",
-    params(
-        ("topic" = inline(schema::Name), Path, description = "Topic name"),
-        ("partition" = u32, Path, description = "The partition to split"),
-    ),
+    params(("partition" = u32, Path, description = "The partition to split")),
     responses(
         (status = 200, description = "The split has started or is done", body = RangeMoved),
-        (status = 409, description = "The partition cannot be split now", body = ProblemDocument),
-        (status = "4XX", description = "Nothing was changed", body = ProblemDocument),
-        (status = 503, description = "Nothing was changed; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; check the topic's key ranges",
-            body = ProblemDocument),
+        (status = 409, description = "The partition cannot be split now"),
+        (status = "4XX", description = "Nothing was changed"),
+        (status = 503, description = "Nothing was changed; retry"),
+        (status = 504, description = "The outcome is unknown; check the topic's key ranges"),
     )
 )]
 pub(crate) async fn split_partition(
@@ -117,18 +113,14 @@ pub(crate) async fn split_partition(
 /// Its whole key range moves. The emptied partition keeps its number and its stored messages.
 #[utoipa::path(
     post, path = "/topics/{topic}/partitions/{partition}/merge", tag = "topics",
-    params(
-        ("topic" = inline(schema::Name), Path, description = "Topic name"),
-        ("partition" = u32, Path, description = "The partition to empty"),
-    ),
+    params(("partition" = u32, Path, description = "The partition to empty")),
     request_body = MergeOptions,
     responses(
         (status = 200, description = "The merge has started or is done", body = RangeMoved),
-        (status = 409, description = "The partition cannot be merged now", body = ProblemDocument),
-        (status = "4XX", description = "Nothing was changed", body = ProblemDocument),
-        (status = 503, description = "Nothing was changed; retry", body = ProblemDocument),
-        (status = 504, description = "The outcome is unknown; check the topic's key ranges",
-            body = ProblemDocument),
+        (status = 409, description = "The partition cannot be merged now"),
+        (status = "4XX", description = "Nothing was changed"),
+        (status = 503, description = "Nothing was changed; retry"),
+        (status = 504, description = "The outcome is unknown; check the topic's key ranges"),
     )
 )]
 pub(crate) async fn merge_partition(

@@ -35,12 +35,12 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::Message as Frame;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
+use super::codec::body;
 use super::codec::query::{PathParam, Query};
-use super::codec::{body, schema};
 use super::messages::{publish, submission};
 use super::subscriptions::ack;
 use super::{ApiState, connection};
-use crate::problem::{Kind, Problem, ProblemDocument, Stored};
+use crate::problem::{Kind, Problem, Stored};
 use frame::{ClientFrame, ParsedFrame};
 use transport::{Outgoing, TransportEvent, WsTransport};
 
@@ -58,7 +58,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 #[utoipa::path(
     get, path = "/subscriptions/{id}/ws", tag = "subscriptions",
     params(
-        ("id" = inline(schema::Consumer), Path, description = "Subscription or member id"),
         ("prefetch" = Option<bool>, Query,
             description = "If `true`, messages that wait in the client's buffer use up no \
                  delivery attempts"),
@@ -67,10 +66,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
         (status = 101, description = "Frames are JSON objects with a `type`. The client sends \
              `credit`, `ack`, `nack`, `release`, `extend` and `publish`; the server sends \
              `message`, `acked`, `published` and `problem`"),
-        (status = 426, description = "The request is not a WebSocket upgrade of version 13",
-            body = ProblemDocument),
-        (status = "4XX", description = "The request is invalid, or the subscription does not exist",
-            body = ProblemDocument),
+        (status = 426, description = "The request is not a WebSocket upgrade of version 13"),
+        (status = "4XX", description = "The request is invalid, or the subscription does not exist"),
     )
 )]
 pub(super) async fn socket(

@@ -57,7 +57,7 @@ use utoipa::ToSchema;
 
 use crate::api::codec::query::Query;
 use crate::api::{ApiState, json};
-use crate::problem::{Kind, Problem, ProblemDocument};
+use crate::problem::{Kind, Problem};
 use cluster::Cluster;
 use memory::NodeMemory;
 use object_store::ObjectStore;
@@ -93,15 +93,17 @@ pub(crate) struct Metrics {
 /// `format=json`. `Accept: text/plain` selects the classic Prometheus text format.
 #[utoipa::path(
     get, path = "/metrics", tag = "status",
-    params(("format" = Option<String>, Query, pattern = "^(json|text|prometheus)$",
-        description = "Response format: `json`, or `text` (alias `prometheus`)")),
+    params(
+        ("format" = Option<String>, Query, pattern = "^(json|text|prometheus)$",
+        description = "Response format: `json`, or `text` (alias `prometheus`)"),
+    ),
     responses(
         (status = 200, description = "The metrics", content(
             (Metrics = "application/json"),
             (String = "application/openmetrics-text"),
             (String = "text/plain"),
         )),
-        (status = 503, description = "Temporarily unavailable; retry", body = ProblemDocument),
+        (status = 503),
     )
 )]
 pub(crate) async fn metrics(

@@ -1,6 +1,7 @@
 //! GET /openapi.json: the OpenAPI document, generated from the handlers.
 
 mod binary;
+mod defaults;
 pub(super) mod index;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ use crate::api::registry::RegistryRules;
 use crate::api::subscriptions::subscribe::RequireTopicsOrGroup;
 use crate::problem;
 use binary::BinaryBatches;
+use defaults::Defaults;
 
 /// The schema name of a problem document.
 const PROBLEM: &str = "ProblemDocument";
@@ -45,8 +47,9 @@ const OPTIONAL_BODIES: [&str; 7] = [
              subscribe and acknowledge over plain HTTP. Errors are returned as problem documents \
              (RFC 9457).",
     ),
+    components(schemas(problem::ProblemDocument)),
     modifiers(
-        &Operations, &RegistryRules,
+        &Operations, &Defaults, &RegistryRules,
         &DeclaredPermissions, &CommonRules, &RequireTopicsOrGroup, &SecuritySchemes, &BinaryBatches
     )
 )]
@@ -191,5 +194,25 @@ mod tests {
         assert!(names.contains(&"publish") && names.contains(&"list_topics"), "{names:?}");
         let different: BTreeSet<&&str> = names.iter().collect();
         assert_eq!(different.len(), names.len(), "{names:?}");
+    }
+
+    #[test]
+    fn operations_describe_their_path_parameters_and_errors() {
+        let document = serde_json::to_value(Api::openapi()).expect("document serializes");
+        assert!(document["components"]["schemas"][PROBLEM].is_object());
+        for (path, item) in document["paths"].as_object().expect("paths") {
+            let names = path.split('/').filter_map(|it| it.strip_prefix('{')?.strip_suffix('}'));
+            let names: Vec<&str> = names.collect();
+            for operation in item.as_object().expect("operations").values() {
+                for (position, name) in names.iter().enumerate() {
+                    assert_eq!(operation["parameters"][position]["name"], *name, "{path}");
+                }
+                for (status, response) in operation["responses"].as_object().expect("responses") {
+                    assert_ne!(response["description"], "", "{path} {status}");
+                    let is_error = status.starts_with(['4', '5']);
+                    assert!(!is_error || response["content"].is_object(), "{path} {status}");
+                }
+            }
+        }
     }
 }
