@@ -126,14 +126,14 @@ func TestInvalidSettingsAreRejectedWithoutShowingSecrets(t *testing.T) {
 	equal(t, strings.Contains(fmt.Sprintf("%+v %#v", shown, shown), "hunter2"), false)
 }
 
-func TestCreateThatLosesARaceUpdatesTheTopic(t *testing.T) {
+func TestCreateUpdatesAnExistingTopic(t *testing.T) {
 	var requests record[string]
 	client := connect(t, serve(t, func(w http.ResponseWriter, r *http.Request) {
-		w.WriteHeader([]int{404, 412, 200}[requests.add(r.Method+r.Header.Get("If-None-Match"))-1])
+		w.WriteHeader([]int{412, 200}[requests.add(r.Method+r.Header.Get("If-None-Match"))-1])
 		io.WriteString(w, "{}")
 	}))
 	must(client.CreateTopic(testContext(t), "t", TopicConfig{}))
-	equal(t, requests.all(), []string{"PATCH", "PUT*", "PATCH"})
+	equal(t, requests.all(), []string{"PUT*", "PATCH"})
 }
 
 func TestProvidedTokenIsRetriedReplacedAndCached(t *testing.T) {

@@ -120,8 +120,6 @@ type Consumer struct {
 	urgent bool
 	// giveBackAt is the time from which a busy consumer releases its buffer; zero if it never does.
 	giveBackAt time.Time
-	// releaseMissing is set if a node lacks the route for releases, so that each costs an attempt.
-	releaseMissing bool
 
 	dispatchers int // Calls of Run that wait for a message.
 	running     map[*Delivery]struct{}

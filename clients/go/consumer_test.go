@@ -19,7 +19,6 @@ type mockGroup struct {
 	ackWait, sessionTimeout float64
 	pulls                   chan []item
 	expired                 []string
-	older                   bool // The node has no route to release messages.
 	prefetches              record[string]
 	joins                   record[string]
 	removed                 atomic.Int32 // Members up to this number get 404.
@@ -46,7 +45,7 @@ func (g *mockGroup) handle(w http.ResponseWriter, r *http.Request) {
 		g.calls.add(r.URL.Path)
 	case r.Method == "PATCH":
 		fmt.Fprint(w, `{"ack_wait":600,"backoff":[1]}`)
-	case member <= g.removed.Load(), g.older && verb == "release":
+	case member <= g.removed.Load():
 		problem(w, 404, "")
 	case verb == "messages":
 		g.prefetches.add(r.Header.Get("Sprawl-Prefetch"))
@@ -292,14 +291,6 @@ func TestDecryptionErrorAffectsOneMessage(t *testing.T) {
 		matches(t, d.Ack(), nil)
 	}
 	equal(t, string(must(must(c.Next(ctx)).Payload())), "secret")
-}
-
-func TestReleaseFallsBackToANackOnAnOlderNode(t *testing.T) {
-	g := mockGroup{older: true}
-	c, ctx := g.start(t, ConsumerConfig{Subscription: "s"}, keyed("ab")), testContext(t)
-	must(c.Next(ctx))
-	matches(t, c.Close(ctx), nil)
-	equal(t, g.calls.all(), []string{"nack[1]0ms"})
 }
 
 func TestPullIsAPrefetchWhileAnotherMessageIsHeld(t *testing.T) {

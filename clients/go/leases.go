@@ -3,7 +3,6 @@ package sprawl
 import (
 	"context"
 	"fmt"
-	"net/http"
 	"slices"
 	"time"
 )
@@ -148,20 +147,6 @@ func (c *Consumer) sendSettlement(
 		Tokens: tokens, Delay: how.delay, DeadLetter: how.deadLetter, Error: how.reason,
 	}
 	err := c.client.call(ctx, "POST", s.path+"/"+how.verb, in, &out)
-	noField := status(err) == http.StatusBadRequest || status(err) == http.StatusUnprocessableEntity
-	if in.Error != "" && noField {
-		in.Error = "" // Older nodes lack the field.
-		err = c.client.call(ctx, "POST", s.path+"/nack", in, &out)
-	}
-	noRoute := status(err) >= http.StatusForbidden && status(err) <= http.StatusMethodNotAllowed
-	if how == release && noRoute {
-		c.mutex.Lock()
-		c.releaseMissing = true
-		c.mutex.Unlock()
-		// Older nodes lack the route. A nack costs an attempt, but so would their lease expiry.
-		in.Delay = "0ms"
-		err = c.client.call(ctx, "POST", s.path+"/nack", in, &out)
-	}
 	if c.checkMembership(s, err) {
 		out.Expired, err = tokens, nil
 	}

@@ -48,7 +48,7 @@ func (c *Consumer) awaitDemand(ctx context.Context) (limit int, prefetch bool) {
 	defer c.mutex.Unlock()
 	// The context ends only after closing is set.
 	due := func() bool { limit = c.demand(); return c.closing || limit > 0 }
-	for len(c.buffer) > 0 && !c.giveBackAt.IsZero() && !c.releaseMissing && !due() {
+	for len(c.buffer) > 0 && !c.giveBackAt.IsZero() && !due() {
 		if c.awaitFor(ctx, time.Until(c.giveBackAt), due) != nil {
 			c.giveBack()
 		}

@@ -59,13 +59,19 @@ type TopicSummary struct {
 	SubscriberCount int    `json:"subscriber_count"`
 }
 
+func (t TopicConfig) check() error {
+	if min(t.Retention, t.TTL) < Unlimited {
+		return invalid("Retention and TTL must be positive or Unlimited")
+	}
+	return nil
+}
+
 // CreateTopic creates a topic. If it exists, CreateTopic changes only the given settings.
 func (c *Client) CreateTopic(
 	ctx context.Context, name string, config TopicConfig,
 ) (TopicConfig, error) {
-	// The update comes first, because older nodes ignore the condition of the PUT.
-	if updated, err := c.UpdateTopic(ctx, name, config); status(err) != http.StatusNotFound {
-		return updated, err
+	if err := config.check(); err != nil {
+		return TopicConfig{}, err
 	}
 	req, err := jsonRequest("PUT", "/topics/"+url.PathEscape(name), config.fields())
 	if err != nil {
@@ -85,8 +91,8 @@ func (c *Client) CreateTopic(
 func (c *Client) UpdateTopic(
 	ctx context.Context, name string, config TopicConfig,
 ) (TopicConfig, error) {
-	if min(config.Retention, config.TTL) < Unlimited {
-		return TopicConfig{}, invalid("Retention and TTL must be positive or Unlimited")
+	if err := config.check(); err != nil {
+		return TopicConfig{}, err
 	}
 	var out topicDocument
 	if err := c.callTopic(ctx, "PATCH", name, config.fields(), &out); err != nil {

@@ -94,18 +94,6 @@ def test_error_stays_with_a_worker_that_decrypts(
 
 
 @pytest.mark.long
-def test_nack_is_repeated_without_the_error_that_an_older_node_refuses(
-    driver: Driver, node: Node, proxy: Proxy, topic: str
-) -> None:
-    publish(node, topic, "a")
-    proxy.refusals["nack"] = 400
-    with Worker(driver, subscription=topic) as worker:
-        worker.next().fail()
-        wait_for("two nacks", lambda: len(proxy.seen("nack")) == 2)
-    assert ["error" in body for body in proxy.bodies("nack")] == [True, False]
-
-
-@pytest.mark.long
 def test_message_is_scheduled_for_a_time(driver: Driver, node: Node, topic: str) -> None:
     due = int(time.time()) + 3600
     driver.produce(1, deliver_at=due)

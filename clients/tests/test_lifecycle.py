@@ -11,16 +11,12 @@ def driver(language, proxy, topic):
     return Driver(language, [proxy], topic)
 
 
-@pytest.mark.parametrize("has_release", [True, False], ids=["current", "older"])
-def test_close_returns_prefetched_messages(driver, node, proxy, topic, has_release):
+def test_close_returns_prefetched_messages(driver, node, proxy, topic):
     publish(node, topic, [None] * 5)
     proxy.pull_size = 5
-    if not has_release:
-        proxy.refusals["release"] = 404
     driver.run("consume", subscription=topic, count=1, backoff=[600])
     rest = node.get(f"/subscriptions/{topic}/messages?wait=10s")["messages"]
-    attempt = 1 if has_release else 2
-    assert [(m["payload"], m["attempt"]) for m in rest] == [(n, attempt) for n in "1234"]
+    assert [(m["payload"], m["attempt"]) for m in rest] == [(n, 1) for n in "1234"]
 
 
 def test_close_reports_unsent_messages_at_its_deadline(driver, proxy):

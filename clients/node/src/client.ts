@@ -49,11 +49,6 @@ export class Client {
   /** Creates a topic. If it exists, changes only the given settings. */
   async createTopic(name: string, settings: TopicSettings = {}): Promise<TopicConfig> {
     try {
-      return await this.updateTopic(name, settings);
-    } catch (error) {
-      if (!(error instanceof ApiError && error.status === 404)) throw error;
-    }
-    try {
       const [path, headers] = [topicPath(name), { "if-none-match": "*" }];
       return await this.#transport.json({ method: "PUT", path, headers, body: settings });
     } catch (error) {

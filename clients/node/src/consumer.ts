@@ -393,7 +393,7 @@ export class Consumer implements AsyncIterable<Message> {
 
   /** Releases the buffer to the other consumers if the application is busy, or tries later. */
   #giveBack(): void {
-    if (this.#isStopped() || this.#leases.isReleaseMissing) return;
+    if (this.#isStopped()) return;
     const isPaused = this.#retries.resumeAt > performance.now();
     // The messages of an open pull would overtake those that are given back.
     if (this.#buffer.length > 0 && (isPaused || !this.#isWanted) && !this.#pulling) {

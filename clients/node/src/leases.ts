@@ -9,10 +9,6 @@ import type { Transport } from "./transport.js";
 /** The broker's limit for one ack, nack or extend. */
 export const TOKENS_MAX = 10_000;
 const RENEWAL_TIMEOUT_MS_MIN = 1_000;
-/** The responses of an older node to a release. */
-const UNKNOWN_ROUTE_STATUSES = new Set([403, 404, 405]);
-/** The responses of an older node to a nack with an error. */
-const UNKNOWN_FIELD_STATUSES = new Set([400, 422]);
 
 /** A delivery that the broker expects to be settled. */
 export interface Lease {
@@ -50,8 +46,6 @@ export class Leases {
   failure: Error | undefined;
   /** The number of settlements that failed. */
   failed = 0;
-  /** Whether a node lacks the route for releases, so that each would cost an attempt. */
-  isReleaseMissing = false;
 
   constructor(
     private readonly transport: Transport,
@@ -163,22 +157,12 @@ export class Leases {
     this.#sending = undefined;
   }
 
-  async #send(leases: Lease[], { action, delayMs, reason }: Settlement): Promise<Set<string>> {
-    try {
-      return await this.#post(leases, action === "dead-letter" ? "nack" : action, {
-        dead_letter: action === "dead-letter" || undefined,
-        delay: delayMs === undefined ? undefined : `${delayMs}ms`,
-        error: reason,
-      });
-    } catch (error) {
-      if (!(error instanceof ApiError)) throw error;
-      if (reason && UNKNOWN_FIELD_STATUSES.has(error.status)) {
-        return this.#send(leases, { action, delayMs });
-      }
-      if (action !== "release" || !UNKNOWN_ROUTE_STATUSES.has(error.status)) throw error;
-      this.isReleaseMissing = true;
-      return this.#send(leases, { action: "nack", delayMs: 0 });
-    }
+  #send(leases: Lease[], { action, delayMs, reason }: Settlement): Promise<Set<string>> {
+    return this.#post(leases, action === "dead-letter" ? "nack" : action, {
+      dead_letter: action === "dead-letter" || undefined,
+      delay: delayMs === undefined ? undefined : `${delayMs}ms`,
+      error: reason,
+    });
   }
 
   /** Sends the tokens of leases that have the same path, and returns the rejected ones. */
@@ -192,7 +176,7 @@ export class Leases {
       const call = { method: "POST", path, body: { tokens, ...fields }, signal, ...timing };
       return new Set((await this.transport.json<{ expired: string[] }>(call)).expired);
     } catch (error) {
-      if (!isAbsent(error) || verb === "release") throw error;
+      if (!isAbsent(error)) throw error;
       this.listener.onAbsent(owner);
       return new Set(tokens);
     }

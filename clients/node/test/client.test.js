@@ -59,12 +59,12 @@ test("invalid options are rejected without showing secrets", async (t) => {
   await assert.rejects(client.consumer({ topics: ["t"] }), /exactly one/);
 });
 
-test("createTopic updates a topic that another client has just created", async (t) => {
-  const replies = [problem(404), problem(412), TOPICS];
+test("createTopic updates an existing topic", async (t) => {
+  const replies = [problem(412), TOPICS];
   const { client, requests } = await mockNode(t, () => replies.shift());
   await client.createTopic("t");
-  assert.equal(requests.map(({ method }) => method).join(), "PATCH,PUT,PATCH");
-  assert.equal(requests[1].headers["if-none-match"], "*");
+  assert.equal(requests.map(({ method }) => method).join(), "PUT,PATCH");
+  assert.equal(requests[0].headers["if-none-match"], "*");
 });
 
 test("a failed token provider is retried, and its token is shared", async (t) => {

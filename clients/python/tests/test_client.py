@@ -69,10 +69,10 @@ def test_mutual_tls(start_node, tmp_path):
             client.list_topics()
 
 
-def test_create_topic_updates_a_topic_that_another_client_has_just_created(node, client):
-    node.script("t", problem(404), problem(412))
+def test_create_topic_updates_an_existing_topic(node, client):
+    node.script("t", problem(412))
     client.create_topic("t", partitions=2)
-    assert [r.headers["If-None-Match"] for r in node.requests] == [None, "*", None]
+    assert [r.headers["If-None-Match"] for r in node.requests] == ["*", None]
 
 
 def test_failed_token_provider_is_retried_and_its_token_is_cached(node):

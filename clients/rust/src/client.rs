@@ -91,11 +91,6 @@ impl Client {
         name: &str,
         settings: TopicSettings,
     ) -> Result<TopicConfig, Error> {
-        // The update comes first, because older nodes ignore the condition of the PUT.
-        match self.update_topic(name, settings.clone()).await {
-            Err(error) if error.status() == Some(404) => {}
-            updated => return updated,
-        }
         let path = resource_path("topics", name)?;
         let body = settings.clone().into_json();
         let put = Request::json(Method::PUT, path, Some(&body)).with_header("if-none-match", "*");

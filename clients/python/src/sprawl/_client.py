@@ -117,11 +117,6 @@ class Client(ProcessLocal):
     def create_topic(self, name: str, **settings: object) -> Json:
         """Creates a topic. If it exists, changes only the given settings."""
         try:
-            return self._topic("PATCH", name, settings)
-        except ApiError as error:
-            if error.status != 404:
-                raise
-        try:
             return self._topic("PUT", name, settings, {"If-None-Match": "*"})
         except ApiError as error:
             if error.status != 412:

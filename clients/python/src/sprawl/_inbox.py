@@ -252,7 +252,7 @@ class Inbox:
     def _give_back(self) -> float | None:
         """Releases a buffer that has waited too long. Returns the seconds until that is due."""
         is_busy = self._buffer and not self._is_wanted
-        if not is_busy or self._give_back_at == math.inf or self._settler.is_release_missing:
+        if not is_busy or self._give_back_at == math.inf:
             return None
         if (remaining := self._give_back_at - time.monotonic()) > 0:
             return remaining

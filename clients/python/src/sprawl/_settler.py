@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from ._errors import ClosedError, RequestError, SprawlError
 from ._log import log
-from ._message import RELEASE, Message, Settlement
+from ._message import Message, Settlement
 from ._monitor import Monitor
 from ._options import duration
 from ._subscription import Session
@@ -16,10 +16,6 @@ from ._transport import Transport
 
 TOKENS_PER_REQUEST_MAX = 10_000
 ACK_LINGER_SECONDS = 0.005
-#: The responses of an older node to a release.
-UNKNOWN_ROUTE_STATUSES = (403, 404, 405)
-#: The responses of an older node to a nack with an error.
-UNKNOWN_FIELD_STATUSES = (400, 422)
 
 
 class Settler:
@@ -40,8 +36,6 @@ class Settler:
         self._queued = self._done = self._failed = 0
         self._error: SprawlError | None = None
         self.is_closed = False
-        #: Whether a node lacks the route for releases, so that each would cost an attempt.
-        self.is_release_missing = False
         #: Set at the deadline of `close`, to end all retries.
         self.abandoned = threading.Event()
 
@@ -109,11 +103,6 @@ class Settler:
             ]:
                 log.info("%d leases ended before the %s", len(expired), route)
         except RequestError as error:
-            if settlement is RELEASE and error.status in UNKNOWN_ROUTE_STATUSES:
-                self.is_release_missing = True
-                return self._send(session, Settlement("nack", 0), messages)
-            if settlement.error and error.status in UNKNOWN_FIELD_STATUSES:
-                return self._send(session, settlement._replace(error=None), messages)
             if not self._ends_membership(session, error):
                 log.warning("could not %s %d messages: %s", route, len(messages), error)
                 return error

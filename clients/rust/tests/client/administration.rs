@@ -164,13 +164,13 @@ async fn handles_and_futures_can_move_between_threads() {
 }
 
 #[tokio::test]
-async fn create_that_loses_a_race_updates_the_topic() {
-    let node = Mock::start(|_, count| Reply::problem([404, 412, 422][count], "no")).await;
+async fn create_updates_an_existing_topic() {
+    let node = Mock::start(|_, count| Reply::problem([412, 422][count], "no")).await;
     let result = node.client().create_topic("t", TopicSettings::new().partitions(2)).await;
     assert_eq!(result.expect_err("the answer to the update").status(), Some(422));
     let lines: Vec<String> = node.requests().into_iter().map(|request| request.line).collect();
-    assert_eq!(lines, ["PATCH /topics/t", "PUT /topics/t", "PATCH /topics/t"]);
-    assert_eq!(node.requests()[1].headers["if-none-match"], "*");
+    assert_eq!(lines, ["PUT /topics/t", "PATCH /topics/t"]);
+    assert_eq!(node.requests()[0].headers["if-none-match"], "*");
 }
 
 #[tokio::test]

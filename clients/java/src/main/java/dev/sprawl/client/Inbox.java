@@ -44,7 +44,6 @@ final class Inbox {
   private Message lastSettled;
   private Deadline pause;
   private Deadline giveBackAt;
-  private boolean releaseMissing;
   private boolean pulling;
   private boolean settlesFirst;
   private int seeks;
@@ -132,7 +131,7 @@ final class Inbox {
 
   /** Waits for a call that needs a pull. Returns null once stopped. */
   synchronized Pull beginPull() {
-    while (giveBackAt != null && !releaseMissing && !ready.isEmpty()
+    while (giveBackAt != null && !ready.isEmpty()
         && !Threads.await(this, giveBackAt.left(), () -> stopped || needsPull())) {
       giveBack();
     }
@@ -183,11 +182,6 @@ final class Inbox {
     ready.addAll(messages);
     leased.addAll(messages);
     notifyAll();
-  }
-
-  /** Records that a node lacks the route for releases, so that each would cost an attempt. */
-  synchronized void onReleaseMissing() {
-    releaseMissing = true;
   }
 
   synchronized void fail(SprawlException error) {

@@ -1,16 +1,12 @@
 package dev.sprawl.client;
 
 import com.fasterxml.jackson.databind.JsonNode;
-import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
 
 /** Sends settlements. Those that arrive during a request form the next batch. */
 final class Settler implements Runnable {
-  private static final Set<Integer> UNKNOWN_ROUTE = Set.of(403, 404, 405);
-  private static final Set<Integer> UNKNOWN_FIELD = Set.of(400, 422);
-
   private final Transport transport;
   private final Membership membership;
   private final Inbox inbox;
@@ -55,7 +51,8 @@ final class Settler implements Runnable {
     }
     String action = batch.settlement().action();
     try {
-      JsonNode result = post(batch.memberId(), batch.settlement(), messages);
+      String path = Membership.path(batch.memberId()) + "/" + action;
+      JsonNode result = transport.call("POST", path, batch.settlement().body(messages));
       Set<String> expired = Set.copyOf(Json.list(result.path("expired"), JsonNode::asText));
       messages.forEach(message -> message.settled.complete(!expired.contains(message.token())));
     } catch (SprawlException e) {
@@ -69,23 +66,6 @@ final class Settler implements Runnable {
         closeFailure = e;
       }
       messages.forEach(message -> message.settled.completeExceptionally(e));
-    }
-  }
-
-  private JsonNode post(String memberId, Settlement settlement, List<Message> messages) {
-    try {
-      return transport.call("POST", Membership.path(memberId) + "/" + settlement.action(),
-          settlement.body(messages));
-    } catch (SprawlException e) {
-      if (settlement.error() != null && UNKNOWN_FIELD.contains(e.status())) {
-        return post(memberId, settlement.withError(null), messages); // Older nodes lack the field.
-      }
-      if (settlement.kind() != Settlement.Kind.RELEASE || !UNKNOWN_ROUTE.contains(e.status())) {
-        throw e;
-      }
-      inbox.onReleaseMissing();
-      // Older nodes lack the route. A nack costs an attempt, but so would their lease expiry.
-      return post(memberId, new Settlement(Settlement.Kind.NACK, Duration.ZERO), messages);
     }
   }
 }

@@ -14,14 +14,6 @@ public final class Topics {
   /** Creates a topic. If it exists, changes only the given settings. */
   public TopicConfig create(String name, TopicSettings settings) {
     try {
-      // The update comes first, because older nodes ignore the condition of the PUT.
-      return update(name, settings);
-    } catch (SprawlException e) {
-      if (e.status() != Problem.NOT_FOUND) {
-        throw e;
-      }
-    }
-    try {
       Transport.Request put = Transport.Request.json("PUT", path(name), settings.fields());
       return config(transport.call(put.withHeader("If-None-Match", "*")));
     } catch (SprawlException e) {

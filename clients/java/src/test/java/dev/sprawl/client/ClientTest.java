@@ -56,11 +56,10 @@ class ClientTest {
   }
 
   @Test
-  void createThatLosesARaceUpdatesTheTopic() throws IOException {
-    try (MockNode node =
-        MockNode.storingAfter(MockNode.problem(404, "no"), MockNode.problem(412, "no"), EMPTY)) {
+  void createUpdatesAnExistingTopic() throws IOException {
+    try (MockNode node = MockNode.storingAfter(MockNode.problem(412, "no"), EMPTY)) {
       SprawlClient.create(node.url()).topics().create("t", TopicSettings.empty());
-      assertEquals(List.of("PATCH", "PUT", "PATCH"),
+      assertEquals(List.of("PUT", "PATCH"),
           node.calls.stream().map(MockNode.Call::method).toList());
     }
   }
