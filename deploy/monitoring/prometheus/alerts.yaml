@@ -506,17 +506,16 @@ groups:
 
   - name: sprawl-security
     rules:
-      # A short-lived certificate alerts only once its renewal is overdue. With `unless`, the fixed
-      # limits still apply to older nodes, which export no lifetime.
+      # A short-lived certificate alerts only once its renewal is overdue.
       - alert: SprawlCertificateExpiring
         expr: |
           (
             sprawl_tls_certificate_expiry_seconds - time() < 14 * 86400
-            unless sprawl_tls_certificate_expiry_seconds - time()
-              > sprawl_tls_certificate_lifetime_seconds / 5
+            and sprawl_tls_certificate_expiry_seconds - time()
+              <= sprawl_tls_certificate_lifetime_seconds / 5
           ) or (
             sprawl_tls_ca_expiry_seconds - time() < 14 * 86400
-            unless sprawl_tls_ca_expiry_seconds - time() > sprawl_tls_ca_lifetime_seconds / 5
+            and sprawl_tls_ca_expiry_seconds - time() <= sprawl_tls_ca_lifetime_seconds / 5
           )
         for: 15m
         labels: {severity: warning}
@@ -530,11 +529,11 @@ groups:
         expr: |
           (
             sprawl_tls_certificate_expiry_seconds - time() < 86400
-            unless sprawl_tls_certificate_expiry_seconds - time()
-              > sprawl_tls_certificate_lifetime_seconds / 10
+            and sprawl_tls_certificate_expiry_seconds - time()
+              <= sprawl_tls_certificate_lifetime_seconds / 10
           ) or (
             sprawl_tls_ca_expiry_seconds - time() < 86400
-            unless sprawl_tls_ca_expiry_seconds - time() > sprawl_tls_ca_lifetime_seconds / 10
+            and sprawl_tls_ca_expiry_seconds - time() <= sprawl_tls_ca_lifetime_seconds / 10
           )
         for: 1m
         labels: {severity: critical}

@@ -54,12 +54,8 @@ groups:
 
       - record: job_subscription:sprawl_subscription_pending:sum
         expr: sum by (namespace, job, subscription) (sprawl_subscription_pending)
-      # Older nodes report only the unacknowledged messages, which include those that are not due.
       - record: job_subscription:sprawl_subscription_lag_messages:sum
-        expr: |
-          sum by (namespace, job, subscription) (
-            sprawl_subscription_lag_messages or sprawl_subscription_pending
-          )
+        expr: sum by (namespace, job, subscription) (sprawl_subscription_lag_messages)
       - record: job_group:sprawl_group_lag_messages:sum
         expr: sum by (namespace, job, group) (sprawl_group_lag_messages)
       - record: job_group:sprawl_group_lag_seconds:max

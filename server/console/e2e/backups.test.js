@@ -92,11 +92,11 @@ scenario("progress and failures are shown as text, and to a monitor without acti
     { ...operation, ...failed, location: HTML },
     { ...operation, ...running, number: 2, finished_at: null },
   ];
-  const findings = [{ code: "backups_failing", status: "warning", subject: "backups", detail: "" }];
+  const incidents = [{ code: "backups_failing", status: "warning", cause: "", symptoms: [] }];
   await visitWith("overview", {
-    "/health": { version: "1", findings },
+    "/health": { version: "1", findings: [], incidents },
     "/backups": { backups: [{ ...entry, name: "broken", problem: HTML }] },
-    "/backup-operations": { supported: true, operations },
+    "/backup-operations": { operations },
     "/backup-schedules": {
       schedules: [{ name: "hourly", every: 3600, keep: 1, location: HTML, failing: true }],
     },
@@ -118,16 +118,14 @@ scenario("progress and failures are shown as text, and to a monitor without acti
   assert.equal(await actions().or(ui.page.getByLabel("Location to list")).count(), 0);
 });
 
-scenario("the page explains a missing object store and an unfinished upgrade", async () => {
+scenario("the page explains a missing object store", async () => {
   await ui.page.unroute(`${cluster.url}/auth/whoami`);
   ui.expectFailure(/409.*backups$/);
   await ui.page.route(`${cluster.url}/backups`, (request) =>
     request.fulfill({ status: 409, json: { detail: "this node has no object store" } }),
   );
-  await visitWith("backups", { "/backup-operations": { supported: false, operations: [] } });
+  await visitWith("backups", { "/backup-operations": { operations: [] } });
   await ui.see("this node has no object store");
-  await ui.see("Named backups are not available yet");
   await row("hourly").waitFor();
-  assert.equal(await actions().count(), 0);
   await ui.inspect("backups-unavailable");
 });

@@ -74,12 +74,12 @@ scenario("a monitor sees the damage without the actions", async () => {
 });
 
 scenario("critical findings come first, and unknown codes are shown", async () => {
-  const findings = [
-    { code: "jobs_failed", status: "warning", subject: "jobs", detail: HTML },
-    { code: "added_later", status: "warning", subject: "node", detail: "long".repeat(100) },
-    { code: "partitions_damaged", status: "critical", subject: "partitions", detail: "1 damaged" },
+  const incidents = [
+    { code: "jobs_failed", status: "warning", cause: HTML, symptoms: [] },
+    { code: "added_later", status: "warning", cause: "long".repeat(100), symptoms: [] },
+    { code: "partitions_damaged", status: "critical", cause: "1 damaged", symptoms: [] },
   ];
-  await visitWith("overview", { "/health": { version: "1", findings } });
+  await visitWith("overview", { "/health": { version: "1", findings: [], incidents } });
   await ui.see(HTML);
   const codes = await ui.page.locator(".notice code").allTextContents();
   assert.deepEqual(codes, ["partitions_damaged", "jobs_failed", "added_later"]);

@@ -28,11 +28,11 @@ tests:
   - name: SprawlBacklogGrowing
     interval: 1m
     input_series:
-      - series: sprawl_subscription_pending{job="sprawl", instance="n1", subscription="growing"}
+      - series: sprawl_subscription_lag_messages{job="sprawl", subscription="growing"}
         values: 20000+100x40
-      - series: sprawl_subscription_pending{job="sprawl", instance="n1", subscription="draining"}
+      - series: sprawl_subscription_lag_messages{job="sprawl", subscription="draining"}
         values: 90000-100x40
-      - series: sprawl_subscription_pending{job="sprawl", instance="n1", subscription="small"}
+      - series: sprawl_subscription_lag_messages{job="sprawl", subscription="small"}
         values: 0+100x40
       - series: sprawl_subscription_pending{job="sprawl", instance="n1", subscription="later"}
         values: 20000+100x40

@@ -11,8 +11,14 @@ tests:
           sprawl_tls_certificate_expiry_seconds{job="sprawl", instance="n1", listener="client"}
         values: 864000x20
       - series: >-
+          sprawl_tls_certificate_lifetime_seconds{job="sprawl", instance="n1", listener="client"}
+        values: 31536000x20
+      - series: >-
           sprawl_tls_certificate_expiry_seconds{job="sprawl", instance="n2", listener="client"}
         values: 1300000x20
+      - series: >-
+          sprawl_tls_certificate_lifetime_seconds{job="sprawl", instance="n2", listener="client"}
+        values: 31536000x20
     alert_rule_test:
       - {eval_time: 14m, alertname: SprawlCertificateExpiring, exp_alerts: []}
       - eval_time: 16m
@@ -28,8 +34,12 @@ tests:
     input_series:
       - series: sprawl_tls_ca_expiry_seconds{job="sprawl", instance="n1", listener="peer"}
         values: 864000x20
+      - series: sprawl_tls_ca_lifetime_seconds{job="sprawl", instance="n1", listener="peer"}
+        values: 31536000x20
       - series: sprawl_tls_ca_expiry_seconds{job="sprawl", instance="n2", listener="peer"}
         values: 1300000x20
+      - series: sprawl_tls_ca_lifetime_seconds{job="sprawl", instance="n2", listener="peer"}
+        values: 31536000x20
     alert_rule_test:
       - {eval_time: 14m, alertname: SprawlCertificateExpiring, exp_alerts: []}
       - eval_time: 16m
@@ -45,8 +55,12 @@ tests:
     input_series:
       - series: sprawl_tls_ca_expiry_seconds{job="sprawl", instance="n1", listener="peer"}
         values: 86700x20
+      - series: sprawl_tls_ca_lifetime_seconds{job="sprawl", instance="n1", listener="peer"}
+        values: 31536000x20
       - series: sprawl_tls_ca_expiry_seconds{job="sprawl", instance="n2", listener="peer"}
         values: 864000x20
+      - series: sprawl_tls_ca_lifetime_seconds{job="sprawl", instance="n2", listener="peer"}
+        values: 31536000x20
     alert_rule_test:
       - {eval_time: 5m, alertname: SprawlCertificateExpiryImminent, exp_alerts: []}
       - eval_time: 8m
@@ -60,13 +74,15 @@ tests:
   - name: SprawlCertificateExpiryImminent for an expired certificate
     interval: 1m
     input_series:
-      - series: sprawl_tls_certificate_expiry_seconds{job="sprawl", instance="n1", listener="peer"}
+      - series: sprawl_tls_certificate_expiry_seconds{instance="n1", listener="peer"}
         values: 0x5
+      - series: sprawl_tls_certificate_lifetime_seconds{instance="n1", listener="peer"}
+        values: 31536000x5
     alert_rule_test:
       - eval_time: 3m
         alertname: SprawlCertificateExpiryImminent
         exp_alerts:
-          - exp_labels: {severity: critical, job: sprawl, instance: n1, listener: peer}
+          - exp_labels: {severity: critical, instance: n1, listener: peer}
             exp_annotations:
               summary: "A peer certificate or CA of n1 has under a day left"
               runbook_url: docs/operating/runbooks.md#sprawlcertificateexpiryimminent

@@ -69,7 +69,6 @@ export interface Operation {
 }
 
 export interface OperationList {
-  supported: boolean;
   /** Oldest first. */
   operations: Operation[];
 }

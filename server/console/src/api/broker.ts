@@ -29,9 +29,8 @@ export interface Cluster {
     lost_partitions: string[];
     under_replicated: number;
     under_replicated_partitions: string[];
-    /** Absent if a load balancer sends the request to an older node. */
-    unwritable?: number;
-    unwritable_partitions?: string[];
+    unwritable: number;
+    unwritable_partitions: string[];
   };
 }
 
@@ -43,8 +42,7 @@ export interface Listener {
 
 export interface NodeStatus {
   node_id: string;
-  /** Absent if a load balancer sends the request to an older node. */
-  listeners?: Listener[];
+  listeners: Listener[];
 }
 
 export interface Finding {
@@ -67,8 +65,7 @@ export interface Health {
   status: string;
   version: string;
   findings: Finding[];
-  /** Absent if a load balancer has passed the request to a node of an earlier release. */
-  incidents?: Incident[];
+  incidents: Incident[];
 }
 
 export interface TopicSummary {
@@ -221,8 +218,7 @@ export interface StorageUsage {
   memory: TierUsage;
   disk: TierUsage;
   cloud: TierUsage;
-  /** Absent if a load balancer sends the request to an older node. */
-  segment_files?: {
+  segment_files: {
     count: number;
     bytes: number;
     live_bytes: number;

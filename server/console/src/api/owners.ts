@@ -1,10 +1,9 @@
 // The owners of jobs, connectors and mirrors.
 
-/** The fields are missing from the responses of older nodes. */
 export interface Owned {
-  owner?: string | null;
-  suspension?: { cause: string; detail: string } | null;
-  rate_quotas?: string[];
+  owner: string | null;
+  suspension: { cause: string; detail: string } | null;
+  rate_quotas: string[];
 }
 
 export interface Actor extends Owned {

@@ -1,4 +1,4 @@
-import type { Finding, Incident } from "../api/broker";
+import type { Incident } from "../api/broker";
 import { nodeHealth } from "../lib/cluster";
 import { plural } from "../lib/format";
 import { href, route } from "../lib/route";
@@ -33,10 +33,6 @@ const OUTAGES = ["nodes_down", "node_not_registered", "partitions_leaderless", "
 
 const isOutage = ({ code }: Incident) => OUTAGES.includes(code);
 const isCritical = ({ status }: Incident) => status === "critical";
-
-function alone({ code, status, detail }: Finding): Incident {
-  return { code, status, cause: detail, effect: null, remedy: null, symptoms: [] };
-}
 
 function Reference({ code }: { code: string }) {
   const page = PAGES[code];
@@ -83,7 +79,7 @@ function Explanation({ of: { code, cause, effect, remedy, symptoms } }: { of: In
 /** A node's health findings, with one notice for each root cause and the critical ones first. */
 export function Findings({ showsAll }: { showsAll: boolean }) {
   const health = nodeHealth.use();
-  const all = health?.incidents ?? health?.findings.map(alone) ?? [];
+  const all = health?.incidents ?? [];
   const incidents = all.filter((one) => showsAll || isCritical(one) || isOutage(one));
   incidents.sort((a, b) => Number(isCritical(b)) - Number(isCritical(a)));
   return incidents.map((incident, index) => (

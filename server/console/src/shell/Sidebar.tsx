@@ -52,7 +52,7 @@ export function Sidebar({ current }: { current: string }) {
       <div class="sidebar-foot">
         <div class="status">
           {state && (
-            <a href={href("overview")} title={health?.incidents?.[0]?.cause}>
+            <a href={href("overview")} title={health?.incidents[0]?.cause}>
               <Badge tone={state.tone}>{state.label}</Badge>
             </a>
           )}

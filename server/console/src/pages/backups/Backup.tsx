@@ -9,9 +9,10 @@ import { cluster } from "../../lib/cluster";
 import { bytes, count, dateTime } from "../../lib/format";
 import { usePoll } from "../../lib/poll";
 import { href, route } from "../../lib/route";
+import { hasAccess } from "../../lib/session";
 import { textColumn } from "../security/parts";
 import { openDelete, openRestoreCluster, openRestoreTopic, openVerify } from "./actions";
-import { CurrentOperation, mayOperate, RecentOperations, useOperations } from "./Operations";
+import { CurrentOperation, RecentOperations, useOperations } from "./Operations";
 import { ageOf, locationName, timeColumn } from "./parts";
 
 const TOPIC_COLUMNS: Column<BackedUpTopic>[] = [
@@ -98,7 +99,7 @@ export function BackupPage({ name }: { name: string }) {
   const ownId = cluster.use().data?.cluster_id;
   const address = { name, location, cluster_id: polled.data?.cluster_id ?? cluster_id };
   const isOwn = !ownId || ownId === address.cluster_id;
-  const mayChange = mayOperate(operations);
+  const mayChange = hasAccess("admin");
   const actions = polled.data && mayChange && (
     <>
       <button onClick={() => openVerify(address)}>Verify</button>

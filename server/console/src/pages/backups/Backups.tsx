@@ -12,7 +12,7 @@ import { href, route, setParams } from "../../lib/route";
 import { hasAccess } from "../../lib/session";
 import { textColumn } from "../security/parts";
 import { openBackUp, openDelete, openVerify } from "./actions";
-import { CurrentOperation, mayOperate, RecentOperations, useOperations } from "./Operations";
+import { CurrentOperation, RecentOperations, useOperations } from "./Operations";
 import { ageOf, LOCATION_EXAMPLE } from "./parts";
 import { Schedules } from "./Schedules";
 
@@ -138,7 +138,7 @@ function List({ location, mayChange }: { location: string; mayChange: boolean })
 export function Backups() {
   const { location = "" } = route.use().params;
   const operations = useOperations();
-  const mayChange = mayOperate(operations);
+  const mayChange = hasAccess("admin");
   return (
     <Page
       title="Backups"

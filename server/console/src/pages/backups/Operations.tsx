@@ -5,7 +5,6 @@ import { Empty, Loaded, Notice } from "../../components/States";
 import { type Column, numberColumn, Table } from "../../components/Table";
 import { age, bytes, count, plural, words } from "../../lib/format";
 import { type Polled, refreshAll, usePoll } from "../../lib/poll";
-import { hasAccess } from "../../lib/session";
 import { Status } from "../streams/status";
 import { ageOf, timeColumn } from "./parts";
 
@@ -29,21 +28,8 @@ export function useOperations(): Polled<OperationList> {
   return polled;
 }
 
-export function mayOperate({ data }: Polled<OperationList>): boolean {
-  return hasAccess("admin") && data?.supported === true;
-}
-
-/** Shows the running operation, the failure of the latest one, or why none can run. */
+/** Shows the running operation, or the failure of the latest one. */
 export function CurrentOperation({ from: { data } }: { from: Polled<OperationList> }) {
-  if (data?.supported === false) {
-    return (
-      <Notice tone="warn">
-        <strong>Named backups are not available yet.</strong> They need a higher feature level, so
-        finish the upgrade of all nodes. Until then, <code>sprawlctl backup</code> only brings the
-        archive up to date.
-      </Notice>
-    );
-  }
   const running = data?.operations.find(({ status }) => status === "running");
   if (running) return <Progress of={running} />;
   const latest = data?.operations.at(-1);

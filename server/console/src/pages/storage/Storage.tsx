@@ -21,11 +21,11 @@ function Usage({ usage }: { usage: StorageUsage }) {
     <>
       <Stats
         items={[
-          ["Segment files", count(files?.count)],
-          ["Size", bytes(files?.bytes)],
-          ["Live", bytes(files?.live_bytes), "Not deleted"],
-          ["Written", bytes(files?.written_bytes), "Since the node started"],
-          ["Copied by the cleaner", bytes(files?.cleaned_bytes), "Since the node started"],
+          ["Segment files", count(files.count)],
+          ["Size", bytes(files.bytes)],
+          ["Live", bytes(files.live_bytes), "Not deleted"],
+          ["Written", bytes(files.written_bytes), "Since the node started"],
+          ["Copied by the cleaner", bytes(files.cleaned_bytes), "Since the node started"],
         ]}
       />
       <Card title={`Tiers of ${usage.node_id}`}>

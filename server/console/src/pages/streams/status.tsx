@@ -90,6 +90,6 @@ export function ownerFacts(section: Section, one: Process & Owned): Fact[] {
   );
   return [
     ["Owner", me?.authentication ? owner : null],
-    ["Rate quotas", one.rate_quotas?.join(", ") || null],
+    ["Rate quotas", one.rate_quotas.join(", ") || null],
   ];
 }

@@ -8,7 +8,7 @@ const LABELS: Record<string, string> = { http: "HTTP", kafka: "Kafka", mqtt: "MQ
 /** The ports for clients of the node that serves the page. */
 export function Listeners() {
   const status = usePoll<NodeStatus>("status", 30_000).data;
-  if (!status?.listeners) return null;
+  if (!status) return null;
   return (
     <Card title={`Listeners of ${status.node_id}`}>
       <Table<Listener>

@@ -24,7 +24,7 @@ import { Memory } from "./Memory";
 
 const PARTITIONS_LISTED_MAX = 8;
 
-function affected(state: string, total = 0, names: string[] = []): Fact[] {
+function affected(state: string, total: number, names: string[]): Fact[] {
   if (total === 0) return [];
   const links = (
     <span class="links">
