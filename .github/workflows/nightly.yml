@@ -34,7 +34,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # .ci/upgrade builds the releases from the history.
+          # .ci/upgrade builds release 0.3.0 from the history.
           fetch-depth: 0
       - uses: ./.github/actions/setup
       - name: The seeds that last caught the planted bugs

@@ -1,7 +1,7 @@
 """Starts Sprawl nodes as child processes on loopback, for all Python tests and tools.
 
 Its callers have different packages installed, so it uses only the standard library. It also starts
-old releases, so they must know every flag that it always passes.
+release 0.3.0, which must know every flag that it always passes.
 """
 
 import contextlib

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Checks Kafka clients, MQTT sessions and SQL jobs after each step of a rolling upgrade.
+"""Upgrades a cluster from release 0.3.0 under HTTP, Kafka and MQTT traffic, and loses none of it.
 
-They raise the directory format, so they cannot share the cluster of upgrade.py.
+After each restart, it also checks Kafka transactions, queued MQTT messages and SQL jobs.
 
 Usage: upgrade_clients.py RELEASED_BINARIES CURRENT_BINARIES
 """
@@ -15,11 +15,11 @@ from pathlib import Path
 from confluent_kafka import Consumer, Producer
 from nodes import Node, reserve_port, running_cluster, wait_for
 from paho.mqtt import client as mqtt
+from upgrade_traffic import HttpTraffic, KafkaTraffic, MqttTraffic
 
 PATIENCE_SECONDS = 120
 KEYS = 12
-# The feature level of the current binaries. Release f0cfa51, the first with these clients, has
-# level 6, release a9504302 has level 9, and release 84faef40 has level 10.
+# The feature level of the current binaries.
 CURRENT_LEVEL = 11
 
 
@@ -147,11 +147,14 @@ def upgrade(nodes, mqtt_ports, current):
     orders = Orders(nodes)
     sessions = Sessions(mqtt_ports)
     orders.check()
+    traffic = [HttpTraffic(nodes), KafkaTraffic(nodes), MqttTraffic(mqtt_ports)]
     # The last restart reads what was stored at the new feature level.
     for node in [*nodes, nodes[0]]:
         print(f"restarting {node.name}", flush=True)
         sessions.queue()
         node.stop()
+        for one in traffic:
+            one.await_progress()
         node.binaries = current
         node.start()
         node.wait_until_ready()
@@ -160,6 +163,8 @@ def upgrade(nodes, mqtt_ports, current):
             wait_for("the current level", lambda: level() == CURRENT_LEVEL, PATIENCE_SECONDS)
         orders.check()
         sessions.check()
+    for one in traffic:
+        one.verify()
     print("Kafka clients, MQTT sessions and SQL jobs continued after each restart")
 
 
