@@ -19,7 +19,7 @@ data-dir: /var/lib/sprawl
 node-id: $(POD_NAME)
 bind-addr: {{ quote .Values.bindAddress }}
 {{- if ne .Values.bindAddress "0.0.0.0" }}
-# Older images set SPRAWL_HTTP_ADDR to 0.0.0.0, which would override the bind address.
+# The image of 0.3.0 sets SPRAWL_HTTP_ADDR to 0.0.0.0, which would override the bind address.
 http-addr: {{ quote .Values.bindAddress }}
 {{- end }}
 bind-port: "7946"
