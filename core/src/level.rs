@@ -27,8 +27,6 @@ pub const KAFKA_LEVEL: u32 = 6;
 pub const MQTT_LEVEL: u32 = KAFKA_LEVEL;
 /// The feature level that adds the catalog, and the tasks of jobs and connectors.
 pub const STREAMS_LEVEL: u32 = KAFKA_LEVEL;
-/// The feature level that adds mirrors and read-only topics.
-pub const MIRRORS_LEVEL: u32 = KAFKA_LEVEL;
 
 /// The feature level that adds the owners of long-lived objects, token rotation, and the optional
 /// parts of checkpoints.
@@ -42,28 +40,18 @@ pub const PACKS_LEVEL: u32 = 8;
 pub const KAFKA_4_LEVEL: u32 = 9;
 /// The feature level that adds named backups, and their restore.
 pub const BACKUPS_LEVEL: u32 = KAFKA_4_LEVEL;
-/// The feature level that adds the stored stages of promotions and failbacks, and the copying of
-/// dead letters, acknowledgements and barriers between clusters.
-pub const SWITCHOVER_LEVEL: u32 = KAFKA_4_LEVEL;
 /// The feature level that adds task tables beyond 64 MiB, the cursors of MQTT sessions, and grants
 /// on MQTT topics.
 pub const LARGE_TABLES_LEVEL: u32 = KAFKA_4_LEVEL;
-/// The level from which jobs pass on their progress and can be replaced, and from which the
-/// broker's own readers keep key order across moves.
-pub const CHAINS_LEVEL: u32 = KAFKA_4_LEVEL;
 
 /// The feature level that adds the thinning of time indexes.
 pub const AGEING_LEVEL: u32 = 10;
 /// The feature level that adds topics whose names have empty levels, such as `db..orders`.
 pub const TOPIC_NAMES_LEVEL: u32 = AGEING_LEVEL;
-/// The feature level that adds the claims and recipients of redrives, and the errors of handlers.
-pub const QUEUES_LEVEL: u32 = AGEING_LEVEL;
 /// The feature level that adds the cluster's defaults for topics and groups.
 pub const DEFAULTS_LEVEL: u32 = AGEING_LEVEL;
 /// The level from which a mirror's changes of cursors and consumers carry its token.
 pub const MIRROR_CURSORS_LEVEL: u32 = AGEING_LEVEL;
-/// The level from which the controller checks the boot history of a node that registers.
-pub(crate) const REJOIN_LEVEL: u32 = AGEING_LEVEL;
 
 /// The lowest feature level at which a node serves: that of release 0.3.0 (rule U3).
 pub const OLDEST_LEVEL: u32 = 10;
@@ -74,7 +62,8 @@ pub const SAFE_DEFAULTS_LEVEL: u32 = 11;
 
 /// A value that is stored on disk or sent to another node.
 pub trait Versioned {
-    /// The lowest feature level at which this value may be stored or sent.
+    /// The lowest feature level at which this value may be stored or sent. Partitions work only
+    /// from [`OLDEST_LEVEL`] on, so their values up to that level all have [`BASE_LEVEL`].
     fn level(&self) -> u32;
 }
 

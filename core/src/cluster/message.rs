@@ -9,7 +9,6 @@ use super::metadata::Registration;
 use crate::ids::{
     Boot, ChangeIndex, ClusterId, DiskId, EntryIndex, Epoch, NodeId, PartitionId, SubscriptionId,
 };
-use crate::level::{BASE_LEVEL, REJOIN_LEVEL, Versioned};
 use crate::time::WallTime;
 
 /// A message between control machines. Any message may be lost, duplicated or delayed, so a node
@@ -78,25 +77,6 @@ impl JoinAttempt {
     #[must_use]
     pub fn into_message(self) -> ControlMessage {
         ControlMessage::Join(Box::new(self))
-    }
-}
-
-impl Versioned for ControlMessage {
-    fn level(&self) -> u32 {
-        match self {
-            Self::Join(attempt) if !attempt.history.runs().is_empty() => REJOIN_LEVEL,
-            Self::Heartbeat(..)
-            | Self::HeartbeatResponse(..)
-            | Self::Join(..)
-            | Self::LogEndsQuery(..)
-            | Self::LogEnds(..)
-            | Self::ReplicaReport(..)
-            | Self::JoinResponse { .. }
-            | Self::StartsQuery(..)
-            | Self::StartsCommitted(..)
-            | Self::Shutdown
-            | Self::Rebalance => BASE_LEVEL,
-        }
     }
 }
 

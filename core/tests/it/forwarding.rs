@@ -109,7 +109,7 @@ fn any_node_accepts_requests_for_any_partition() {
 }
 
 #[test]
-fn pipelined_pull_of_a_plain_subscription_is_forwarded_at_the_base_level() {
+fn pipelined_pull_of_a_plain_subscription_is_forwarded() {
     let mut nodes = three_nodes();
     subscribe(&mut nodes, &["t2"]);
     nodes.publish(2, "t2", "first");
@@ -118,7 +118,6 @@ fn pipelined_pull_of_a_plain_subscription_is_forwarded_at_the_base_level() {
     nodes.publish(2, "t2", "second");
     let second = nodes.send(1, Request::pull_after(subscription(), 1, Duration::ZERO, received));
     assert_eq!(pulled(&mut nodes, second).len(), 1);
-    assert_eq!(nodes.env.call_level, sprawl_core::level::BASE_LEVEL);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use sprawl_core::broker::log::{Record, WriteBatch};
 use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
-use sprawl_core::level::Versioned;
+use sprawl_core::level::{BASE_LEVEL, OLDEST_LEVEL, Versioned};
 use sprawl_core::tasks::PageStore;
 use sprawl_core::time::WallTime;
 
@@ -95,7 +95,9 @@ impl Batch {
 
 impl Versioned for Batch {
     fn level(&self) -> u32 {
-        self.stores.level().max(self.metadata.level())
+        // A partition may use any form of the oldest level at which a node serves.
+        let floor = if self.stores.is_empty() { BASE_LEVEL } else { OLDEST_LEVEL };
+        self.stores.level().max(self.metadata.level()).max(floor)
     }
 }
 

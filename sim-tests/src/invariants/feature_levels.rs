@@ -41,8 +41,8 @@ impl FeatureLevels {
                         *proposed = (*level).max(*proposed);
                     }
                 }
-                ControlEffect::Send { message, .. } => used = message.level().max(used),
-                ControlEffect::AskShards { .. }
+                ControlEffect::Send { .. }
+                | ControlEffect::AskShards { .. }
                 | ControlEffect::Reconfigure(_)
                 | ControlEffect::Joined(_)
                 | ControlEffect::PublishClock(_)

@@ -20,10 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::log::{ActiveProducer, CommittedOffset, LogBounds, TransactionMarker};
 use crate::cluster::remote::Origin;
 use crate::ids::{PartitionId, TopicName};
-use crate::level::{
-    BACKUPS_LEVEL, CHAINS_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, MIRROR_CURSORS_LEVEL,
-    MIRRORS_LEVEL, OWNERS_LEVEL, QUEUES_LEVEL, SAFE_DEFAULTS_LEVEL, SWITCHOVER_LEVEL, Versioned,
-};
+use crate::level::{BASE_LEVEL, SAFE_DEFAULTS_LEVEL, Versioned};
 pub(crate) use append::is_one_large_payload;
 pub use append::{APPEND_BATCH_BYTES_MAX, APPEND_BATCH_MESSAGES_MAX, AppendBatch, Appended};
 pub use backup::{BackupCommand, BackupProgress, BackupTarget};
@@ -176,35 +173,20 @@ impl Command {
 impl Versioned for Command {
     fn level(&self) -> u32 {
         match self {
-            Self::Cursor(command) if command.action.is_of_kafka() => KAFKA_LEVEL,
-            Self::Cursor(command)
-                if matches!(
-                    command.action,
-                    CursorAction::Assign { handoff: Handoff::Replace, .. }
-                ) =>
-            {
-                OWNERS_LEVEL
+            Self::Range(RangeCommand::ReadContents) | Self::Marker { peer: Some(_), .. } => {
+                SAFE_DEFAULTS_LEVEL
             }
-            Self::Cursor(CursorCommand {
-                action: CursorAction::ReadAcks | CursorAction::Acknowledge(_),
-                ..
-            })
-            | Self::Range(RangeCommand::ReadBarriers | RangeCommand::CopyBarriers(..)) => {
-                SWITCHOVER_LEVEL
-            }
-            Self::Range(RangeCommand::Follow(_)) => CHAINS_LEVEL,
-            Self::Range(RangeCommand::ReadContents) => SAFE_DEFAULTS_LEVEL,
-            Self::Marker { peer: Some(_), .. } => SAFE_DEFAULTS_LEVEL,
-            Self::Marker { .. } => KAFKA_LEVEL,
-            Self::Failure(_) => QUEUES_LEVEL,
-            Self::Mirror(MirrorCommand::Cursor { .. }) => MIRROR_CURSORS_LEVEL,
-            Self::Cut(_) | Self::Load(..) => BACKUPS_LEVEL,
-            Self::Mirror(_) | Self::Backup(_) => MIRRORS_LEVEL,
             Self::Append(_)
             | Self::Cursor(_)
             | Self::Range(_)
             | Self::Task(_)
-            | Self::Compact(_) => GROUPS_LEVEL,
+            | Self::Compact(_)
+            | Self::Marker { .. }
+            | Self::Mirror(_)
+            | Self::Backup(_)
+            | Self::Cut(_)
+            | Self::Load(..)
+            | Self::Failure(_) => BASE_LEVEL,
         }
     }
 }
@@ -212,17 +194,21 @@ impl Versioned for Command {
 impl Versioned for CommandResponse {
     fn level(&self) -> u32 {
         match self {
-            Self::Acks(_) | Self::Range(RangeResponse::Barriers(_)) => SWITCHOVER_LEVEL,
             Self::Range(RangeResponse::Contents(_)) => SAFE_DEFAULTS_LEVEL,
             Self::Appended(_)
             | Self::Cursor(_)
             | Self::Range(_)
             | Self::Task(_)
-            | Self::Compacting(_) => GROUPS_LEVEL,
-            Self::Marked | Self::Offset(_) | Self::Bounds(_) => KAFKA_LEVEL,
-            Self::Producers(_) => KAFKA_4_LEVEL,
-            Self::Cut(_) | Self::Load(_) => BACKUPS_LEVEL,
-            Self::MirrorEnd(_) | Self::Backup(_) => MIRRORS_LEVEL,
+            | Self::Compacting(_)
+            | Self::Marked
+            | Self::Offset(_)
+            | Self::Bounds(_)
+            | Self::Producers(_)
+            | Self::Acks(_)
+            | Self::Cut(_)
+            | Self::Load(_)
+            | Self::MirrorEnd(_)
+            | Self::Backup(_) => BASE_LEVEL,
         }
     }
 }

@@ -44,9 +44,6 @@ use super::transactions::{StoredTransactions, Transactions};
 use super::writers::Writers;
 use crate::checksum::{crc32c, crc32c_append};
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId, Priority, ProducerId, SubscriptionId};
-use crate::level::{
-    BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, OWNERS_LEVEL, SETTINGS_LEVEL, Versioned,
-};
 use crate::time::WallTime;
 use crate::wire;
 use crate::wire::BadFrame;
@@ -117,18 +114,6 @@ pub struct Checkpoint {
     pub from: EntryIndex,
     /// The encoded state.
     pub bytes: Bytes,
-}
-
-impl Versioned for Checkpoint {
-    fn level(&self) -> u32 {
-        match self.bytes.first() {
-            Some(&FORMAT_WITH_OWNERS_PARTS) => OWNERS_LEVEL,
-            Some(&FORMAT_WITH_KAFKA_PARTS) => KAFKA_LEVEL,
-            Some(&FORMAT_WITH_GROUPS_PARTS) => GROUPS_LEVEL,
-            Some(&FORMAT_WITH_PARTS) => SETTINGS_LEVEL,
-            _ => BASE_LEVEL,
-        }
-    }
 }
 
 /// The stored form of the state. It omits the dedup window, which is rebuilt from the log.
@@ -536,13 +521,13 @@ mod tests {
     }
 
     #[test]
-    fn parts_round_trip_and_raise_the_level() {
+    fn parts_round_trip_and_choose_the_frame_format() {
         let mut state = State::default();
-        assert_eq!(state.checkpoint(PARTITION).level(), BASE_LEVEL);
-        for (tag, level) in [(7, SETTINGS_LEVEL), (99, OWNERS_LEVEL)] {
+        assert_eq!(state.checkpoint(PARTITION).bytes[0], wire::FORMAT);
+        for (tag, format) in [(7, FORMAT_WITH_PARTS), (99, FORMAT_WITH_OWNERS_PARTS)] {
             state.parts.insert(tag, Bytes::from_static(b"part"));
             let checkpoint = state.checkpoint(PARTITION);
-            assert_eq!(checkpoint.level(), level);
+            assert_eq!(checkpoint.bytes[0], format);
             let (opened, _) =
                 State::open(PARTITION, &checkpoint.bytes).expect("a valid checkpoint");
             assert_eq!(opened.parts, state.parts);

@@ -12,10 +12,7 @@ use crate::ids::{
     Boot, ChangeIndex, DiskId, EntryIndex, Epoch, KafkaProducer, Offset, PartitionId,
     SubscriptionId,
 };
-use crate::level::{
-    AGEING_LEVEL, BASE_LEVEL, GROUPS_LEVEL, KAFKA_LEVEL, MIRRORS_LEVEL, PACKS_LEVEL,
-    SAFE_DEFAULTS_LEVEL, SETTINGS_LEVEL, SWITCHOVER_LEVEL, Versioned,
-};
+use crate::level::{BASE_LEVEL, SAFE_DEFAULTS_LEVEL, Versioned};
 use crate::time::WallTime;
 
 /// A log entry that is not a message, but a change to the partition's own state.
@@ -187,6 +184,7 @@ impl ControlRecord {
 impl Versioned for ControlRecord {
     fn level(&self) -> u32 {
         match self {
+            Self::TransactionPeer { .. } | Self::TrimEntries { .. } => SAFE_DEFAULTS_LEVEL,
             Self::Start { .. }
             | Self::CursorFixed { .. }
             | Self::CursorDropped { .. }
@@ -196,20 +194,21 @@ impl Versioned for ControlRecord {
             | Self::Archived { .. }
             | Self::Released { .. }
             | Self::Compacted { .. }
-            | Self::Forgotten { .. } => BASE_LEVEL,
-            Self::TrimCarrying { .. } => SETTINGS_LEVEL,
-            Self::Leases { changes, .. } => changes.level().max(SETTINGS_LEVEL),
-            Self::Range(record) if matches!(**record, RangeRecord::Copied(_)) => SWITCHOVER_LEVEL,
-            Self::CursorChanged(_) | Self::Range(_) | Self::Compaction(_) => GROUPS_LEVEL,
-            Self::Transaction(_) | Self::OffsetCommitted(_) | Self::IndexCreateTimes => KAFKA_LEVEL,
-            Self::TransactionPeer { .. } => SAFE_DEFAULTS_LEVEL,
-            Self::Skip => MIRRORS_LEVEL,
-            Self::Dedup(_) => PACKS_LEVEL,
-            Self::ThinTimeIndex { .. }
+            | Self::Forgotten { .. }
+            | Self::TrimCarrying { .. }
+            | Self::Leases { .. }
+            | Self::Range(_)
+            | Self::CursorChanged(_)
+            | Self::Compaction(_)
+            | Self::Transaction(_)
+            | Self::OffsetCommitted(_)
+            | Self::IndexCreateTimes
+            | Self::Skip
+            | Self::Dedup(_)
+            | Self::ThinTimeIndex { .. }
             | Self::ExpireProducers { .. }
             | Self::TrimEmpty
-            | Self::StartAfter { .. } => AGEING_LEVEL,
-            Self::TrimEntries { .. } => SAFE_DEFAULTS_LEVEL,
+            | Self::StartAfter { .. } => BASE_LEVEL,
         }
     }
 }

@@ -32,7 +32,7 @@ use super::pack::PACK_MESSAGES_MAX;
 use super::survivor_block::is_compressed_block;
 use crate::checksum::{crc32c, crc32c_append};
 use crate::ids::{BadNumber, EntryIndex, Epoch, NUMBER_MAX, Offset, PartitionId, Priority};
-use crate::level::{BASE_LEVEL, GROUPS_LEVEL, PACKS_LEVEL, Versioned};
+use crate::level::{BASE_LEVEL, Versioned};
 use crate::time::WallTime;
 use crate::wire;
 use crate::wire::BadFrame;
@@ -208,17 +208,14 @@ pub struct Record {
 
 impl Versioned for Record {
     fn level(&self) -> u32 {
-        // A list of ids is slow to decode, and the node's one writer asks for every entry's level.
-        if self.is_pack() || is_dedup_record(self) || is_compressed_block(self) {
-            return PACKS_LEVEL;
+        // Only control records can need a level. A list of ids or a block of survivors is slow to
+        // decode, and the node's one writer asks for every entry's level.
+        if self.header.is_message || is_dedup_record(self) || is_compressed_block(self) {
+            return BASE_LEVEL;
         }
-        if self.is_extended() {
-            return GROUPS_LEVEL;
-        }
-        // The kind gives a message's level, so only control records are decoded.
-        match (!self.header.is_message).then(|| self.body()) {
-            Some(Ok(Body::Note(note))) => note.level(),
-            Some(Ok(Body::Message(_) | Body::Extended(..)) | Err(_)) | None => BASE_LEVEL,
+        match self.body() {
+            Ok(Body::Note(note)) => note.level(),
+            Ok(Body::Message(_) | Body::Extended(..)) | Err(_) => BASE_LEVEL,
         }
     }
 }

@@ -74,12 +74,10 @@ pub(super) fn is_dedup_record(record: &Record) -> bool {
 mod tests {
     use super::*;
     use crate::broker::log::control::ControlRecord;
-    use crate::level::{PACKS_LEVEL, Versioned as _};
 
     #[test]
     fn dedup_record_is_recognized_by_the_start_of_its_frame() {
         let record = ControlRecord::Dedup(Box::new(DedupRecord::Evicted { below: EntryIndex(7) }));
         assert!(wire::encode(&record).starts_with(&FRAME_START));
-        assert_eq!(record.level(), PACKS_LEVEL);
     }
 }

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::checkpoint::Parts;
 use super::cursor::Cursor;
 use crate::ids::{Offset, SubscriptionId};
-use crate::level::{OWNERS_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::time::WallTime;
 use crate::wire;
 use crate::wire::BadFrame;
@@ -50,22 +49,14 @@ pub enum LeaseState {
     },
 }
 
-impl Versioned for LeaseChange {
-    fn level(&self) -> u32 {
-        match self.state {
-            LeaseState::Held(_) | LeaseState::Released | LeaseState::Rejected => SETTINGS_LEVEL,
-            LeaseState::Prefetched { .. } => OWNERS_LEVEL,
-        }
-    }
-}
-
 /// Returns `parts` with the leases of all cursors added, if there are any.
 pub(super) fn pack(cursors: &BTreeMap<SubscriptionId, Cursor>, parts: &Parts) -> Parts {
     let all = cursors.iter().map(|(id, cursor)| (id, cursor.leases().collect::<Vec<_>>()));
     let all: Vec<_> = all.filter(|(_, leases)| !leases.is_empty()).collect();
     let mut parts = parts.clone();
     if !all.is_empty() {
-        let has_prefetched = all.iter().any(|(_, leases)| leases.level() == OWNERS_LEVEL);
+        let mut leases = all.iter().flat_map(|(_, leases)| leases);
+        let has_prefetched = leases.any(|one| matches!(one.state, LeaseState::Prefetched { .. }));
         let tag = if has_prefetched { PREFETCHED_LEASES_TAG } else { LEASES_TAG };
         parts.insert(tag, wire::encode_state(&all).into());
     }
@@ -92,19 +83,18 @@ mod tests {
     use super::*;
     use crate::broker::log::{Attempt, State};
     use crate::ids::{ChangeIndex, PartitionId};
-    use crate::level::BASE_LEVEL;
 
     #[test]
     fn checkpoint_keeps_leases_until_they_are_settled() {
         let until = WallTime(9);
-        check_round_trip(LeaseState::Held(until), SETTINGS_LEVEL);
+        check_round_trip(LeaseState::Held(until), 2);
         check_round_trip(
             LeaseState::Prefetched { until, stream: NonZeroU64::new(7), is_suspect: true },
-            OWNERS_LEVEL,
+            5,
         );
     }
 
-    fn check_round_trip(state: LeaseState, level: u32) {
+    fn check_round_trip(state: LeaseState, format: u8) {
         let id: SubscriptionId = "s".parse().expect("a name");
         let partition = PartitionId(1);
         let mut cursor = Cursor::at(ChangeIndex(1), Offset(0));
@@ -114,7 +104,7 @@ mod tests {
         let mut state = State::default();
         state.cursors.insert(id.clone(), cursor);
         let checkpoint = state.checkpoint(partition);
-        assert_eq!(checkpoint.level(), level);
+        assert_eq!(checkpoint.bytes[0], format);
         let (mut opened, _) =
             State::open(partition, &checkpoint.bytes).expect("a valid checkpoint");
         assert_eq!(opened.cursors, state.cursors);
@@ -123,6 +113,6 @@ mod tests {
         assert_eq!(cursor.leases().count(), 2);
         cursor.acknowledge(Offset(0));
         cursor.record_attempt(&Attempt { offset: Offset(1), number: 2, due: WallTime(0) });
-        assert_eq!(opened.checkpoint(partition).level(), BASE_LEVEL);
+        assert_eq!(opened.checkpoint(partition).bytes[0], wire::FORMAT);
     }
 }

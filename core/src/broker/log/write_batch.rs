@@ -4,7 +4,7 @@ use std::hash::Hash;
 
 use super::{Checkpoint, Record};
 use crate::ids::{EntryIndex, Epoch, PartitionId};
-use crate::level::{BASE_LEVEL, Versioned};
+use crate::level::Versioned;
 
 /// An atomic write for one partition. Its parts are applied in field order.
 #[derive(Clone, Debug, Hash)]
@@ -60,6 +60,6 @@ impl WriteBatch {
 
 impl Versioned for WriteBatch {
     fn level(&self) -> u32 {
-        self.records.level().max(self.checkpoint.as_ref().map_or(BASE_LEVEL, Checkpoint::level))
+        self.records.level()
     }
 }

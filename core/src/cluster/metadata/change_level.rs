@@ -1,6 +1,6 @@
 //! The feature level that each metadata change needs.
 
-use super::{Change, LoggedChange, RestoredSubscription, settings};
+use super::{Change, LoggedChange, RestoredSubscription};
 use crate::ids::TopicName;
 use crate::level::{
     BACKUPS_LEVEL, BASE_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, MIRROR_CURSORS_LEVEL,
@@ -62,10 +62,10 @@ impl Versioned for Change {
                 let of_settings = settings.iter().map(|(_, value)| GROUPS_LEVEL.max(value.level()));
                 of_settings.fold(topic.subscribers.level().max(topic.name.level()), u32::max)
             }
-            Self::Set { updates } => settings::level_of(
-                updates.iter().map(|(key, _)| &key.scope),
-                updates.iter().filter_map(|(_, value)| value.as_ref()),
-            ),
+            Self::Set { updates } => {
+                let values = updates.iter().filter_map(|(_, value)| value.as_ref());
+                values.map(Versioned::level).fold(SETTINGS_LEVEL, u32::max)
+            }
             Self::UpdateSubscription { patch, .. } => SETTINGS_LEVEL.max(patch.level()),
             Self::Access(change) => change.edit.level(),
             Self::ExtendGroup { .. } => KAFKA_LEVEL,

@@ -66,14 +66,6 @@ pub enum SettingValue {
 /// A write to the settings map. A value of `None` removes the key.
 pub type SettingUpdate = (SettingKey, Option<SettingValue>);
 
-impl Versioned for SettingScope {
-    fn level(&self) -> u32 {
-        match self {
-            Self::Cluster | Self::Topic(_) | Self::Subscription(_) => SETTINGS_LEVEL,
-        }
-    }
-}
-
 impl Versioned for SettingValue {
     fn level(&self) -> u32 {
         match self {
@@ -83,15 +75,6 @@ impl Versioned for SettingValue {
             Self::Access(record) => record.level(),
         }
     }
-}
-
-/// Returns the feature level needed to write a change or snapshot chunk with these setting scopes
-/// and values.
-pub(super) fn level_of<'a>(
-    scopes: impl Iterator<Item = &'a SettingScope>,
-    values: impl Iterator<Item = &'a SettingValue>,
-) -> u32 {
-    scopes.map(Versioned::level).chain(values.map(Versioned::level)).fold(SETTINGS_LEVEL, u32::max)
 }
 
 fn size(key: &SettingKey, value: &SettingValue) -> usize {

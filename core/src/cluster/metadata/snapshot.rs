@@ -22,7 +22,7 @@ use crate::cluster::subscription::{Delivery, StartFrom, Subscription};
 use crate::cluster::topic::Topic;
 use crate::ids::{ChangeIndex, ClusterId, DiskId, Epoch, PartitionId, SubscriptionId};
 use crate::legacy::snapshot_digest;
-use crate::level::{BASE_LEVEL, SAFE_DEFAULTS_LEVEL, Versioned};
+use crate::level::{BASE_LEVEL, SAFE_DEFAULTS_LEVEL};
 use crate::small_limits::Limit;
 use crate::time::WallTime;
 use crate::wire;
@@ -65,27 +65,6 @@ enum Chunk {
     Checksum {
         crc: u32,
     },
-}
-
-impl Versioned for Chunk {
-    fn level(&self) -> u32 {
-        match self {
-            Self::Head { .. }
-            | Self::Nodes(..)
-            | Self::Retired(..)
-            | Self::Topics(..)
-            | Self::Partitions(..)
-            | Self::End { .. }
-            | Self::Checksum { .. } => BASE_LEVEL,
-            Self::Subscriptions(all) => {
-                all.iter().map(|one| one.delivery.filter.level()).max().unwrap_or(BASE_LEVEL)
-            }
-            Self::Settings(entries) => super::settings::level_of(
-                entries.iter().map(|(key, _)| &key.scope),
-                entries.iter().map(|(_, value)| value),
-            ),
-        }
-    }
 }
 
 /// The checksum or legacy digest in a snapshot's last chunk, which verifies the preceding chunks.
@@ -206,18 +185,14 @@ impl View {
     }
 }
 
-/// Returns the feature level that a node needs to read this snapshot. Only the chunks that can be
-/// decoded are considered.
+/// Returns the feature level that a node needs to read this snapshot. Nothing in a view is above
+/// the view's level, so only the first chunk is decoded.
 #[must_use]
 pub fn snapshot_level(mut snapshot: &[u8]) -> u32 {
     let is_tagged = snapshot.get(LENGTH_BYTES) == Some(&COMPRESSED);
-    let mut chunks = std::iter::from_fn(|| next_chunk(&mut snapshot).ok());
-    if is_tagged {
-        // Nothing in a view is above the view's level, so the other chunks need no decoding.
-        let Some(Chunk::Head { level, .. }) = chunks.next() else { return SAFE_DEFAULTS_LEVEL };
-        return level.max(SAFE_DEFAULTS_LEVEL);
-    }
-    chunks.map(|chunk| chunk.level()).max().unwrap_or(BASE_LEVEL)
+    let of_form = if is_tagged { SAFE_DEFAULTS_LEVEL } else { BASE_LEVEL };
+    let Ok(Chunk::Head { level, .. }) = next_chunk(&mut snapshot) else { return of_form };
+    level.max(of_form)
 }
 
 fn next_chunk(bytes: &mut &[u8]) -> Result<Chunk, BadSnapshot> {

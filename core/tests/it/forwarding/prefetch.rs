@@ -43,7 +43,7 @@ fn suspect_shares_no_response_with_messages_of_other_nodes() {
             suspects += 1;
         }
     }
-    assert_eq!((suspects, nodes.env.call_level), (2, OWNERS_LEVEL));
+    assert_eq!(suspects, 2);
 }
 
 #[test]

@@ -4,7 +4,6 @@ use sprawl_core::broker::command::{AppendBatch, Appended, Command, CommandRespon
 use sprawl_core::broker::log::{BatchPosition, Body, ExtendedMessage, Record, WriterBatch};
 use sprawl_core::error::AppendError;
 use sprawl_core::ids::{Epoch, Offset, PartitionId};
-use sprawl_core::level::{GROUPS_LEVEL, Versioned};
 use sprawl_core::wire;
 
 use super::{Encodings, header, name};
@@ -61,11 +60,10 @@ fn checkpoint_with_writers_has_its_bytes() {
 }
 
 #[test]
-fn extended_entry_needs_level_4_and_a_possible_batch() {
+fn extended_entry_needs_a_possible_batch() {
     let seal = |count| {
         let body = Body::Extended(ExtendedMessage::default(), last(count));
         Record::seal(PartitionId(1), header(true), &body)
     };
-    assert_eq!(seal(1).level(), GROUPS_LEVEL);
     assert_eq!([0, 1, 5, 6].map(|count| seal(count).body().is_ok()), [false, true, true, false]);
 }

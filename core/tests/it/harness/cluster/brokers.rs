@@ -21,7 +21,6 @@ use sprawl_core::cluster::metadata::{Change, IsrChange, Partition, View};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::shard_of;
 use sprawl_core::ids::*;
-use sprawl_core::level::Versioned as _;
 use sprawl_core::state_machine::{DiskSpace, Machine};
 use sprawl_core::tasks::TaskHost;
 use sprawl_core::time::WallTime;
@@ -68,8 +67,6 @@ pub(crate) struct BrokerEnvironment {
     pub(crate) partitioned: bool,
     /// Every forwarded call: sender, receiver and hop count.
     pub(crate) calls: Vec<(DiskId, DiskId, u8)>,
-    /// The highest feature level that any call needed.
-    pub(crate) call_level: u32,
     /// The shards' messages to their task hosts.
     pub(crate) task_messages: VecDeque<(DiskId, ShardId, TaskMessage)>,
     /// The reports of all shards to their control machines.
@@ -373,7 +370,6 @@ impl BrokerCluster {
         ask: &PeerRequest,
     ) {
         self.env.calls.push((disk, to, ask.hops.taken));
-        self.env.call_level = self.env.call_level.max(ask.level());
         self.env.last_id = self.env.last_id.next();
         let id = self.env.last_id;
         let target = self.broker_mut(to);
