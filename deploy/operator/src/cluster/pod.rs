@@ -248,7 +248,7 @@ impl Settings {
         self.arg("node-id", "$(POD_NAME)");
         self.arg("advertise-addr", "$(POD_IP)");
         self.arg("bind-addr", &cluster.spec.bind_address);
-        // The image of 0.3.0 sets SPRAWL_HTTP_ADDR to 0.0.0.0, which would override the bind address.
+        // The image of 0.3.0 sets SPRAWL_HTTP_ADDR, which would override the bind address.
         self.arg("http-addr", &cluster.spec.bind_address);
         self.arg("bind-port", PEER_PORT);
         self.arg("http-port", HTTP_PORT);
