@@ -139,8 +139,7 @@ impl Epoch {
 
     /// The first epoch of the next block of epochs, to which an unsafe recovery jumps. See
     /// [`Epoch::line`].
-    #[must_use]
-    pub fn next_line(self) -> Self {
+    pub(crate) fn next_line(self) -> Self {
         Self(self.line().0 + Self::EPOCHS_PER_LINE)
     }
 }
@@ -412,8 +411,7 @@ impl KafkaProducer {
     pub const WRITER_PREFIX: &str = "kafka.";
 
     /// The id under which partitions track this producer as a writer.
-    #[must_use]
-    pub fn writer_id(self) -> ProducerId {
+    pub(crate) fn writer_id(self) -> ProducerId {
         ProducerId(format!("{}{}", Self::WRITER_PREFIX, self.id).into())
     }
 }

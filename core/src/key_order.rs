@@ -161,8 +161,7 @@ impl KeyOrder {
     }
 
     /// Returns the offset below which a known barrier may wait for the messages of a partition.
-    #[must_use]
-    pub fn ceded_below(&self, partition: u32) -> Offset {
+    pub(crate) fn ceded_below(&self, partition: u32) -> Offset {
         let barriers = self.partitions.values().flat_map(|known| &known.barriers);
         let waiting = barriers.filter(|one| one.cession.donor == partition);
         waiting.map(|one| one.cession.offset).max().unwrap_or_default()

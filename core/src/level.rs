@@ -26,7 +26,7 @@ pub const KAFKA_LEVEL: u32 = 6;
 /// Kafka without MQTT, so they share a level.
 pub const MQTT_LEVEL: u32 = KAFKA_LEVEL;
 /// The feature level that adds the catalog, and the tasks of jobs and connectors.
-pub const STREAMS_LEVEL: u32 = KAFKA_LEVEL;
+pub(crate) const STREAMS_LEVEL: u32 = KAFKA_LEVEL;
 
 /// The feature level that adds the owners of long-lived objects, token rotation, and the optional
 /// parts of checkpoints.
@@ -39,17 +39,17 @@ pub const PACKS_LEVEL: u32 = 8;
 /// share groups, and users with one SCRAM mechanism.
 pub const KAFKA_4_LEVEL: u32 = 9;
 /// The feature level that adds named backups, and their restore.
-pub const BACKUPS_LEVEL: u32 = KAFKA_4_LEVEL;
+pub(crate) const BACKUPS_LEVEL: u32 = KAFKA_4_LEVEL;
 /// The feature level that adds task tables beyond 64 MiB, the cursors of MQTT sessions, and grants
 /// on MQTT topics.
-pub const LARGE_TABLES_LEVEL: u32 = KAFKA_4_LEVEL;
+pub(crate) const LARGE_TABLES_LEVEL: u32 = KAFKA_4_LEVEL;
 
 /// The feature level that adds the thinning of time indexes.
 pub const AGEING_LEVEL: u32 = 10;
 /// The feature level that adds topics whose names have empty levels, such as `db..orders`.
-pub const TOPIC_NAMES_LEVEL: u32 = AGEING_LEVEL;
+pub(crate) const TOPIC_NAMES_LEVEL: u32 = AGEING_LEVEL;
 /// The feature level that adds the cluster's defaults for topics and groups.
-pub const DEFAULTS_LEVEL: u32 = AGEING_LEVEL;
+pub(crate) const DEFAULTS_LEVEL: u32 = AGEING_LEVEL;
 /// The level from which a mirror's changes of cursors and consumers carry its token.
 pub const MIRROR_CURSORS_LEVEL: u32 = AGEING_LEVEL;
 

@@ -60,14 +60,14 @@ pub(crate) const fn shuffle_if_planted(_: &str, _: &mut [crate::ids::DiskId]) {}
 
 /// Records which node is running on this thread, for bugs that make results differ between nodes.
 #[cfg(zoo)]
-pub fn sit(node: u128) {
+pub(crate) fn sit(node: u128) {
     CURRENT_NODE.set(node);
 }
 
 /// No-op without `--cfg zoo`.
 #[cfg(not(zoo))]
 #[inline]
-pub const fn sit(_: u128) {}
+pub(crate) const fn sit(_: u128) {}
 
 /// Returns a value specific to the current node if the bug is planted, otherwise 0.
 #[cfg(zoo)]

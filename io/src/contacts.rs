@@ -13,7 +13,7 @@ use crate::storage::Files;
 use crate::sync::watch::WatchReceiver;
 
 /// The file name. The file holds up to core's `CONTACTS_MAX` addresses.
-pub const CONTACTS_FILE: &str = "contacts";
+pub(crate) const CONTACTS_FILE: &str = "contacts";
 /// Minimum time between two writes of the file.
 const WRITE_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -42,7 +42,7 @@ use crate::storage::StorageStats;
 use crate::sync::watch::WatchReceiver;
 
 /// Maximum number of requests queued for one state machine. Further requests are rejected.
-pub const INBOX_REQUESTS_MAX: usize = 16_384;
+pub(crate) const INBOX_REQUESTS_MAX: usize = 16_384;
 
 /// Interval at which a starting node checks whether it is serving the partitions that it leads.
 const SETTLED_POLL_INTERVAL: Duration = Duration::from_millis(2);

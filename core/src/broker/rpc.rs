@@ -11,7 +11,7 @@ use crate::zoo::is_planted;
 /// The maximum number of times that a request is forwarded between nodes.
 pub const HOPS_MAX: u8 = 3;
 /// The maximum partitions in one request, and the maximum route hints in one response.
-pub const ROUTE_HINTS_MAX: usize = 10_000;
+pub(crate) const ROUTE_HINTS_MAX: usize = 10_000;
 
 /// A request forwarded to another node.
 #[derive(Clone, Debug, Hash)]

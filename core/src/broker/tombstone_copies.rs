@@ -29,14 +29,12 @@ pub fn copy_id(unique: &str, is_redundant: bool) -> MessageId {
 
 /// Whether a message is a copy that is not redundant. SQL skips these too: it reads the original
 /// after the deleted value (rule F4c), and the key's next value can be older than the copy.
-#[must_use]
-pub fn is_delivered_copy(message: &ExtendedMessage) -> bool {
+pub(crate) fn is_delivered_copy(message: &ExtendedMessage) -> bool {
     is_tombstone_with_prefix(message, NEEDED_ID_PREFIX)
 }
 
 /// Whether a reader that obeys barriers must skip a message.
-#[must_use]
-pub fn is_redundant_copy(record: &Record) -> bool {
+pub(crate) fn is_redundant_copy(record: &Record) -> bool {
     if !record.may_have_id_prefix(REDUNDANT_ID_PREFIX) || is_planted("tombstone-copy-delivered") {
         return false;
     }

@@ -175,7 +175,7 @@ pub struct LogEndsQuery {
 impl LogEndsQuery {
     /// The request id that a node uses during shutdown to have its own shards commit their delivery
     /// state. The controller's ids start at 1.
-    pub const DRAIN: u64 = 0;
+    pub(crate) const DRAIN: u64 = 0;
 }
 
 /// The response to a [`LogEndsQuery`].

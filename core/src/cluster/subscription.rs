@@ -229,8 +229,11 @@ impl Filter {
     }
 
     /// Like [`Filter::passes`], for an extended message. A null header value counts as absent.
-    #[must_use]
-    pub fn passes_binary(&self, key: Option<&[u8]>, headers: &[(String, Option<Bytes>)]) -> bool {
+    pub(crate) fn passes_binary(
+        &self,
+        key: Option<&[u8]>,
+        headers: &[(String, Option<Bytes>)],
+    ) -> bool {
         self.passes_with(key, headers, |value| value.as_deref())
     }
 

@@ -27,7 +27,7 @@ const VOTERS_TRUSTED_MIN: usize = 3;
 
 /// A timestamp on disk that is ahead of the current clocks by this margin is attributed to a wrong
 /// clock. Such a timestamp no longer serves as a lower bound on cluster time (rule T6).
-pub const STORED_AHEAD_MAX: Duration = Duration::from_secs(60);
+pub(crate) const STORED_AHEAD_MAX: Duration = Duration::from_secs(60);
 /// The start of 2025. A wall clock that shows an earlier time has not been set.
 const WALL_MIN: WallTime = WallTime(1_735_689_600_000);
 
@@ -82,8 +82,7 @@ impl ClusterClock {
     }
 
     /// Returns cluster time at the monotonic time `at`, in microseconds.
-    #[must_use]
-    pub fn micros_at(&self, at: Time) -> u64 {
+    pub(crate) fn micros_at(&self, at: Time) -> u64 {
         let elapsed = at.since(self.anchor).as_micros() as u64;
         let done = self.correction.unsigned_abs().min(elapsed / SLEW_DIVISOR);
         let plain = self.micros.saturating_add(elapsed);
@@ -134,7 +133,7 @@ impl ClusterClock {
     }
 
     /// Starts adjusting the clock gradually towards `micros`.
-    pub fn slew(&mut self, now: Time, micros: u64) {
+    pub(crate) fn slew(&mut self, now: Time, micros: u64) {
         let local = self.micros_at(now);
         let correction = (i128::from(micros) - i128::from(local))
             .clamp(i128::from(i64::MIN) + 1, i128::from(i64::MAX));
@@ -343,8 +342,7 @@ impl VoterClocks {
     /// Returns whether this node has enough clock readings to stop waiting for more: all voters
     /// have reported their clocks, or there are fewer than three voters and this node has the
     /// lowest id, so that the others follow its clock.
-    #[must_use]
-    pub fn suffice(&self, me: DiskId, voters: &[DiskId]) -> bool {
+    pub(crate) fn suffice(&self, me: DiskId, voters: &[DiskId]) -> bool {
         let from_clocks =
             voters.iter().filter(|voter| **voter == me || self.walls.contains_key(*voter));
         match voters.len() < VOTERS_TRUSTED_MIN {

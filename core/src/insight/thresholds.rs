@@ -317,7 +317,7 @@ impl Adaptation {
 
     /// Records that advice which `threshold` raised at `since` has cleared although no node was
     /// added or removed.
-    pub fn on_cleared(
+    pub(crate) fn on_cleared(
         &mut self,
         time: WallTime,
         threshold: Threshold,

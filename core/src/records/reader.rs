@@ -53,7 +53,7 @@ impl<'a> Reader<'a> {
 
     /// Reads a zigzag-encoded 64-bit integer.
     #[inline]
-    pub fn varlong(&mut self) -> Option<i64> {
+    pub(crate) fn varlong(&mut self) -> Option<i64> {
         self.base128(10).map(|value| (value >> 1) as i64 ^ -((value & 1) as i64))
     }
 

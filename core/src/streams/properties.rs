@@ -47,8 +47,7 @@ impl Plan {
     }
 
     /// The named output columns that pass a value on unchanged, and so can carry event time.
-    #[must_use]
-    pub fn time_columns(&self) -> Vec<(&str, TimeColumn<'_>)> {
+    pub(crate) fn time_columns(&self) -> Vec<(&str, TimeColumn<'_>)> {
         let origin = |index: usize| match &self.aggregation {
             None => self.source.columns.get(index).map(TimeColumn::Input),
             Some(aggregation) => {

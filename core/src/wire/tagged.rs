@@ -34,8 +34,7 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
 }
 
 /// Whether a frame has tagged fields.
-#[must_use]
-pub fn is_tagged(frame: &[u8]) -> bool {
+pub(crate) fn is_tagged(frame: &[u8]) -> bool {
     frame.first() == Some(&FORMAT)
 }
 

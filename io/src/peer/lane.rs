@@ -110,8 +110,7 @@ impl Lane {
 
     /// Maximum bytes queued for the lane's receiver, across all peers. Beyond it, connections stop
     /// being read.
-    #[must_use]
-    pub const fn inbox_bytes_max(self) -> usize {
+    pub(crate) const fn inbox_bytes_max(self) -> usize {
         match self {
             Self::Raft | Self::Snapshot | Self::Gossip | Self::Control | Self::Join => {
                 4 * self.body_bytes_max()
@@ -129,8 +128,7 @@ impl Class {
     }
 
     /// Maximum bytes queued for sending on one connection.
-    #[must_use]
-    pub const fn queue_bytes_max(self) -> usize {
+    pub(crate) const fn queue_bytes_max(self) -> usize {
         match self {
             Self::Raft => 64 << 20,
             Self::Bulk => 32 << 20,

@@ -42,7 +42,7 @@ pub use subscriber::{
 pub(crate) use subscriber::{OffsetRange, RetryStep, Subscriber};
 
 /// The time for which acknowledgements are batched before they are written as one entry.
-pub const PROGRESS_DELAY: Duration = Duration::from_millis(50);
+pub(crate) const PROGRESS_DELAY: Duration = Duration::from_millis(50);
 /// The maximum bytes in one delivery. The last message may exceed the limit.
 pub const DELIVERY_BYTES_MAX: usize = 4 << 20;
 /// The maximum attempts, lease changes or acknowledged ranges in one control record.

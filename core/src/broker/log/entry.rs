@@ -497,8 +497,7 @@ impl Record {
     }
 
     /// Whether the entry is a message of an atomic batch.
-    #[must_use]
-    pub fn is_extended(&self) -> bool {
+    pub(crate) fn is_extended(&self) -> bool {
         matches!(self.bytes[1], KIND_EXTENDED | KIND_CONTINUED)
     }
 

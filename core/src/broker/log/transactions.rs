@@ -81,8 +81,7 @@ impl LatestTransaction {
     }
 
     /// Whether a marker that takes effect commits the open transaction. Any other one aborts it.
-    #[must_use]
-    pub fn is_committed_by(self, marker: &TransactionMarker) -> bool {
+    pub(crate) fn is_committed_by(self, marker: &TransactionMarker) -> bool {
         marker.kind == MarkerKind::Commit
             && (marker.number == self.number || is_planted("late-marker-applied"))
     }

@@ -332,12 +332,12 @@ impl Replication {
     }
 
     /// Returns the cache bytes freed by truncation since the last call.
-    pub fn take_freed(&mut self) -> usize {
+    pub(crate) fn take_freed(&mut self) -> usize {
         std::mem::take(&mut self.freed)
     }
 
     /// Writes the checkpoint that is due.
-    pub fn store_state(&mut self, ctx: &mut ReplicationContext<'_>) {
+    pub(crate) fn store_state(&mut self, ctx: &mut ReplicationContext<'_>) {
         self.write(WriteBatch::of(self.id), Vec::new(), ctx);
     }
 

@@ -19,7 +19,7 @@ pub use sequencer::is_ordered;
 
 /// The time that a message waits for its topic to be created; up to twice as long when many topics
 /// are being created.
-pub const TOPIC_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const TOPIC_WAIT: Duration = Duration::from_secs(5);
 /// The maximum messages per shard that wait for topic creation. A batch of the maximum size fits.
 pub const AWAITING_TOPIC_MAX: usize = BATCH_ITEMS_MAX;
 /// The maximum payload bytes per shard that wait for topic creation.
@@ -29,7 +29,7 @@ pub const PULLS_MAX: usize = 16_384;
 /// The maximum pending publish batches per shard.
 pub const BATCHES_MAX: usize = 4_096;
 /// The maximum pending settle requests per shard.
-pub const SETTLEMENTS_MAX: usize = 16_384;
+pub(crate) const SETTLEMENTS_MAX: usize = 16_384;
 /// The maximum messages in a batch.
 pub const BATCH_ITEMS_MAX: usize = 10_000;
 /// The maximum pending requests that a shard has forwarded to other shards. Long polls, task calls

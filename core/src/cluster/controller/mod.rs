@@ -50,14 +50,14 @@ use sessions::Sessions;
 use voters::Peer;
 
 /// The maximum age of the last quorum acknowledgement for the controller to act.
-pub const QUORUM_AGE_MAX: Duration = Duration::from_millis(600);
+pub(crate) const QUORUM_AGE_MAX: Duration = Duration::from_millis(600);
 /// The interval at which the controller checks sessions.
 pub const TICK: Duration = Duration::from_millis(50);
 /// How long the controller waits after a session expires, so that one metadata change covers all
 /// nodes that failed together. Their last heartbeats lie within one heartbeat interval.
 const FAILURE_BATCH_WINDOW: Duration = Duration::from_millis(200);
 /// The time without heartbeats after which a voter is replaced.
-pub const VOTER_LOST: Duration = Duration::from_secs(30);
+pub(crate) const VOTER_LOST: Duration = Duration::from_secs(30);
 /// The maximum number of entries by which a learner may lag to become a voter.
 const CATCH_UP_MAX: u64 = 100;
 /// The retry interval for a decision that does not appear in the metadata.

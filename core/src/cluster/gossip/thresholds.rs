@@ -65,8 +65,7 @@ impl Default for Thresholds {
 
 impl Thresholds {
     /// Returns the number of peers in each eager push: ⌈ln N⌉ + 2 for N live members.
-    #[must_use]
-    pub fn push_fanout(&self, live: usize) -> usize {
+    pub(crate) fn push_fanout(&self, live: usize) -> usize {
         (live.max(1) as f64).ln().ceil() as usize + 2
     }
 

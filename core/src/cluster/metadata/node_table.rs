@@ -137,8 +137,7 @@ impl Nodes {
     }
 
     /// Returns the zone of a registered or retired node, if it has one.
-    #[must_use]
-    pub fn zone_name(&self, disk: DiskId) -> Option<&str> {
+    pub(crate) fn zone_name(&self, disk: DiskId) -> Option<&str> {
         let zone = self.get(&disk).map(|node| node.zone.as_str());
         let zone = zone.or_else(|| self.retired.get(&disk).map(|node| node.zone.as_str()));
         zone.filter(|zone| !zone.is_empty())

@@ -95,8 +95,11 @@ impl Pins {
     }
 
     /// Returns the node whose replica is to be dropped, if `replicas` has both ends of a move.
-    #[must_use]
-    pub fn move_source(&self, partition: PartitionId, replicas: &[DiskId]) -> Option<DiskId> {
+    pub(crate) fn move_source(
+        &self,
+        partition: PartitionId,
+        replicas: &[DiskId],
+    ) -> Option<DiskId> {
         let (from, to) = self.moves.get(&partition)?;
         (replicas.contains(from) && replicas.contains(to)).then_some(*from)
     }

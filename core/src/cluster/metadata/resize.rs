@@ -52,8 +52,7 @@ impl View {
     }
 
     /// Returns the partition that had a message's key or slot before the topic's first move.
-    #[must_use]
-    pub fn origin_partition(
+    pub(crate) fn origin_partition(
         &self,
         topic: &TopicName,
         key: Option<&[u8]>,
@@ -135,8 +134,7 @@ impl View {
     }
 
     /// Returns whether this transfer is its donor's current one.
-    #[must_use]
-    pub fn is_transferring(&self, transfer: &Transfer) -> bool {
+    pub(crate) fn is_transferring(&self, transfer: &Transfer) -> bool {
         self.transfer_from(&transfer.topic, transfer.pending.range.from).as_ref() == Some(transfer)
     }
 

@@ -38,8 +38,7 @@ enum StoredAborts {
 
 impl RestoreAborts {
     /// Returns the ranges to abort in a partition that is restored from `home`.
-    #[must_use]
-    pub fn ranges_of(&self, home: RemotePartition) -> &[(Offset, Offset)] {
+    pub(crate) fn ranges_of(&self, home: RemotePartition) -> &[(Offset, Offset)] {
         let found = self.partitions.iter().find(|(known, _)| *known == home);
         found.map_or(&[], |(_, ranges)| ranges.as_slice())
     }

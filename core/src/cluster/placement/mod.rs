@@ -17,7 +17,7 @@ use crate::ids::DiskId;
 use crate::zoo::is_planted;
 
 /// The maximum load of a node, as a percentage of its fair share.
-pub const LOAD_PERCENT_MAX: u64 = 105;
+pub(crate) const LOAD_PERCENT_MAX: u64 = 105;
 /// The maximum replication factor.
 pub const OWNERS_MAX: usize = 5;
 
@@ -61,8 +61,7 @@ impl WeightedLoad {
 
     /// Returns whether moving one replica or leadership from this node to `other` improves the
     /// balance: this node's current load exceeds the load that `other` would then have.
-    #[must_use]
-    pub fn may_give_to(&self, other: &Self) -> bool {
+    pub(crate) fn may_give_to(&self, other: &Self) -> bool {
         self.compare(&Self { held: other.held + 1, ..*other }).is_gt()
     }
 }
@@ -108,8 +107,7 @@ impl Candidates {
     }
 
     /// Returns whether the candidates span more than one zone.
-    #[must_use]
-    pub fn have_zones(&self) -> bool {
+    pub(crate) fn have_zones(&self) -> bool {
         self.nodes.windows(2).any(|pair| pair[0].zone != pair[1].zone)
     }
 
@@ -153,8 +151,7 @@ impl Candidates {
 
     /// Returns the maximum number of replicas for a node of this weight when the cluster has
     /// `total` replicas.
-    #[must_use]
-    pub fn load_max(&self, weight: u32, total: u64) -> u64 {
+    pub(crate) fn load_max(&self, weight: u32, total: u64) -> u64 {
         let share = u128::from(total) * u128::from(weight) * u128::from(LOAD_PERCENT_MAX);
         share.div_ceil(u128::from(self.weight.max(1)) * 100) as u64
     }
@@ -171,7 +168,12 @@ impl Candidates {
 
     /// Chooses up to `count` more replicas for a partition that already has `owners`, by the same
     /// rules as `choose`.
-    pub fn choose_beside(&mut self, key: u64, owners: &[DiskId], count: usize) -> Vec<DiskId> {
+    pub(crate) fn choose_beside(
+        &mut self,
+        key: u64,
+        owners: &[DiskId],
+        count: usize,
+    ) -> Vec<DiskId> {
         let count = count.min(OWNERS_MAX).min(self.nodes.len());
         // Failover asks this for every partition that it checks, and most need no replica.
         if count == 0 {
@@ -212,8 +214,7 @@ impl Candidates {
 }
 
 /// Returns whether the loads are balanced: no single move between nodes would improve them.
-#[must_use]
-pub fn are_even(loads: impl Iterator<Item = WeightedLoad> + Clone) -> bool {
+pub(crate) fn are_even(loads: impl Iterator<Item = WeightedLoad> + Clone) -> bool {
     let least = loads.clone().min_by(WeightedLoad::compare);
     least.is_none_or(|least| !loads.clone().any(|load| load.may_give_to(&least)))
 }

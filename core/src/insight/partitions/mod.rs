@@ -21,7 +21,7 @@ use crate::time::WallTime;
 use topic::TopicState;
 
 /// The maximum number of hot partitions in a plan. The hottest are kept.
-pub const HOT_PARTITIONS_MAX: usize = 4_096;
+pub(crate) const HOT_PARTITIONS_MAX: usize = 4_096;
 /// The longest time that one sample stands for. A gap or a clock jump counts as no more.
 const STEP_MAX: Duration = Duration::from_secs(5);
 

@@ -17,8 +17,7 @@ const EXACT_EXPONENT_MAX: u16 = 40;
 
 impl Value {
     /// Like [`Self::from_json`], but a number with a fraction, or beyond 64 bits, is a decimal.
-    #[must_use]
-    pub fn from_exact_json(text: &str) -> Option<Self> {
+    pub(crate) fn from_exact_json(text: &str) -> Option<Self> {
         match text.as_bytes().first()? {
             b'-' | b'0'..=b'9' => Self::parse_number(text),
             _ => Self::from_json(text),

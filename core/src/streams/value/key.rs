@@ -47,7 +47,7 @@ impl Value {
 
     /// Appends bytes that sort as [`Self::total_cmp`] does. None starts with 0xFF, and one value's
     /// bytes are a prefix of another's only if 0xFF follows. This is a stored form.
-    pub fn write_key(&self, out: &mut Vec<u8>) {
+    pub(crate) fn write_key(&self, out: &mut Vec<u8>) {
         match self {
             Self::Timestamp(time) => return Self::of_micros(time.micros.into()).write_key(out),
             Self::Interval(interval) => return Self::of_micros(interval.length()).write_key(out),

@@ -67,8 +67,7 @@ pub struct MqttMessage {
 
 impl Qos {
     /// Returns the quality of service with this number.
-    #[must_use]
-    pub fn from_level(level: u8) -> Option<Self> {
+    pub(crate) fn from_level(level: u8) -> Option<Self> {
         [Self::AtMostOnce, Self::AtLeastOnce, Self::ExactlyOnce].get(usize::from(level)).copied()
     }
 

@@ -109,7 +109,7 @@ impl TaskContext<'_> {
     }
 
     /// Like [`Self::scan`], without the keys below `from`.
-    pub fn scan_from(
+    pub(crate) fn scan_from(
         &self,
         prefix: &[u8],
         from: &[u8],
@@ -147,8 +147,7 @@ impl TaskContext<'_> {
 
     /// Whether the table is close to its limit. The task must then stop growing it, and gets no
     /// input messages. Otherwise no write of this step exceeds the table's limit.
-    #[must_use]
-    pub fn is_table_full(&self) -> bool {
+    pub(crate) fn is_table_full(&self) -> bool {
         self.state.journal.is_table_full()
     }
 
@@ -205,7 +204,13 @@ impl TaskContext<'_> {
 
     /// Replies to a call once the row `key` is committed, without waiting for later writes. The
     /// reply must reveal nothing that was written after that row.
-    pub fn reply_from(&mut self, key: &[u8], call: CallId, reply: TaskReply, freshness: Freshness) {
+    pub(crate) fn reply_from(
+        &mut self,
+        key: &[u8],
+        call: CallId,
+        reply: TaskReply,
+        freshness: Freshness,
+    ) {
         let batch = self.state.journal.batch_of(&Section::Task.key(key));
         self.state.calls.hold(call, reply, freshness, batch, self.now.since_start);
     }
@@ -243,7 +248,7 @@ impl TaskContext<'_> {
     /// # Errors
     ///
     /// [`LimitExceeded::Inputs`] if the task has too many inputs.
-    pub fn consume_from(
+    pub(crate) fn consume_from(
         &mut self,
         input: TopicPartition,
         start: Option<(PartitionId, Offset)>,
@@ -336,8 +341,7 @@ impl TaskContext<'_> {
     }
 
     /// Describes a destination that has been rejecting the outbox's messages for some seconds.
-    #[must_use]
-    pub fn outbox_error(&self) -> Option<String> {
+    pub(crate) fn outbox_error(&self) -> Option<String> {
         self.state.outbox.lasting_rejection(self.now.since_start)
     }
 
@@ -352,8 +356,7 @@ impl TaskContext<'_> {
 
     /// Returns an input's partition, and the offset below which the task has had all of its
     /// messages. Returns `None` before the first fetch.
-    #[must_use]
-    pub fn input_position(&self, input: &TopicPartition) -> Option<(PartitionId, Offset)> {
+    pub(crate) fn input_position(&self, input: &TopicPartition) -> Option<(PartitionId, Offset)> {
         self.state.inputs.position(input)
     }
 
