@@ -245,7 +245,7 @@ async fn read(
         if is_deleted(&context, &from) {
             return Ok(Answer::Deleted(from.partition));
         }
-        let start = FetchFrom::Matching(from.offset, filters.clone());
+        let start = FetchFrom::matching(from.offset, filters.clone());
         let page =
             context.mqtt.fetch(&from.topic, from.number, start, count_max, Duration::ZERO).await?;
         let next = page.next.min(page.end);
