@@ -170,7 +170,7 @@ impl Kafka {
         caller: &Caller,
         group: &str,
         id: &SubscriptionId,
-        join: ClassicJoin,
+        mut join: ClassicJoin,
     ) -> Result<JoinedGeneration, MembershipError> {
         let topics = self.consumable(caller, join.profile.topics.iter());
         self.ensure_kafka_group(caller, group, &topics).await?;
