@@ -40,11 +40,6 @@ impl Format {
             Self::Protobuf => "PROTOBUF",
         }
     }
-
-    /// Returns the format with this [`name`](Self::name).
-    pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|format| format.name() == name)
-    }
 }
 
 /// A valid schema, with its references resolved.

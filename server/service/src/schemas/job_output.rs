@@ -13,7 +13,7 @@ use super::registration::NewSchema;
 use super::requirement::required_subject;
 use super::rows::{data_type, value_subject};
 use super::store::SchemaType;
-use crate::{Caller, Service, ServiceError};
+use crate::{Caller, ServiceError};
 
 /// The reason why a job's results cannot have a schema.
 #[derive(Debug, thiserror::Error)]

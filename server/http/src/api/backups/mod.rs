@@ -121,7 +121,8 @@ pub(super) async fn list_backups(
     request_body = BackupRequest,
     responses(
         (status = 202, description = "The operation has started", body = BackupOperation),
-        (status = 409, description = "The location cannot be used, or another operation is running"),
+        (status = 409,
+            description = "The location cannot be used, or another operation is running"),
         (status = "5XX"),
     )
 )]
@@ -166,7 +167,8 @@ pub(super) async fn get_backup(
     responses(
         (status = 202, description = "The operation has started", body = BackupOperation),
         (status = 404, description = "The backup does not exist"),
-        (status = 409, description = "The location cannot be used, or another operation is running"),
+        (status = 409,
+            description = "The location cannot be used, or another operation is running"),
         (status = "5XX"),
     )
 )]
@@ -186,7 +188,8 @@ pub(super) async fn delete_backup(
     responses(
         (status = 202, description = "The operation has started", body = BackupOperation),
         (status = 404, description = "The backup does not exist"),
-        (status = 409, description = "The location cannot be used, or another operation is running"),
+        (status = 409,
+            description = "The location cannot be used, or another operation is running"),
         (status = "5XX"),
     )
 )]
@@ -210,7 +213,8 @@ pub(super) async fn verify_backup(
     responses(
         (status = 202, description = "The operation has started", body = BackupOperation),
         (status = 404, description = "The backup does not exist"),
-        (status = 409, description = "The location cannot be used, or another operation is running"),
+        (status = 409,
+            description = "The location cannot be used, or another operation is running"),
         (status = "5XX"),
     )
 )]

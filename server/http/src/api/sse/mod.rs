@@ -71,7 +71,8 @@ const RETRY_DIRECTIVE: &[u8] = b"retry: 100\n\n";
              keepalives. The server ends the stream periodically; reconnect to acknowledge and \
              continue",
             content_type = "text/event-stream", body = String),
-        (status = "4XX", description = "The request is invalid, or the subscription does not exist"),
+        (status = "4XX",
+            description = "The request is invalid, or the subscription does not exist"),
         (status = 503),
     )
 )]

@@ -245,7 +245,8 @@ pub(super) struct Pulled {
     ),
     responses(
         (status = 200, description = "The available messages, possibly none", body = Pulled),
-        (status = "4XX", description = "The request is invalid, or the subscription does not exist"),
+        (status = "4XX",
+            description = "The request is invalid, or the subscription does not exist"),
         (status = 500, description = "Stored data is corrupt"),
         (status = 503),
     )

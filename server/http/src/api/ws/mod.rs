@@ -67,7 +67,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
              `credit`, `ack`, `nack`, `release`, `extend` and `publish`; the server sends \
              `message`, `acked`, `published` and `problem`"),
         (status = 426, description = "The request is not a WebSocket upgrade of version 13"),
-        (status = "4XX", description = "The request is invalid, or the subscription does not exist"),
+        (status = "4XX",
+            description = "The request is invalid, or the subscription does not exist"),
     )
 )]
 pub(super) async fn socket(
