@@ -108,18 +108,6 @@ impl TaskContext<'_> {
         rows.map(|(key, value)| (&key[1..], value))
     }
 
-    /// Like [`Self::scan`], without the keys below `from`.
-    pub(crate) fn scan_from(
-        &self,
-        prefix: &[u8],
-        from: &[u8],
-    ) -> impl Iterator<Item = (&[u8], &Bytes)> + use<'_> {
-        let prefix = Section::Task.key(prefix);
-        let from = Section::Task.key(from);
-        let rows = self.state.journal.staged.scan_from(prefix, from);
-        rows.map(|(key, value)| (&key[1..], value))
-    }
-
     /// Writes a row.
     ///
     /// # Errors

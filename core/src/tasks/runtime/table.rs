@@ -98,16 +98,7 @@ impl Table {
 
     /// The rows whose keys start with `prefix`, sorted by key.
     pub(super) fn scan(&self, prefix: Bytes) -> impl Iterator<Item = (&Bytes, &Bytes)> {
-        self.scan_from(prefix.clone(), prefix)
-    }
-
-    /// Like [`Self::scan`], without the keys below `from`.
-    pub(super) fn scan_from(
-        &self,
-        prefix: Bytes,
-        from: Bytes,
-    ) -> impl Iterator<Item = (&Bytes, &Bytes)> {
-        let rows = self.rows.range(from.max(prefix.clone())..);
+        let rows = self.rows.range(prefix.clone()..);
         rows.take_while(move |(key, _)| key.starts_with(&prefix))
     }
 

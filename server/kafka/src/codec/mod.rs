@@ -23,7 +23,7 @@ pub use error::{BatchError, CodecError};
 pub(crate) use oversized::read_without_records;
 pub use request::{RequestHead, decode_body, decode_head, decode_request};
 pub(crate) use response::{api_versions, encode_fetch};
-pub use response::{encode_api_versions, encode_response, encode_unsupported};
+pub use response::{encode_response, encode_unsupported};
 pub use sample::sample_requests;
 pub(crate) use share::{add_lock_timeout, encode_share_offsets};
 pub use sprawl_core::records::Compression;

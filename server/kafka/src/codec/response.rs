@@ -103,15 +103,6 @@ pub(super) fn splice(bytes: Bytes, inserted: Vec<(usize, Bytes)>) -> Vec<Bytes> 
     parts
 }
 
-/// Encodes the response to an ApiVersions request.
-///
-/// # Errors
-///
-/// Fails if ApiVersions does not have the request's version.
-pub fn encode_api_versions(head: &RequestHead) -> Result<Bytes, CodecError> {
-    encode_response(head, &api_versions())
-}
-
 /// Returns the supported APIs, without features.
 pub(crate) fn api_versions() -> ApiVersionsResponse {
     let versions = APIS.iter().map(|api| {

@@ -26,8 +26,7 @@ use super::sample::{sample_body, sample_requests};
 use super::schema::{REQUEST_ELEMENTS_MAX, Walker};
 use super::{
     BatchError, BatchWriter, CodecError, RequestHead, TimestampType, decode_batch, decode_body,
-    decode_head, decode_request, encode_api_versions, encode_response, encode_unsupported,
-    peek_producer,
+    decode_head, decode_request, encode_response, encode_unsupported, peek_producer,
 };
 
 const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
@@ -174,7 +173,9 @@ fn api_versions_lists_the_table_in_every_version() {
     assert_eq!((rejection.error_code, rejection.api_keys.len()), (35, APIS.len()));
     assert_eq!((rejection.api_keys[0].api_key, rejection.api_keys[0].min_version), (0, 0));
     for version in 0..=4 {
-        let frame = encode_api_versions(&head(ApiKey::ApiVersions, version)).expect("a frame");
+        let frame =
+            encode_response(&head(ApiKey::ApiVersions, version), &super::response::api_versions())
+                .expect("a frame");
         let response: ApiVersionsResponse = read_response(frame, 0, version);
         assert_eq!((response.error_code, &response.api_keys), (0, &rejection.api_keys));
     }
