@@ -17,6 +17,7 @@ pub use sprawl_core::cluster::gossip::PeerLatency;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{ChangeIndex, PartitionId, ShardId, shard_of};
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::streams::Extensions;
 use sprawl_core::time::WallTime;
 use tokio::sync::{mpsc, oneshot};

@@ -13,7 +13,6 @@ use anyhow::{Context as _, anyhow, ensure};
 use rustix::fs::Mode;
 use rustix::process::{Resource, Rlimit};
 use sprawl_core::broker::ShardOptions;
-use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_io::archive::Archive;
 use sprawl_io::archive::folder::Folder;
 use sprawl_io::archive::objects::{ObjectStore, S3Options};
@@ -465,17 +464,9 @@ fn entropy() -> anyhow::Result<[u8; 32]> {
     Ok(bytes)
 }
 
-/// Waits until the node serves its partitions, and its cluster has a feature level. A new cluster
-/// sets that just after it starts, and serves nothing until then (rule U3).
+/// Waits until the node serves its partitions, and warns if older nodes prevent that (rule U3).
 async fn await_startup(node: &NodeHandle) {
-    let ready = async {
-        node.settled(STARTUP_WAIT_MAX).await;
-        let mut view = node.view();
-        while view.level < OLDEST_LEVEL && view.cluster.is_some() {
-            view = node.view_after(view.version).await;
-        }
-    };
-    tokio::time::timeout(STARTUP_WAIT_MAX, ready).await.unwrap_or_default();
+    node.settled(STARTUP_WAIT_MAX).await;
     if let Some(finding) = check_feature_level(&node.view()) {
         tracing::warn!("{}", finding.detail);
     }
