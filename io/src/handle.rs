@@ -262,7 +262,7 @@ impl NodeHandle {
     async fn is_serving_led_partitions(&self) -> bool {
         let view = self.view();
         let me = &self.identity;
-        if !view.nodes.has_registered(me.disk, me.boot) {
+        if !view.nodes.has_registered(me.disk, me.boot) || view.level < OLDEST_LEVEL {
             return false;
         }
         let Some(shards) = self.describe().await else { return false };

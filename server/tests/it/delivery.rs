@@ -33,7 +33,6 @@ fn with_header(node: &Node, line: &str, header: &str, body: &str) -> Reply {
 fn start() -> (tempfile::TempDir, Node) {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
-    // A join also waits for the cluster's first feature level.
     call(&node, "POST", "/subscribe", &json!({"group": "g", "topics": ["t"]}));
     let settings = json!({"id": "s", "topics": ["t"], "max_deliver": 1, "ack_wait": "1h"});
     call(&node, "POST", "/subscribe", &settings);

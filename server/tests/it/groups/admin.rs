@@ -98,7 +98,6 @@ fn group_is_restored_from_the_archive_without_its_members() {
 
     let node = Node::start_with(&folder.path().join("other"), &archive_flags(&store));
     let at = &node.address;
-    // The list of offsets is refused until the new cluster has raised its feature level.
     expect_ok(&get(at, "/offsets"));
     let internal = json!({"cluster_id": wanted["cluster_id"], "topic": "_sys.groups"});
     assert_problem(
