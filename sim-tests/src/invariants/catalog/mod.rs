@@ -701,9 +701,8 @@ const SECURITY: &[Invariant] = &[
     // markers and wrapped keys. No file or object contains the canary. Checked: security, each
     // write and upload.
     safety("NothingStoredInClear"),
-    // A node with a cluster key encrypts each gossip datagram under a new nonce, once the cluster
-    // serves data or the node dials TLS. The canary is on no connection that must use TLS. Checked:
-    // security, each send.
+    // A node with a cluster key encrypts each gossip datagram under a new nonce. The canary is on
+    // no connection that must use TLS. Checked: security, each send.
     safety("NothingSentInClear"),
     // The durable keys file has the key of every write, and each new version of the file keeps the
     // keys of all stored data. Checked: each write.

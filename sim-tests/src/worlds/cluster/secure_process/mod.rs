@@ -10,7 +10,6 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use sprawl_core::cluster::access::SecretHash;
-use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_io::call::ExitReason;
 use sprawl_io::data_dir::is_encrypted;
 use sprawl_io::encryption::{EncryptedDisk, EncryptionError};
@@ -39,8 +38,8 @@ pub(super) const HTTP_PORT: u16 = 9_070;
 pub(super) const ADMIN_TOKEN: &str = "the-canary-admin-token";
 /// Interval at which a process reads the deployed keys.
 const RELOAD_INTERVAL: Duration = Duration::from_millis(200);
-/// Number of reloads within which gossip must follow a new key or feature level. Unlike a time,
-/// this does not elapse while the process is paused.
+/// Number of reloads within which gossip must follow a new key. Unlike a time, this does not
+/// elapse while the process is paused.
 const GOSSIP_RELOADS_MAX: u32 = 3;
 /// Backoff after a failed rotation of the archive's key.
 const ROTATION_BACKOFF: Duration = Duration::from_secs(2);
@@ -172,7 +171,7 @@ impl SecureProcess {
         tokio::select! {
             biased;
             reason = node.ended() => reason,
-            never = self.follow_cluster_keys(node) => match never {},
+            never = self.follow_cluster_keys() => match never {},
             never = self.follow_root_keys(node) => match never {},
             never = self.serve_clients(node.clone(), plan, features) => match never {},
         }
@@ -205,10 +204,10 @@ impl SecureProcess {
         signs
     }
 
-    async fn follow_cluster_keys(&self, node: &NodeHandle) -> Infallible {
+    async fn follow_cluster_keys(&self) -> Infallible {
         let mut reloads = 0;
         loop {
-            reloads += u32::from(self.load_cluster_keys() && node.view().level >= OLDEST_LEVEL);
+            reloads += u32::from(self.load_cluster_keys());
             self.must_encrypt_gossip.fetch_or(reloads > GOSSIP_RELOADS_MAX, Ordering::Relaxed);
             tokio::time::sleep(RELOAD_INTERVAL).await;
         }
