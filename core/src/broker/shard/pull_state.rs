@@ -185,7 +185,10 @@ impl ActivePull {
             return;
         }
         let is_late = self.deadline <= now;
-        let is_down = |source: &PullSource| matches!(source, PullSource::Node(node) if !view.nodes.is_up(*node));
+        let is_down = |source: &PullSource| match source {
+            PullSource::Node(node) => !view.nodes.is_up(*node),
+            PullSource::Shard(_) => false,
+        };
         self.sources.retain(|source| !is_late && !is_down(source));
     }
 }
