@@ -66,7 +66,7 @@ def health_codes() -> str:
 
 def memory_parts() -> str:
     source = (ROOT / "server/service/src/memory.rs").read_text()
-    report = source.split("fn memory_report(")[1].split("\n    }")[0]
+    report = source.split("fn report(")[1].split("\n    }")[0]
     notes = read_notes("codes")["memory"]
     rows = []
     for name in re.findall(r'\(\s*"(\w+)",', report):
