@@ -259,7 +259,7 @@ fn secure_deployment(seed: u64) -> Deployment {
         starts_keyless: false,
         tls_step: TLS_STEPS,
         wrong_key_percent: 0,
-        ..SecurityPlan::of_seed(seed, false, false)
+        ..SecurityPlan::of_seed(seed, false)
     };
     Deployment::new(&plan, seed)
 }
