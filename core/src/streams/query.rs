@@ -210,7 +210,7 @@ impl QueryRun {
     fn new(plan: Plan, mode: Mode, descending: Vec<bool>, limit: usize) -> Self {
         let branch = |plan: &Plan| {
             let state = MemoryRows::default();
-            let first = Plan { union_all: Vec::new(), ..Plan::clone(&plan) };
+            let first = Plan { union_all: Vec::new(), ..plan.clone() };
             let pipeline = Pipeline::new(Arc::new(first), mode, Share::ALL, &state);
             let is_row_wise = plan.aggregation.is_none() && plan.key.is_empty();
             Branch { pipeline, state, is_row_wise }

@@ -181,7 +181,7 @@ impl<C: Clock> TaskLoop<C> {
             self.report_cold_tables();
             for effect in std::mem::take(&mut self.runner.effects) {
                 match effect {
-                    TaskEffect::Request { id, request } => self.submit(id, request),
+                    TaskEffect::Request { id, request } => self.submit(id, *request),
                     TaskEffect::Answer { to, id, outcome } => (self.answers)(to, id, outcome),
                 }
             }

@@ -64,7 +64,7 @@ pub enum TaskEffect {
         /// The id to use in the completion.
         id: RequestId,
         /// The request.
-        request: Request,
+        request: Box<Request>,
     },
     /// Pass the result of a call to its shard, as `TaskDone`.
     Answer {
@@ -255,7 +255,7 @@ impl TaskHost {
         for (purpose, request) in requests {
             self.last_request = self.last_request.next();
             self.requests.insert(self.last_request, (partition, purpose));
-            effects.push(TaskEffect::Request { id: self.last_request, request });
+            effects.push(TaskEffect::Request { id: self.last_request, request: Box::new(request) });
         }
     }
 

@@ -281,6 +281,7 @@ impl BrokerCluster {
     fn perform_task_effect(&mut self, disk: DiskId, effect: TaskEffect) {
         match effect {
             TaskEffect::Request { id, request } => {
+                let request = *request;
                 if let Request::Command(request) = &request {
                     self.env.tasks.commands.push((request.partition, request.command.clone()));
                 }

@@ -83,7 +83,9 @@ impl World {
         }
         for effect in effects {
             match effect {
-                TaskEffect::Request { id, request } => self.send_task_request(machine, id, request),
+                TaskEffect::Request { id, request } => {
+                    self.send_task_request(machine, id, *request)
+                }
                 TaskEffect::Answer { id, outcome, .. } => {
                     let done = ShardInput::TaskDone { id, outcome };
                     self.post(machine, Duration::ZERO, NodeInput::Shard(done));

@@ -234,7 +234,7 @@ impl Recorder {
                 }
                 TaskEffect::Request { id, request } => {
                     self.markers.extend(marker_in(request));
-                    if let Request::Command(sent) = request
+                    if let Request::Command(sent) = &**request
                         && let Command::Marker { marker, .. } = &sent.command
                     {
                         let key = (host.trace.machine, *id);
