@@ -20,6 +20,7 @@ const BANNED_PATHS: [(&str, &str); 8] = [
 /// stored or sent. Of the time types, only wall-clock time qualifies.
 const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/wire/mod.rs", None),
+    ("core/src/wire/tagged.rs", None),
     ("core/src/ids.rs", None),
     ("core/src/mqtt_topic.rs", None),
     ("core/src/time.rs", Some("WallTime")),

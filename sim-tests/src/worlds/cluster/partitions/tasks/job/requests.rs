@@ -31,7 +31,8 @@ pub(super) struct Page {
 pub(super) async fn append(
     cluster: &Cluster,
     lane: Lane,
-    (writer, sequence): (&str, u64),
+    writer: &str,
+    sequence: u64,
     messages: &[&Message],
 ) -> Offset {
     let id = writer.parse().expect("a valid producer id");

@@ -114,7 +114,7 @@ impl Run {
             let foreign: Vec<&Message> =
                 strays.iter().filter(|one| one.lane(self.plan.partitions) != lane).collect();
             if !foreign.is_empty() {
-                append(&self.cluster, lane, ("stray", 0), &foreign).await;
+                append(&self.cluster, lane, "stray", 0, &foreign).await;
             }
         }
         self.cluster.count("run with stray values");
@@ -130,7 +130,7 @@ impl Run {
         let mut sequence = (stored.len() + missed.count()) as u64;
         for burst in new.chunk_by(|one, next| one.at_ms == next.at_ms) {
             self.sleep_until(burst[0].at_ms).await;
-            let first = append(&self.cluster, lane, ("publisher", sequence), burst).await;
+            let first = append(&self.cluster, lane, "publisher", sequence, burst).await;
             sequence += burst.len() as u64;
             for (message, offset) in burst.iter().zip(first.0..) {
                 self.cluster.log(|| format!("has published {}", serde_json::json!(message)));
