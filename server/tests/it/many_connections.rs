@@ -4,7 +4,7 @@
 use crate::http::Connection;
 use crate::process::{Node, SPRAWL, command};
 
-/// The file descriptor limit of the process. Half of it is for connections.
+/// The file descriptor limit of the process. The node itself needs more than half of it.
 const DESCRIPTORS: usize = 100;
 /// The number of clients. Those above the limit fit into the listen backlog.
 const CLIENTS: usize = 400;

@@ -12,6 +12,9 @@ use tokio::net::{TcpListener, TcpSocket};
 
 /// Listen backlog. The kernel may cap it at a lower value.
 const ACCEPT_QUEUE_MAX: u32 = 1_024;
+/// The file descriptors that connections never take, however low the limit is. An idle node has
+/// about 60 open, and fails if it cannot open another, as when it raises the directory format.
+const RESERVED_DESCRIPTORS: usize = 96;
 
 /// The bound ports of the protocols besides HTTP.
 pub(super) struct BoundProtocols {
@@ -87,8 +90,9 @@ impl ConnectionLimits {
     /// and to peers. MQTT leaves at least an eighth to the other protocols.
     fn within(descriptors: usize, mqtt: Option<usize>) -> Self {
         let eighth = descriptors / 8;
-        let mqtt = mqtt.map(|wanted| wanted.min(5 * eighth).max(1));
-        let left = mqtt.map_or(usize::MAX, |mqtt| (6 * eighth).saturating_sub(mqtt));
+        let all = (6 * eighth).min(descriptors.saturating_sub(RESERVED_DESCRIPTORS));
+        let mqtt = mqtt.map(|wanted| wanted.min(5 * eighth).min(all).max(1));
+        let left = all.saturating_sub(mqtt.unwrap_or(0));
         let shared = Limits::default().connections_max.min(descriptors / 2).min(left).max(1);
         Self { shared, mqtt }
     }
@@ -193,7 +197,8 @@ mod tests {
     #[test]
     fn connections_leave_descriptors_to_the_database_and_to_each_other() {
         for (descriptors, wanted, shared, mqtt) in [
-            (100, None, 50, None),
+            (100, None, 4, None),
+            (200, None, 100, None),
             (65_536, None, 10_000, None),
             (1_024, Some(10), 512, Some(10)),
             (20_000, Some(50_000), 2_500, Some(12_500)),
