@@ -105,7 +105,8 @@ impl Run {
     /// Gives each key a value in the partition that is not its own. No check knows of these values,
     /// so each must be replaced by the key's later messages (rule F4c).
     async fn publish_stray_values(&self) {
-        let keys: BTreeSet<u32> = self.plan.messages.iter().map(|message| message.key).collect();
+        let lefts = self.plan.messages.iter().filter(|message| message.side == Side::Left);
+        let keys: BTreeSet<u32> = lefts.map(|message| message.key).collect();
         let body = Body::Row(Row { k: Some(0), v: Some(1), ..Row::default() });
         let stray = |&key| Message { id: -1, at_ms: 0, side: Side::Left, key, body: body.clone() };
         let strays: Vec<Message> = keys.iter().map(stray).collect();

@@ -85,6 +85,8 @@ pub(super) fn sample_plan(rng: &mut SimRng) -> JobPlan {
     plan.hides_errors = plan.can_hide_errors() && rng.percent(50);
     if rng.percent(50) {
         let mut stray = JobPlan { partitions: 2, has_stray_values: true, ..plan.clone() };
+        // A job that starts late finds the old and the new values in its first pages.
+        stray.created_at_ms = rng.pick(&[0, 4_000, 4_000]);
         stray.messages.retain(|message| message.body != Body::Undecodable);
         if stray.can_have_stray_values() {
             return stray;
