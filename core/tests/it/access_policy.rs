@@ -18,9 +18,7 @@ fn parse<T: std::str::FromStr<Err: std::fmt::Debug>>(text: &str) -> T {
 }
 
 fn secured() -> View {
-    let mut view = View::default();
-    view.level = SECURITY_LEVEL;
-    view
+    View { level: SECURITY_LEVEL, ..View::default() }
 }
 
 fn change(view: &View, edit: impl Into<AccessEdit>) -> Change {

@@ -273,9 +273,7 @@ mod tests {
         let io = KeyringIo { save: Box::new(save), now: Box::new(|| WallTime(1)) };
         let roots = RootKeys::new(&[[1; 32]]).expect("one key");
         let keyring = Keyring::open(None, roots, rand::random(), io).await.expect("a keyring");
-        let mut view = View::default();
-        view.cluster = Some(HOME.cluster);
-        view.level = OLDEST_LEVEL;
+        let view = View { cluster: Some(HOME.cluster), level: OLDEST_LEVEL, ..View::default() };
         let objects = Arc::new(Folder::open(bucket).expect("open folder"));
         let archive = Archive { objects, options: ArchiveOptions::default() };
         let view = Arc::new(RwLock::new(Arc::new(view)));

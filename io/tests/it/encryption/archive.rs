@@ -34,9 +34,7 @@ impl Bucket {
     async fn node_at(&self, level: u32, keys: &[u8]) -> EncryptedStore {
         let dir = folder::empty();
         let keyring = unlock(dir.path(), keys).await.expect("unlock").keyring().cloned();
-        let mut view = View::default();
-        view.cluster = Some(CLUSTER);
-        view.level = level;
+        let view = View { cluster: Some(CLUSTER), level, ..View::default() };
         let view = Arc::new(RwLock::new(Arc::new(view)));
         EncryptedStore::new(Arc::new(self.plain()), keyring.expect("a keyring"), view)
     }

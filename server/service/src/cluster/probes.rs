@@ -9,7 +9,7 @@ use sprawl_core::level::OLDEST_LEVEL;
 use super::health::check_feature_level;
 use crate::{Service, ServiceError};
 
-/// What the probes have found since the node started.
+/// The findings of the probes since the node started.
 #[derive(Debug, Default)]
 pub(crate) struct ProbeState {
     /// Whether a readiness probe has found the node's replicas complete.

@@ -85,8 +85,7 @@ mod tests {
 
     #[test]
     fn view_is_not_current_until_the_node_has_registered() {
-        let mut view = View::default();
-        view.level = OLDEST_LEVEL;
+        let view = View { level: OLDEST_LEVEL, ..View::default() };
         assert!(!is_current(&view, false, None));
         assert!(!is_current(&view, false, Some(view.version)));
         assert!(is_current(&view, true, None));

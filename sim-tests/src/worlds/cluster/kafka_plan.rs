@@ -30,7 +30,6 @@ pub(crate) struct KafkaPlan {
     pub(crate) broken_percent: u64,
     /// Whether producers compress their batches.
     #[serde(default)]
-    #[serde(rename = "packs")]
     pub(crate) compresses: bool,
     /// Number of group members that consume, transform and produce in transactions.
     #[serde(default)]

@@ -134,7 +134,7 @@ pub(crate) struct ClusterPlan {
     #[serde(default)]
     pub(crate) alone: u64,
     /// Whether nodes compress peer traffic.
-    #[serde(default)]
+    #[serde(default, rename = "packs")]
     pub(crate) compresses: bool,
     /// The clients that create, change and delete things, and that stall or give up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
