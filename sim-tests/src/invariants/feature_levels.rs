@@ -123,8 +123,7 @@ mod tests {
     use crate::invariants::fixtures::{HOLDS, violations_of};
 
     fn view_at(level: u32) -> Arc<View> {
-        let mut view = View::default();
-        view.level = level;
+        let view = View { level, ..View::default() };
         Arc::new(view)
     }
 

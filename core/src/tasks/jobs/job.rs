@@ -176,6 +176,7 @@ impl Job {
         for upstream in &mut self.upstreams {
             upstream.is_applied = false;
         }
+        self.inputs.merge.restart();
         self.update_inputs(ctx);
     }
 
@@ -193,9 +194,9 @@ impl Job {
     /// Whether a stream's row that was stored at this time must wait for the table (rule F4b).
     pub(super) fn awaits_table(&self, stored: WallTime, turns: &Turns) -> bool {
         let table = self.definition.plan.joined_table();
-        if let Some(unread) = table.and_then(|table| turns.oldest(table)) {
-            // Later changes do not count, or a busy table would stop the stream.
-            return unread <= stored.max(self.definition.created);
+        // Later changes do not count, or a busy table would stop the stream.
+        if table.is_some_and(|table| turns.has_unread(table, stored.max(self.definition.created))) {
+            return true;
         }
         let Some(upstream) = self.upstreams.iter().find(|one| Some(&one.topic) == table) else {
             return false;

@@ -32,6 +32,8 @@ pub(super) struct Merge {
     pub(super) exchange: Exchange,
     running: Option<Survey>,
     known: Survey,
+    /// The first end that a survey found for each input. A join loads its table up to these.
+    first_ends: BTreeMap<TopicPartition, Offset>,
 }
 
 #[derive(Debug, Default)]
@@ -49,6 +51,8 @@ pub(super) struct Turns(BTreeMap<TopicName, Option<Turn>>);
 struct Turn {
     partition: u32,
     oldest: WallTime,
+    /// Whether a fetched message may be older than the task, however the clocks differ.
+    is_loading: bool,
     /// The time of the oldest fetched message of the other partitions.
     until: WallTime,
     /// The offset from which a message could overtake one that has not been fetched.
@@ -62,6 +66,12 @@ impl Merge {
         for input in inputs {
             self.topics.entry(input.topic.clone()).or_default().push(input);
         }
+    }
+
+    /// Forgets the surveys, because the task may read its inputs again.
+    pub(super) fn restart(&mut self) {
+        self.known = Survey::default();
+        self.first_ends.clear();
     }
 
     /// Starts a survey if a message waits for one, and continues it.
@@ -87,6 +97,9 @@ impl Merge {
         self.exchange.pause(ends.is_some(), now);
         if let Some((mut survey, ends)) = self.running.take().zip(ends) {
             survey.ends = survey.fetched.keys().cloned().zip(ends).collect();
+            for (name, end) in &survey.ends {
+                self.first_ends.entry(name.clone()).or_insert(*end);
+            }
             self.known = survey;
         }
     }
@@ -136,13 +149,17 @@ impl Merge {
         }
         fronts.sort_unstable();
         let &(oldest, name, _) = fronts.first()?;
+        let is_loading = fronts
+            .iter()
+            .any(|(_, name, at)| self.first_ends.get(*name).is_none_or(|end| at < end));
         if oldest_held < oldest {
             // Only the messages that a barrier waits for may go first. They can look newer than
             // those behind it, if the leaders' clocks differ.
             let ceded = fronts.iter().find(|(_, name, at)| *at < ctx.input_ceded_below(name));
             let below = ceded.map_or(Offset(0), |(_, name, _)| ctx.input_ceded_below(name));
             let partition = ceded.map_or(name.number, |(_, name, _)| name.number);
-            return Some(Turn { partition, oldest: oldest_held, until: WallTime(u64::MAX), below });
+            let until = WallTime(u64::MAX);
+            return Some(Turn { partition, oldest: oldest_held, is_loading, until, below });
         }
         let below = if has_unfetched_messages {
             Offset(0)
@@ -152,7 +169,7 @@ impl Merge {
             Offset(u64::MAX)
         };
         let until = fronts.get(1).map_or(oldest_held, |(time, ..)| oldest_held.min(*time));
-        Some(Turn { partition: name.number, oldest, until, below })
+        Some(Turn { partition: name.number, oldest, is_loading, until, below })
     }
 
     fn is_fetched_to_end(&self, name: &TopicPartition, input: &InputStatus<'_>) -> bool {
@@ -187,8 +204,10 @@ impl Turns {
         })
     }
 
-    /// The time at which the oldest fetched message of a merged topic was stored.
-    pub(super) fn oldest(&self, topic: &TopicName) -> Option<WallTime> {
-        Some(self.0.get(topic)?.as_ref()?.oldest)
+    /// Whether a merged topic has a fetched message from before the task began, or from this time
+    /// or earlier.
+    pub(super) fn has_unread(&self, topic: &TopicName, until: WallTime) -> bool {
+        let turn = self.0.get(topic).and_then(Option::as_ref);
+        turn.is_some_and(|turn| turn.is_loading || turn.oldest <= until)
     }
 }
