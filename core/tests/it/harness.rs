@@ -253,7 +253,7 @@ impl Node {
                 ControlEffect::PublishView(view) => {
                     assert_eq!(view.check(), Ok(()));
                     for shard in 0..SHARDS {
-                        self.shard(ShardId(shard), ShardInput::Viewed(view.clone()));
+                        self.shard(ShardId(shard), ShardInput::NewView(view.clone()));
                     }
                 }
                 ControlEffect::Reply { id, response } => {

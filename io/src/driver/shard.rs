@@ -223,7 +223,7 @@ where
                     return self.on_stop(reason);
                 }
                 Some(update) = self.inbox.control.recv() => self.handle(match update {
-                    ControlUpdate::View(view) => ShardInput::Viewed(view),
+                    ControlUpdate::View(view) => ShardInput::NewView(view),
                     ControlUpdate::Time(clock) => {
                         self.outbox.tasks.set_time(clock);
                         ShardInput::Timed(clock)

@@ -52,7 +52,7 @@ pub enum RecoverError {
     Retired,
     /// No node has the given name.
     #[error("the cluster has no node named '{0}'")]
-    Nobody(String),
+    UnknownNode(String),
     /// All nodes are kept, so there is nothing to recover from.
     #[error("no other node is lost; start this node normally")]
     NothingLost,
@@ -113,7 +113,8 @@ fn plan(
     let (disk, node) = own.ok_or(RecoverError::Retired)?;
     let mut survivors = BTreeSet::from([disk]);
     for name in kept {
-        survivors.insert(view.nodes.named(name).ok_or_else(|| RecoverError::Nobody(name.clone()))?);
+        survivors
+            .insert(view.nodes.named(name).ok_or_else(|| RecoverError::UnknownNode(name.clone()))?);
     }
     let survives =
         |id: &u64| view.nodes.disk_of(NodeId(*id)).is_some_and(|disk| survivors.contains(&disk));

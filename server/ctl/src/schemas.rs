@@ -219,9 +219,9 @@ async fn check(client: &Client, candidate: &Candidate, format: Format) -> anyhow
     let path = url_path::build(&segments, &[("verbose", Some("true"))]);
     let response = send(client, Method::POST, &path, Some(&candidate.body()?)).await?;
     let models::Compatibility { is_compatible, messages } = models::Compatibility::read(&response);
-    let verdict = if is_compatible { "compatible" } else { "incompatible" };
+    let summary = if is_compatible { "compatible" } else { "incompatible" };
     let reasons: String = messages.iter().map(|why| format!("\n  {}", output::cell(why))).collect();
-    output::result(&response, &format!("{verdict}{reasons}"), format)?;
+    output::result(&response, &format!("{summary}{reasons}"), format)?;
     Ok(is_compatible)
 }
 

@@ -58,9 +58,9 @@ impl Member {
         all
     }
 
-    fn settle(&self, verdict: &str, messages: &[Value]) -> Reply {
+    fn settle(&self, action: &str, messages: &[Value]) -> Reply {
         let body = json!({"tokens": column(messages, "ack_token")});
-        send(&self.at, "POST", &format!("/subscriptions/{}/{verdict}", self.id), &body)
+        send(&self.at, "POST", &format!("/subscriptions/{}/{action}", self.id), &body)
     }
 
     #[track_caller]

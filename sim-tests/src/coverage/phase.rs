@@ -236,7 +236,7 @@ impl Phase {
             | ShardInput::Stored(_)
             | ShardInput::DiskFailed
             | ShardInput::DiskSpace(_)
-            | ShardInput::Viewed(_)
+            | ShardInput::NewView(_)
             | ShardInput::Timed(_)
             | ShardInput::Latencies(_)
             | ShardInput::TaskDone { .. }

@@ -90,7 +90,7 @@ impl PendingRequests {
 
     pub(crate) fn on_shard_input(&mut self, shard: ShardId, input: &ShardInput) -> Subject {
         match input {
-            ShardInput::Viewed(view) => {
+            ShardInput::NewView(view) => {
                 self.view = view.clone();
                 Subject::default()
             }

@@ -15,7 +15,7 @@ impl EventLog {
         let Some(requests) = self.requests(machine) else { return };
         let subject = requests.on_shard_input(shard, input);
         let source = shard_name(machine, shard);
-        if let ShardInput::Viewed(view) = input {
+        if let ShardInput::NewView(view) = input {
             return self.print_view(&source, "<-", view);
         }
         self.print_step(&source, "<-", &subject, input);

@@ -99,7 +99,7 @@ fn record_input(
             timeline.record(at, EventCategory::Disk, Some(*partition), text);
         }
         ShardInput::ReadDone { result: Ok(_), .. }
-        | ShardInput::Viewed(_)
+        | ShardInput::NewView(_)
         | ShardInput::Timed(_)
         | ShardInput::Latencies(_)
         | ShardInput::TaskDone { .. }

@@ -37,7 +37,7 @@ pub use task::{Freshness, TaskMessage, TaskOutcome};
 #[derive(Clone, Debug, Hash)]
 pub enum ShardInput {
     /// The control machine published a newer metadata view.
-    Viewed(Arc<View>),
+    NewView(Arc<View>),
     /// The cluster clock was updated.
     Timed(ClusterClock),
     /// A client request arrived.

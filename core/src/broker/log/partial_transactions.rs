@@ -10,7 +10,7 @@
 //! Before it creates a topic, a restore scans the end of every archived partition (O14). A
 //! transaction is *partial* if the end of a partition cuts it short, or if it is missing in a peer.
 //! An [`AbortScan`] then finds its messages in the topic, and the change that creates the topic
-//! lists them. Each topic reaches the same verdict, whichever others are restored.
+//! lists them. Each topic reaches the same decision, whichever others are restored.
 //!
 //! Peers are recorded for runs of transactions. A whole transaction is therefore aborted too if it
 //! lies between two partial ones of its producer in the same run.

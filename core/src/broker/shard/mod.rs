@@ -282,7 +282,7 @@ impl Shard {
 
     fn on_input(&mut self, input: ShardInput, ctx: &mut InputContext<'_>) {
         match input {
-            ShardInput::Viewed(view) => self.on_view(view, ctx),
+            ShardInput::NewView(view) => self.on_view(view, ctx),
             ShardInput::Requested { id, request } => {
                 if let Some(meter) = &mut self.client_meter {
                     meter.on_request(&request, &self.view);

@@ -74,7 +74,7 @@ pub struct GossipCounters {
     /// Updates about this node that it refuted by raising its incarnation.
     pub refutations: u64,
     /// Members that this node declared failed.
-    pub verdicts: u64,
+    pub failures_declared: u64,
     /// Stalls of this process that were long enough to extend probe and suspicion timeouts.
     pub late_wakes: u64,
     /// Dropped messages by reason, in the order of [`DropReason::ALL`].

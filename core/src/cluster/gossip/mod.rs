@@ -323,8 +323,8 @@ impl Gossip {
         let accusation = match (self.table.get(prober), self.table.tombstone(prober)) {
             (Some(member), _) if !member.state().is_live() => Some(MemberUpdate::of(member, &[])),
             (None, Some(incarnation)) => {
-                let verdict = ReportedState::Failed;
-                Some(MemberUpdate { disk: prober, incarnation, reported: verdict, about: None })
+                let reported = ReportedState::Failed;
+                Some(MemberUpdate { disk: prober, incarnation, reported, about: None })
             }
             (_, _) => None,
         };

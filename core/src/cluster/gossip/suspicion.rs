@@ -183,7 +183,7 @@ impl Gossip {
                 continue;
             }
             self.suspicions.close(disk);
-            self.counters.verdicts += 1;
+            self.counters.failures_declared += 1;
             self.table.set(disk, MemberState::Failed, incarnation, self.now);
             self.on_member_changed(MemberEventKind::Failed, disk, Urgency::Eager, effects);
         }

@@ -133,14 +133,14 @@ impl TopicState {
 
     /// Decides for each half of a split that has become hot whether the split was futile.
     fn judge_splits(&mut self, sustain: Duration) {
-        let mut verdicts = Vec::new();
+        let mut futile_counts = Vec::new();
         for (number, half) in self.partitions.iter().filter(|(_, one)| one.is_hot(sustain)) {
             let Some(parent) = &half.parent else { continue };
             let halves = self.partitions.values().filter(|one| parent.contains(one.range.as_ref()));
             let is_futile = half.load >= FUTILE_SHARE * halves.map(|one| one.load).sum::<f64>();
-            verdicts.push((*number, if is_futile { parent.futile_splits + 1 } else { 0 }));
+            futile_counts.push((*number, if is_futile { parent.futile_splits + 1 } else { 0 }));
         }
-        for (number, futile_splits) in verdicts {
+        for (number, futile_splits) in futile_counts {
             if let Some(half) = self.partitions.get_mut(&number) {
                 half.parent = None;
                 half.futile_splits = futile_splits;

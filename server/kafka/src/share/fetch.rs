@@ -194,8 +194,8 @@ fn take_leases(
 ) -> Result<(SharePartition, Vec<(AckToken, Settlement)>), ResponseError> {
     let partition = find(ctx, session, key)?;
     let mut settlements = Vec::new();
-    for (verdict, tokens) in session.take(key, batches)? {
-        settlements.extend(tokens.into_iter().map(|token| (token, verdict)));
+    for (settlement, tokens) in session.take(key, batches)? {
+        settlements.extend(tokens.into_iter().map(|token| (token, settlement)));
     }
     Ok((partition, settlements))
 }

@@ -109,7 +109,7 @@ impl ShareSession {
         }
     }
 
-    /// Takes the leases of acknowledged offsets, by verdict. Renewed ones stay. Takes none if one
+    /// Takes the leases of acknowledged offsets, by settlement. Renewed ones stay. Takes none if one
     /// is not held.
     pub(super) fn take(
         &mut self,
@@ -119,7 +119,7 @@ impl ShareSession {
         let release =
             if is_planted("share-release-acknowledges") { Settlement::Ack } else { RELEASE };
         // These are in the order of Kafka's acknowledgement types 1 to 4.
-        let mut verdicts = [Settlement::Ack, release, REJECT, RENEW].map(|it| (it, Vec::new()));
+        let mut settlements = [Settlement::Ack, release, REJECT, RENEW].map(|it| (it, Vec::new()));
         let mut before = -1;
         for (first, last, types) in batches {
             let is_valid = before < *first
@@ -138,12 +138,12 @@ impl ShareSession {
             });
             for (offset, kind) in offsets.filter(|(_, kind)| **kind > 0) {
                 let lease = self.held.get(&(key, Offset(offset.cast_unsigned())));
-                verdicts[*kind as usize - 1]
+                settlements[*kind as usize - 1]
                     .1
                     .push(lease.ok_or(ResponseError::InvalidRecordState)?.token);
             }
         }
-        let [ended @ .., (_, renewed)] = &verdicts;
+        let [ended @ .., (_, renewed)] = &settlements;
         for token in renewed {
             let expires = Instant::now() + self.lock_duration;
             if !is_planted("share-renewal-keeps-expiry") {
@@ -153,19 +153,19 @@ impl ShareSession {
         for token in ended.iter().flat_map(|(_, tokens)| tokens) {
             self.held.remove(&(key, token.offset));
         }
-        Ok(verdicts)
+        Ok(settlements)
     }
 
     /// Releases the records that the session holds. If that fails, their leases expire.
     pub(crate) async fn close(self, kafka: Kafka) {
-        let verdict =
+        let settlement =
             if is_planted("share-session-end-acknowledges") { Settlement::Ack } else { RELEASE };
         let mut by_subscription: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for lease in self.held.into_values() {
             by_subscription.entry(lease.subscription).or_default().push(lease.token);
         }
         for (subscription, tokens) in by_subscription {
-            kafka.end_shared_leases(subscription, tokens, verdict).await;
+            kafka.end_shared_leases(subscription, tokens, settlement).await;
         }
     }
 }

@@ -25,7 +25,7 @@ impl Mqtt {
         &self,
         messages: &[&MqttMessage],
     ) -> Result<Vec<Result<(), SessionError>>, ServiceError> {
-        let mut verdicts = vec![Ok(()); messages.len()];
+        let mut admissions = vec![Ok(()); messages.len()];
         let mut places = Vec::new();
         let mut writes = Vec::new();
         let kept =
@@ -34,7 +34,7 @@ impl Mqtt {
             let topic = self.settings().topic_of(&message.topic).clone();
             let write = RetainedWrite::new(topic, message);
             if write.bytes + ROW_EXTRA_BYTES > RETAINED_MESSAGE_BYTES_MAX as u64 {
-                verdicts[at] = Err(SessionError::TooLarge);
+                admissions[at] = Err(SessionError::TooLarge);
             } else {
                 places.push(at);
                 writes.push(write);
@@ -46,7 +46,7 @@ impl Mqtt {
         if writes.is_empty()
             || allowance.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
         {
-            return Ok(verdicts);
+            return Ok(admissions);
         }
         let request = SessionRequest::AdmitRetained(self.state.limits.retained_bytes_max, writes);
         let reply = retry(|| self.service.mqtt().call_session_task(&request)).await?;
@@ -54,8 +54,8 @@ impl Mqtt {
         let allowance_max = Limit::RetainedAllowanceBytes.get(ALLOWANCE_BYTES_MAX);
         allowance.store((room.free / ALLOWANCE_DIVISOR).min(allowance_max), Ordering::Relaxed);
         for (at, _) in places.into_iter().zip(room.fits).filter(|(_, fits)| !fits) {
-            verdicts[at] = Err(SessionError::Full);
+            admissions[at] = Err(SessionError::Full);
         }
-        Ok(verdicts)
+        Ok(admissions)
     }
 }

@@ -73,8 +73,8 @@ pub(super) struct Analysis {
     /// The nodes that are missing from the history that the forecasters were fitted to.
     unfitted: BTreeSet<DiskId>,
     refitted: WallTime,
-    /// The first sample that the advisor judged.
-    judged_since: Option<WallTime>,
+    /// The first sample that the advisor evaluated.
+    evaluated_since: Option<WallTime>,
     incomplete_since: Option<WallTime>,
     sampled: WallTime,
     reported: WallTime,
@@ -148,10 +148,11 @@ impl Analysis {
             }
             self.loads.report(sample.time, rates, |id| view.partitions.contains_key(id))
         });
-        if !seen.is_learning && self.judged_since.is_none() {
-            self.judged_since = Some(sample.time);
+        if !seen.is_learning && self.evaluated_since.is_none() {
+            self.evaluated_since = Some(sample.time);
         }
-        let judged_millis = self.judged_since.map_or(0, |since| sample.time.0.abs_diff(since.0));
+        let evaluated_millis =
+            self.evaluated_since.map_or(0, |since| sample.time.0.abs_diff(since.0));
         Some(Outcome {
             anomalies,
             advice,
@@ -161,7 +162,7 @@ impl Analysis {
             is_active: seen.is_active,
             was_active: self.active != WallTime::default(),
             recommended_nodes: self.advisor.recommended_nodes(),
-            has_evidence: judged_millis >= EVIDENCE_MILLIS,
+            has_evidence: evaluated_millis >= EVIDENCE_MILLIS,
             needs_refit: self.claim_refit(sample.time),
         })
     }

@@ -101,7 +101,7 @@ impl NewMessage {
 pub struct PreparedMessage {
     request: PublishRequest,
     /// The result of checking the payload against its topic's schema, once that is done.
-    verdict: Option<Result<(), Box<ServiceError>>>,
+    schema_check: Option<Result<(), Box<ServiceError>>>,
 }
 
 /// The result of publishing one message.
@@ -163,7 +163,7 @@ impl Messages<'_> {
         let draft = Draft { envelope, payload: message.payload };
         self.service.mqtt().check_retained(caller, &topic, &draft)?;
         let request = PublishRequest { source, topic, draft, options };
-        Ok(PreparedMessage { request, verdict: None })
+        Ok(PreparedMessage { request, schema_check: None })
     }
 
     /// Returns the source of a publish that is about to be authorized. If its topic exists, nothing
@@ -183,16 +183,17 @@ impl Messages<'_> {
     /// reports the result. A front end that orders submissions calls it first, because it may wait.
     pub async fn check_schemas(self, messages: &mut [PreparedMessage]) {
         let checks = {
-            let unchecked = messages.iter().enumerate().filter(|(_, one)| one.verdict.is_none());
+            let unchecked =
+                messages.iter().enumerate().filter(|(_, one)| one.schema_check.is_none());
             self.service
                 .schemas()
                 .schema_checks(unchecked.map(|(at, one)| (at, Incoming::published(&one.request))))
         };
         for (at, error) in self.service.schemas().run_schema_checks(checks).await {
-            messages[at].verdict = Some(Err(Box::new(error)));
+            messages[at].schema_check = Some(Err(Box::new(error)));
         }
         for message in messages {
-            message.verdict.get_or_insert(Ok(()));
+            message.schema_check.get_or_insert(Ok(()));
         }
     }
 
@@ -205,11 +206,11 @@ impl Messages<'_> {
         mut message: PreparedMessage,
     ) -> PublishOutcome {
         let (id, topic) = message.id_and_topic();
-        if message.verdict.is_none() {
+        if message.schema_check.is_none() {
             self.check_schemas(std::slice::from_mut(&mut message)).await;
         }
-        let PreparedMessage { mut request, verdict } = message;
-        if let Some(Err(error)) = verdict {
+        let PreparedMessage { mut request, schema_check } = message;
+        if let Some(Err(error)) = schema_check {
             return PublishOutcome { id, topic, result: Err(*error) };
         }
 
@@ -254,20 +255,20 @@ impl Messages<'_> {
 
         // A message that fails its schema is not submitted, but keeps its place in the outcomes.
         let count = messages.len();
-        let mut verdicts = Vec::with_capacity(count);
+        let mut checked = Vec::with_capacity(count);
         let mut items = Vec::with_capacity(count);
         for message in messages {
             let names = message.id_and_topic();
-            let rejection = message.verdict.and_then(Result::err);
+            let rejection = message.schema_check.and_then(Result::err);
             if rejection.is_none() {
                 items.push(message.request);
             }
-            verdicts.push((names, rejection));
+            checked.push((names, rejection));
         }
 
         let mut results =
             self.service.quotas().submit_within_quota(caller, items).await?.into_iter();
-        let outcomes = verdicts.into_iter().map(|((id, topic), rejection)| {
+        let outcomes = checked.into_iter().map(|((id, topic), rejection)| {
             let result = match rejection {
                 Some(error) => Err(*error),
                 None => results.next().expect("every message has a result"),
@@ -281,12 +282,12 @@ impl Messages<'_> {
 impl PreparedMessage {
     /// Exempts a message that only marks a deletion from its topic's schema.
     pub fn into_tombstone(self) -> Self {
-        Self { verdict: Some(Ok(())), ..self }
+        Self { schema_check: Some(Ok(())), ..self }
     }
 
     /// Returns the result of [`Messages::check_schemas`] for a message that is stored another way.
-    pub fn into_verdict(self) -> Result<(), ServiceError> {
-        self.verdict.expect("the message was checked").map_err(|error| *error)
+    pub fn into_schema_check(self) -> Result<(), ServiceError> {
+        self.schema_check.expect("the message was checked").map_err(|error| *error)
     }
 
     fn id_and_topic(&self) -> (MessageId, TopicName) {

@@ -176,20 +176,20 @@ impl Quotas<'_> {
         let mut admitted = vec![];
         let mut deferred = vec![];
         for Write { topic, cost, may_create } in topics {
-            let mut verdict =
+            let mut admission =
                 covering(&budgets, &topic).try_for_each(|one| usage.check_storage(&view, one));
             let must_wait =
                 usage.ledger.longest_wait(covering(&budgets, &topic), PUBLISH, now).is_some();
-            if verdict.is_ok() && must_wait {
+            if admission.is_ok() && must_wait {
                 deferred.push(topic);
                 continue;
             }
-            if verdict.is_ok() && may_create && self.creates_implicitly(&topic) {
+            if admission.is_ok() && may_create && self.creates_implicitly(&topic) {
                 let is_new = usage.reserve_topic(&view, &budgets, &mut counts, &topic, now);
-                verdict =
+                admission =
                     is_new.map(|is_new| charge.reserved.extend(is_new.then(|| topic.clone())));
             }
-            match verdict {
+            match admission {
                 Ok(()) => admitted.push((topic, cost)),
                 Err(error) => drop(charge.rejected.insert(topic, error)),
             }

@@ -10,15 +10,13 @@ use crate::{Caller, ServiceError};
 
 const SUBJECT_REMEDY: &str = "it needs a grant on that name, or on the subject's topic";
 
-type Verdict = Result<(), ServiceError>;
-
 impl Schemas<'_> {
     /// Checks that the caller may read a subject or, without one, the registry's settings.
     pub(super) fn authorize_subject_read(
         self,
         caller: &Caller,
         subject: Option<&SubjectName>,
-    ) -> Verdict {
+    ) -> Result<(), ServiceError> {
         match subject {
             Some(subject) => self.authorize_version_read(caller, subject, VersionSelector::Latest),
             None => self.service.access().authorize(caller, Need::Cluster(ClusterAccess::None)),
@@ -31,7 +29,7 @@ impl Schemas<'_> {
         caller: &Caller,
         subject: &SubjectName,
         version: VersionSelector,
-    ) -> Verdict {
+    ) -> Result<(), ServiceError> {
         let name = resource(subject);
         let access = self.service.access();
         access.authorize_if(caller, Action::Consume, name, SUBJECT_REMEDY, |view, granted| {
@@ -42,7 +40,11 @@ impl Schemas<'_> {
     }
 
     /// Checks that the caller may read a schema. The denial names no subject.
-    pub(super) fn authorize_schema_read(self, caller: &Caller, id: u32) -> Verdict {
+    pub(super) fn authorize_schema_read(
+        self,
+        caller: &Caller,
+        id: u32,
+    ) -> Result<(), ServiceError> {
         let remedy = "it may read none of its subjects";
         self.service.access().authorize_if(
             caller,
@@ -54,7 +56,11 @@ impl Schemas<'_> {
     }
 
     /// Checks that the caller may add a version to a subject.
-    pub(super) fn authorize_registration(self, caller: &Caller, subject: &SubjectName) -> Verdict {
+    pub(super) fn authorize_registration(
+        self,
+        caller: &Caller,
+        subject: &SubjectName,
+    ) -> Result<(), ServiceError> {
         self.service.access().authorize_if(
             caller,
             Action::Publish,
@@ -69,7 +75,7 @@ impl Schemas<'_> {
         self,
         caller: &Caller,
         subject: Option<&SubjectName>,
-    ) -> Verdict {
+    ) -> Result<(), ServiceError> {
         let Some(subject) = subject else {
             return self.service.access().authorize(caller, Need::ADMIN);
         };
@@ -84,7 +90,11 @@ impl Schemas<'_> {
 
     /// Checks that the caller may make a topic require a subject, which shows the subject to all
     /// clients of the topic.
-    pub(crate) fn authorize_requirement(self, caller: &Caller, subject: Option<&str>) -> Verdict {
+    pub(crate) fn authorize_requirement(
+        self,
+        caller: &Caller,
+        subject: Option<&str>,
+    ) -> Result<(), ServiceError> {
         self.authorize_subject_read(caller, subject.and_then(|name| name.parse().ok()).as_ref())
     }
 }

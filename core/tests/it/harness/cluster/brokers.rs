@@ -155,7 +155,7 @@ impl BrokerCluster {
         self.broker_mut(disk).node.view = view.clone();
         let view = Arc::new(view);
         for shard in 0..SHARDS {
-            self.shard(disk, ShardId(shard), ShardInput::Viewed(view.clone()));
+            self.shard(disk, ShardId(shard), ShardInput::NewView(view.clone()));
         }
     }
 

@@ -61,7 +61,7 @@ impl Mqtt {
         let mut prepared =
             self.prepare_mqtt_message(caller, client, message, self.new_message_id())?;
         self.service.messages().check_schemas(std::slice::from_mut(&mut prepared)).await;
-        prepared.into_verdict()?;
+        prepared.into_schema_check()?;
         Ok(self.settings().topic_of(&message.topic).clone())
     }
 
@@ -99,19 +99,19 @@ impl SessionContext {
         messages: &[&MqttMessage],
     ) -> Result<Vec<Result<(), SessionFailure>>, SessionFailure> {
         self.mqtt.await_subscriptions(messages).await;
-        let mut verdicts = self.mqtt.admit_retained(messages).await?;
+        let mut admissions = self.mqtt.admit_retained(messages).await?;
         // No message may overtake a refused one that the client will send again.
         let first_resent = (0..messages.len())
-            .find(|&at| verdicts[at].is_err() && self.is_resent_if_refused(messages[at].qos));
+            .find(|&at| admissions[at].is_err() && self.is_resent_if_refused(messages[at].qos));
         if let Some(at) = first_resent {
-            let refusal = verdicts[at];
-            verdicts[at..].fill(refusal);
+            let refusal = admissions[at];
+            admissions[at..].fill(refusal);
         }
-        let admitted = messages.iter().zip(&verdicts).filter(|(_, verdict)| verdict.is_ok());
+        let admitted = messages.iter().zip(&admissions).filter(|(_, admission)| admission.is_ok());
         let admitted: Vec<&MqttMessage> = admitted.map(|(message, _)| *message).collect();
         let mut stored = self.store(&admitted).await?.into_iter();
-        let outcomes = verdicts.into_iter().map(|verdict| {
-            verdict?;
+        let outcomes = admissions.into_iter().map(|admission| {
+            admission?;
             Ok(stored.next().expect("an outcome for each admitted message")?)
         });
         Ok(outcomes.collect())

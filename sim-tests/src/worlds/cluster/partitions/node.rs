@@ -352,7 +352,7 @@ impl World {
         if let ShardInput::Timed(clock) = &input {
             process.tasks.host.set_clock(*clock);
         }
-        if let ShardInput::Viewed(view) = &input {
+        if let ShardInput::NewView(view) = &input {
             process.view = view.clone();
         }
         for effect in step(process.clocks(now), &mut process.shard, input, &process.trace) {
@@ -368,7 +368,7 @@ impl World {
     fn perform_control_effect(&mut self, machine: usize, effect: ControlEffect) {
         let mut tell_shard = |input| self.post(machine, Duration::ZERO, NodeInput::Shard(input));
         match effect {
-            ControlEffect::PublishView(view) => tell_shard(ShardInput::Viewed(view)),
+            ControlEffect::PublishView(view) => tell_shard(ShardInput::NewView(view)),
             ControlEffect::PublishClock(clock) => tell_shard(ShardInput::Timed(clock)),
             ControlEffect::AskShards { asker, ask } => {
                 tell_shard(ShardInput::LogEndsAsked { by: asker, ask });

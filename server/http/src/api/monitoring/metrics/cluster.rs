@@ -148,7 +148,7 @@ impl MetricWriter {
             (
                 "sprawl_gossip_verdicts",
                 "Times that this node declared a member failed",
-                counters.verdicts,
+                counters.failures_declared,
             ),
             (
                 "sprawl_gossip_late_wakes",

@@ -62,7 +62,7 @@ impl World {
             match effect {
                 ControlEffect::PublishView(view) => {
                     self.nodes[machine].view = view.clone();
-                    self.tell_shard(machine, ShardInput::Viewed(view));
+                    self.tell_shard(machine, ShardInput::NewView(view));
                 }
                 ControlEffect::PublishClock(clock) => {
                     self.tell_shard(machine, ShardInput::Timed(clock))
