@@ -44,21 +44,22 @@ pub(crate) fn is_tagged(frame: &[u8]) -> bool {
 ///
 /// Returns [`BadFrame`] for invalid input; no input causes a panic.
 pub fn decode<T: DeserializeOwned>(frame: &[u8]) -> Result<T, BadFrame> {
-    let (&format, mut body) = frame.split_first().ok_or(BadFrame::Empty)?;
+    let (&format, body) = frame.split_first().ok_or(BadFrame::Empty)?;
     if format != FORMAT {
         return Err(BadFrame::Format(format));
     }
     if frame.len() > FRAME_BYTES_MAX {
         return Err(BadFrame::TooLong);
     }
-    let mut deserializer = rmp_serde::Deserializer::new(&mut body).with_human_readable();
+    let mut deserializer = rmp_serde::Deserializer::from_read_ref(body).with_human_readable();
     deserializer.set_max_depth(DEPTH_MAX);
     let value = <T as Deserialize>::deserialize(&mut deserializer)
         .map_err(|error| BadFrame::Malformed(error.to_string()))?;
-    if !body.is_empty() {
-        return Err(BadFrame::Malformed(format!("{} trailing bytes", body.len())));
+    // The deserializer does not tell its position. At the end, it finds no further marker.
+    match bool::deserialize(&mut deserializer) {
+        Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(value),
+        Ok(_) | Err(_) => Err(BadFrame::Malformed("trailing bytes".to_owned())),
     }
-    Ok(value)
 }
 
 /// For a new field of a type that older data also holds in positional frames:
@@ -184,6 +185,8 @@ mod tests {
         for length in 0..frame.len() {
             assert!(decode::<Old>(&frame[..length]).is_err(), "{length}");
         }
-        assert!(decode::<Old>(&[&frame[..], &[0]].concat()).is_err());
+        for byte in 0..=u8::MAX {
+            assert!(decode::<Old>(&[&frame[..], &[byte]].concat()).is_err(), "{byte}");
+        }
     }
 }
