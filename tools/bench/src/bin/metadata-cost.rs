@@ -51,6 +51,8 @@ fn main() {
     let start = Instant::now();
     apply(&mut view, &Change::Bootstrap { cluster: ClusterId(1) });
     (1..=NODES).for_each(|disk| apply(&mut view, &registration(disk, 1)));
+    apply(&mut view, &Change::Raise { level: FEATURE_LEVEL });
+    assert_eq!(view.level, FEATURE_LEVEL);
     for topic in 0..TOPICS {
         let name = format!("topic-{topic}").parse().expect("valid topic name");
         let config = TopicConfig { partitions: PARTITIONS, ..TopicConfig::default() };
