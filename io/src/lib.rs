@@ -31,7 +31,7 @@ mod integrity;
 mod join;
 mod key_compaction;
 mod keyring;
-mod legacy;
+pub mod legacy;
 mod link_costs;
 mod load;
 pub mod membership;

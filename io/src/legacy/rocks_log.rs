@@ -9,8 +9,9 @@ use bytes::Bytes;
 use rocksdb::{BoundColumnFamily, Range, ReadOptions};
 use sprawl_core::ids::{EntryIndex, PartitionId};
 
+use super::LegacyLog;
 use crate::storage::rocks::table::{Database, one_line, table_error};
-use crate::storage::segments::{LegacyLog, SegmentStore, TableError};
+use crate::storage::segments::{SegmentStore, TableError};
 use crate::storage::{CommitError, OpenError};
 
 /// The column family in which directory formats 1 to 4 kept entries.

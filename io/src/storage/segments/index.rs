@@ -33,7 +33,7 @@ const OVERDUE_FACTOR: usize = 8;
 const REMOVED_ROWS_MAX: usize = 256;
 
 /// The partition and the index of the next entry to migrate, as stored at [`Key::Migration`].
-pub(super) type MigrationCursor = (u64, u64);
+pub(crate) type MigrationCursor = (u64, u64);
 
 /// The places of all entries, and all other stored values.
 pub(super) struct Index {

@@ -18,13 +18,8 @@ use sprawl_core::broker::log::Record;
 use sprawl_core::ids::{EntryIndex, NUMBER_MAX, PartitionId};
 use sprawl_core::zoo::is_planted;
 
-use super::SegmentStore;
-use super::files::failure;
-use super::index::MigrationCursor;
-use super::packer::Packer;
-use super::row::Row;
-use super::table::{Key, TableError, decode};
 use crate::storage::CommitError;
+use crate::storage::segments::{Import, MigrationCursor, SegmentStore, TableError};
 
 /// The bytes of old entries that are read at once.
 const PAGE_BYTES: usize = 1 << 20;
@@ -61,10 +56,8 @@ impl SegmentStore {
     ///
     /// [`CommitError`]. Nothing is lost, and the call may be repeated after a restart.
     pub fn migrate(&self, legacy: &dyn LegacyLog) -> Result<(), CommitError> {
-        let stored = self.index().table().get(Key::Migration).map_err(failure)?;
-        let next: MigrationCursor =
-            stored.map_or(Ok((0, 0)), |next| decode(&next)).map_err(failure)?;
-        let mut migration = Migration { store: self, legacy, packer: None, rows: Vec::new() };
+        let mut migration = Migration { legacy, import: Import::new(self) };
+        let next = migration.import.cursor()?;
         for partition in self.partitions().into_iter().filter(|partition| partition.0 >= next.0) {
             migration.copy_partition(partition, if partition.0 == next.0 { next.1 } else { 0 })?;
         }
@@ -73,18 +66,14 @@ impl SegmentStore {
 }
 
 struct Migration<'a> {
-    store: &'a SegmentStore,
     legacy: &'a dyn LegacyLog,
-    packer: Option<Packer<'a>>,
-    /// The rows since the last commit.
-    rows: Vec<(PartitionId, Row)>,
+    import: Import<'a>,
 }
 
 impl Migration<'_> {
     fn copy_partition(&mut self, partition: PartitionId, mut from: u64) -> Result<(), CommitError> {
-        let file_bytes = self.store.options.file_bytes;
+        let page_bytes = PAGE_BYTES.min(self.import.file_bytes() as usize / 8);
         while from <= NUMBER_MAX {
-            let page_bytes = PAGE_BYTES.min(file_bytes as usize / 8);
             match self.legacy.scan(partition, EntryIndex(from), page_bytes) {
                 Ok(page) if page.is_empty() => break,
                 Ok(page) => {
@@ -100,7 +89,7 @@ impl Migration<'_> {
                 }
                 Err(TableError::Failed(reason)) => return Err(CommitError::Failed(reason)),
             }
-            if self.packer.as_ref().is_some_and(|packer| packer.bytes() >= file_bytes) {
+            if self.import.is_file_full() {
                 self.commit((partition.0, from))?;
             }
         }
@@ -118,25 +107,14 @@ impl Migration<'_> {
             self.mark_lost(partition, index.0..index.0.saturating_add(1), "the entry is corrupt");
             return Ok(());
         };
-        let packer = match &mut self.packer {
-            Some(packer) => packer,
-            None => self.packer.insert(Packer::create(self.store)?),
-        };
-        let continues = |(of, row): &mut (PartitionId, Row)| {
-            *of == partition && row.continues_with(index.0, packer.id())
-        };
-        let row = self.rows.pop_if(continues).map(|(_, row)| row);
-        let mut row = row.unwrap_or_else(|| Row::starting(index.0, packer.id()));
-        packer.append(&mut row, &record)?;
-        self.rows.push((partition, row));
-        Ok(())
+        self.import.append(partition, &record)
     }
 
     /// Records unreadable entries. Leaving them out could make the log look shorter but complete.
     fn mark_lost(&mut self, partition: PartitionId, indexes: Range<u64>, reason: &str) {
         let from = indexes.start;
         tracing::error!(%partition, from, reason, "corrupt entries stay unreadable");
-        self.rows.push((partition, Row::lost(indexes)));
+        self.import.append_lost(partition, indexes);
     }
 
     /// Finds the next index after `corrupt` from which the old log can be read.
@@ -170,17 +148,7 @@ impl Migration<'_> {
         if is_planted("migration-releases-early") {
             release();
         }
-        if let Some(packer) = self.packer.take() {
-            let id = packer.id();
-            let bytes = packer.finish()?;
-            self.store.index_mut().begin_install(id, bytes);
-        }
-        {
-            let mut index = self.store.index_mut();
-            index.import(&std::mem::take(&mut self.rows), next);
-            index.end_install();
-        }
-        self.store.flush()?;
+        self.import.commit(next)?;
         release();
         Ok(())
     }
