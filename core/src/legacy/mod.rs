@@ -1,5 +1,6 @@
 //! The layouts of older releases, and their conversion to the current types.
 
+pub(crate) mod acl_roles;
 mod change;
 mod control_message;
 mod peer_request;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use super::acl::AclSet;
+use super::acl::{Acl, AclSet};
 use super::change::{
     AccessEdit, AccessKey, AccessRecord, PRINCIPAL_SESSIONS_MAX, QUOTAS_MAX, ROLES_MAX,
     SESSIONS_MAX, TOKENS_MAX, USERS_MAX,
@@ -18,6 +18,7 @@ use super::role::{ADMIN_ROLE, Role};
 use super::rotation::Rotations;
 use crate::error::AccessError;
 use crate::ids::ChangeIndex;
+use crate::legacy::acl_roles;
 use crate::time::WallTime;
 
 /// The roles, users, tokens and quotas of a cluster.
@@ -64,6 +65,25 @@ impl AccessPolicy {
     #[must_use]
     pub fn rotations(&self, id: TokenId) -> Option<&Rotations> {
         self.rotations.get(&id).map(|rotations| &**rotations)
+    }
+
+    /// Returns all ACLs, including those that earlier releases stored as roles.
+    pub fn all_acls(&self) -> impl Iterator<Item = Acl> {
+        let in_roles = self.roles.values().flat_map(|role| acl_roles::acls_in(role));
+        in_roles.chain(self.acls.values().flat_map(|set| set.acls.iter().cloned()))
+    }
+
+    /// Returns the edit that gives `member` an ACL, unless it exists.
+    #[must_use]
+    pub fn acl_addition(&self, member: &Selector, acl: &Acl) -> AccessEdit {
+        let is_in_role = acl_roles::removal(self, acl).is_some();
+        self.acl_edit(member, acl, !is_in_role)
+    }
+
+    /// Returns the edit that takes an ACL from `member`, if it exists.
+    #[must_use]
+    pub fn acl_removal(&self, member: &Selector, acl: &Acl) -> AccessEdit {
+        acl_roles::removal(self, acl).unwrap_or_else(|| self.acl_edit(member, acl, false))
     }
 
     /// Returns a client's permissions, or `None` if its credential was revoked or has expired.
@@ -184,6 +204,21 @@ impl AccessPolicy {
             AccessRecord::Quota(quota) => drop(self.quotas.remove(&quota.name)),
             AccessRecord::Acls(set) => drop(self.acls.remove(&set.member)),
         }
+    }
+
+    /// Returns the edit after which the set of `member` has an ACL, or lacks it.
+    fn acl_edit(&self, member: &Selector, acl: &Acl, is_present: bool) -> AccessEdit {
+        let stored = self.acls.get(member);
+        let mut set = stored.map_or_else(|| AclSet::new(member.clone()), |set| AclSet::clone(set));
+        if is_present {
+            set.acls.insert(acl.clone());
+        } else {
+            set.acls.remove(acl);
+        }
+        if set.acls.is_empty() {
+            return AccessEdit::Remove(AccessKey::Acls(set.member));
+        }
+        AccessRecord::Acls(set).into()
     }
 
     fn validate(&self, record: &AccessRecord) -> Result<(), AccessError> {

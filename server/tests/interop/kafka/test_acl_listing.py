@@ -45,6 +45,29 @@ def test_acls_are_listed(tmp_path):
             assert [line.split() for line in ctl(node, *command)[1:]] == ROWS
 
 
+def test_acl_that_an_earlier_release_stored_as_a_role_is_listed_and_revoked(tmp_path):
+    rule = ("TOPIC", "shop.", "PREFIXED", "User:ann", "*", "WRITE", "ALLOW")
+    role = {
+        "name": "kafka-acls.ann",
+        "description": "User:ann; Write Topic Prefixed shop.",
+        "grants": [{"actions": ["publish"], "topics": ["shop.>"]}],
+        "members": ["user:ann"],
+    }
+    with Node(tmp_path, AUTHENTICATION) as node:
+        node.create_user("ann", PASSWORD, [])
+        node.call("POST", "/auth/roles", role)
+        topic = node.create_topic("shop.cart")
+        # Creating it again must not leave a second copy that outlasts the deletion.
+        client = create_acls(node, rule)
+        listed = client.describe_acls(AclBindingFilter(*rule)).result(TIMEOUT)
+        assert listed == [AclBinding(*rule)]
+        ann = producer(node, login("ann", PASSWORD))
+        send(ann, topic, [b"allowed"])
+        result(client.delete_acls([AclBindingFilter(*rule)]))
+        assert produce_error(ann, topic, b"denied") == KafkaError.TOPIC_AUTHORIZATION_FAILED
+        assert node.request("GET", "/auth/roles/kafka-acls.ann")[0] == 404
+
+
 def test_acls_are_restored_unless_their_principal_has_others(tmp_path):
     (tmp_path / "objects").mkdir()
     flags = [*AUTHENTICATION, "--storage-type=folder", f"--archive-folder={tmp_path}/objects"]

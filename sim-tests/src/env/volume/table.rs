@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use sprawl_core::ids::{EntryIndex, PartitionId};
-use sprawl_io::storage::CommitError;
 use sprawl_io::legacy::LegacyLog;
+use sprawl_io::storage::CommitError;
 use sprawl_io::storage::segments::{Changes, Entries, Key, Table, TableError};
 
 use super::{Operation, SimVolume};

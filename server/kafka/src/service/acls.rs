@@ -1,12 +1,7 @@
 //! Listing, creating and deleting ACLs.
 
-mod description;
-mod grants;
-mod roles;
-
 use sprawl_core::cluster::access::{
-    AccessEdit, AccessKey, AccessName, AccessPolicy, AccessRecord, Acl, AclSet, Operation,
-    ResourceType, Selector,
+    AccessEdit, AccessName, AccessPolicy, Acl, Operation, ResourceType, Selector,
 };
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError};
@@ -25,26 +20,19 @@ impl Kafka {
         self.service.access().authorize(caller, Need::Policy(operation))?;
         self.service.catch_up_view().await;
         let view = self.service.view();
-        let in_roles = view.settings.access().roles.values().flat_map(|role| roles::acls_in(role));
-        Ok(in_roles
-            .chain(view.settings.access().acls.values().flat_map(|set| set.acls.iter().cloned()))
-            .collect())
+        Ok(view.settings.access().all_acls().collect())
     }
 
     /// Adds an ACL, unless it exists.
     pub(crate) async fn create_acl(&self, caller: &Caller, acl: &Acl) -> Result<(), ServiceError> {
         self.service.access().authorize(caller, ALTER)?;
         validate(acl).map_err(invalid)?;
-        let add = |policy: &AccessPolicy| edit(policy, acl, roles::remove(policy, acl).is_none());
-        self.change_acl(caller, "CreateAcls", acl, add).await
+        self.change_acl(caller, "CreateAcls", acl, AccessPolicy::acl_addition).await
     }
 
     /// Removes an ACL, if it exists.
     pub(crate) async fn delete_acl(&self, caller: &Caller, acl: &Acl) -> Result<(), ServiceError> {
-        let remove = |policy: &AccessPolicy| {
-            roles::remove(policy, acl).map_or_else(|| edit(policy, acl, false), Ok)
-        };
-        self.change_acl(caller, "DeleteAcls", acl, remove).await
+        self.change_acl(caller, "DeleteAcls", acl, AccessPolicy::acl_removal).await
     }
 
     async fn change_acl(
@@ -52,13 +40,13 @@ impl Kafka {
         caller: &Caller,
         api: &str,
         acl: &Acl,
-        decide: impl Fn(&AccessPolicy) -> Result<AccessEdit, ServiceError> + Sync,
+        edit: fn(&AccessPolicy, &Selector, &Acl) -> AccessEdit,
     ) -> Result<(), ServiceError> {
-        let result = self
-            .service
-            .authentication()
-            .edit_if_allowed(caller, ALTER, |policy| Ok((decide(policy)?, ())))
-            .await;
+        let decide = |policy: &AccessPolicy| -> Result<_, ServiceError> {
+            let selector = member(&acl.principal).map_err(invalid)?;
+            Ok((edit(policy, &selector, acl), ()))
+        };
+        let result = self.service.authentication().edit_if_allowed(caller, ALTER, decide).await;
         let Acl { principal, operation, resource, pattern, name, host, .. } = acl;
         let effect = if acl.is_denial { "Deny " } else { "" };
         let from = if host == Acl::WILDCARD { String::new() } else { format!(" from {host}") };
@@ -66,19 +54,6 @@ impl Kafka {
         self.audit_change(caller, api, format!("ACLs of {principal}"), Some(detail), &result);
         result
     }
-}
-
-/// Returns the edit after which the set of an ACL's principal has it, or lacks it.
-fn edit(policy: &AccessPolicy, acl: &Acl, is_present: bool) -> Result<AccessEdit, ServiceError> {
-    let member = member(&acl.principal).map_err(invalid)?;
-    let mut set =
-        policy.acls.get(&member).map_or_else(|| AclSet::new(member), |it| AclSet::clone(it));
-    set.acls.remove(acl);
-    set.acls.extend(is_present.then(|| acl.clone()));
-    Ok(match set.acls.is_empty() {
-        true => AccessEdit::Remove(AccessKey::Acls(set.member)),
-        false => AccessRecord::Acls(set).into(),
-    })
 }
 
 fn validate(acl: &Acl) -> Result<(), &'static str> {
