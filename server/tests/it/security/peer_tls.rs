@@ -290,7 +290,8 @@ mod multi_node {
         assert!(startup_error(&nodes.data(1), &[token.clone(), seeds.clone()]).contains(expected));
 
         nodes.start_bare(0, &[ADMIN_TOKEN]);
-        nodes.start_bare(1, &[&seeds]);
+        // Without this flag, the node would stop once it joins a cluster that has had a token.
+        nodes.start_bare(1, &[&seeds, "--no-authentication"]);
         eventually("a refusal", || {
             nodes.node(1).log().contains("cluster keys differ").then_some(())
         });
