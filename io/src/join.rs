@@ -12,7 +12,6 @@ pub(crate) enum JoinRequest {
     Seed(SeedRequest),
     /// Requests registration of the sender.
     Join(Registration),
-    /// Asks a member for its identity and address, and announces the requester's. Version 0.1.0
-    /// does not answer it.
+    /// Asks a member for its identity and address, and announces the requester's.
     Locate,
 }

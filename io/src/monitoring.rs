@@ -1,9 +1,7 @@
 //! The node's interface for the server's monitor: samples of the shards, and calls between the
 //! monitors of different nodes.
 //!
-//! The calls share `Lane::Census` with partition statistics, because an older node closes the
-//! connection on an unknown lane. It cannot decode a body that starts with [`MARKER`], and leaves
-//! the request unanswered.
+//! The calls share `Lane::Census` with partition statistics, and start with [`MARKER`].
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use sprawl_core::cluster::boot_history::BootHistory;
 
-/// The start of the line. An older version drops that line.
+/// The start of the line.
 const PREFIX: &str = "runs = ";
 
 /// Reads the history from a verified identity file.

@@ -139,12 +139,12 @@ pub(super) enum Reply {
     },
     Proof,
     Accepted,
-    /// In place of `Proof`, from version 2: asks the acceptor to relay the connection.
+    /// In place of `Proof`: asks the acceptor to relay the connection.
     Relay {
         to: SocketAddr,
     },
-    /// After `Welcome` and before `Proof`, from version 3: the receiver's registered boot and its
-    /// id, as far as the sender knows.
+    /// After `Welcome` and before `Proof`: the receiver's registered boot and its id, as far
+    /// as the sender knows.
     Registered(Option<(Boot, u64)>),
 }
 

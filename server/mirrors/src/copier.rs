@@ -151,11 +151,7 @@ async fn fetch(
     let reply = worker.link.fetch(request, grant.bytes() as u64).await;
     worker.note_copy_error(reply.as_ref().err().map(ToString::to_string));
     let (body, bytes) = reply?;
-    let pages = match body {
-        ReplyBody::OrderedPages(pages) => pages,
-        ReplyBody::Pages(all) => all.into_iter().map(|page| Some((page?, Vec::new()))).collect(),
-        _ => return Err(LinkError::malformed()),
-    };
+    let ReplyBody::OrderedPages(pages) = body else { return Err(LinkError::malformed()) };
     worker.counters.received_bytes.fetch_add(bytes, Ordering::Relaxed);
     let mut fetched = Vec::new();
     for ((at, from), page) in asked.into_iter().zip(pages) {

@@ -35,12 +35,6 @@ pub enum Difference {
     /// A cursor has more ranges than are copied.
     #[error("consumer '{0}' has too many gaps between its acknowledgements; let it catch up")]
     Acknowledgements(SubscriptionId),
-    /// The source cannot describe its state.
-    #[error(
-        "the source is below feature level 9, so dead letters, acknowledgements out of order and \
-         key order across splits cannot be copied; upgrade it"
-    )]
-    OldSource,
 }
 
 /// The result of comparing a mirror with its source.
@@ -51,20 +45,11 @@ pub struct Comparison {
 }
 
 impl Comparison {
-    pub(crate) fn of(
-        mirror: &Mirror,
-        view: &View,
-        listing: &Listing,
-        survey: Option<&Survey>,
-    ) -> Self {
+    pub(crate) fn of(mirror: &Mirror, view: &View, listing: &Listing, survey: &Survey) -> Self {
         let names = listing.topics.iter().map(|topic| &topic.name);
         let taken =
             names.filter(|name| view.topics.contains_key(*name) && !mirror.owns(view, name));
         let mut all: Vec<_> = taken.cloned().map(Difference::TopicConflict).collect();
-        let Some(survey) = survey else {
-            all.push(Difference::OldSource);
-            return Self { differences: all };
-        };
         all.extend(survey.unlisted_dead_letters.iter().cloned().map(Difference::DeadLetters));
         all.extend(survey.with_hidden_consumers.iter().cloned().map(Difference::HiddenConsumers));
         for consumer in &survey.consumers {

@@ -115,14 +115,12 @@ impl Worker {
         schemas
     }
 
-    /// Copies the consumers. Returns whether the source reported all of their offsets.
-    pub(crate) async fn sync_consumers(&self) -> Result<bool, ServiceError> {
+    async fn sync_consumers(&self) -> Result<(), ServiceError> {
         let reply = self.link.ask(&self.request(SourceAction::Consumers)).await?;
         let ReplyBody::Consumers(consumers) = reply.body else {
             return Err(LinkError::malformed().into());
         };
-        self.mirrors.import_consumers(&self.mirror, &consumers).await?;
-        Ok(consumers.iter().all(|consumer| consumer.is_complete))
+        self.mirrors.import_consumers(&self.mirror, &consumers).await
     }
 
     async fn sync_schemas(&self) -> Result<(), ServiceError> {

@@ -95,7 +95,7 @@ impl Mirrors {
             return Err(ServiceError::Conflict(format!("mirror '{name}' has been promoted")));
         }
         let (listing, survey) = worker.survey(true).await?;
-        Ok(worker.compare(&listing, survey.as_ref()))
+        Ok(worker.compare(&listing, &survey))
     }
 
     /// Ends the copying, unless a switchover has, and waits until the topics are writable.
@@ -140,7 +140,7 @@ impl Mirrors {
             let surveyed = timeout(limit, worker.survey(false)).await;
             let surveyed = surveyed.map_err(|_| ServiceError::Unavailable(silent.into()))?;
             let (listing, survey) = surveyed?;
-            let differences = worker.compare(&listing, survey.as_ref()).summary();
+            let differences = worker.compare(&listing, &survey).summary();
             if let Some(reason) = differences
                 && !allows_differences
             {

@@ -46,7 +46,7 @@ pub struct SourceRequest {
     /// Whether the mirror takes dead-letter topics, for `list` and `consumers`.
     #[serde(default)]
     pub(crate) dead_letters: bool,
-    /// Whether a switchover asks, for `list`. Below feature level 9, the source only lists.
+    /// Whether a switchover asks, for `list`.
     #[serde(default)]
     pub(crate) survey: bool,
     /// Whether the survey includes acknowledgements and barriers.

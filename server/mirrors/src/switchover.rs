@@ -51,10 +51,7 @@ impl Mirrors {
 
 impl Worker {
     /// Asks the source for all that a switchover must carry over. Fails if none can succeed.
-    pub(crate) async fn survey(
-        &self,
-        state: bool,
-    ) -> Result<(Listing, Option<Survey>), ServiceError> {
+    pub(crate) async fn survey(&self, state: bool) -> Result<(Listing, Survey), ServiceError> {
         let refuse = |reason: String| Err(ServiceError::Conflict(reason));
         if !self.mirror.is_active() || self.mirror.source_cluster.is_none() {
             return refuse(
@@ -62,10 +59,8 @@ impl Worker {
             );
         }
         let request = SourceRequest { survey: true, state, ..self.request(SourceAction::List) };
-        let (listing, survey) = match self.link.ask(&request).await?.body {
-            ReplyBody::Survey(listing, survey) => (listing, Some(survey)),
-            ReplyBody::Listing(listing) => (listing, None),
-            _ => return Err(LinkError::malformed().into()),
+        let ReplyBody::Survey(listing, survey) = self.link.ask(&request).await?.body else {
+            return Err(LinkError::malformed().into());
         };
         self.note_listing(&listing);
         let service = &self.mirrors.service;
@@ -79,15 +74,14 @@ impl Worker {
                 return refuse(format!("{}: {failure}", link.topic));
             }
         }
-        let mut unmanaged = survey.iter().flat_map(|survey| &survey.unmanaged);
         let is_copied = |topic| self.mirror.owns(&view, topic) || !view.topics.contains_key(topic);
-        if let Some(topic) = unmanaged.find(|topic| is_copied(*topic)) {
+        if let Some(topic) = survey.unmanaged.iter().find(|topic| is_copied(*topic)) {
             return refuse(format!("the mirror's token needs manage on '{topic}' at the source"));
         }
         Ok((listing, survey))
     }
 
-    pub(crate) fn compare(&self, listing: &Listing, survey: Option<&Survey>) -> Comparison {
+    pub(crate) fn compare(&self, listing: &Listing, survey: &Survey) -> Comparison {
         Comparison::of(&self.mirror, &self.mirrors.service.view(), listing, survey)
     }
 }
@@ -119,7 +113,7 @@ impl Switchover {
     async fn prepare(&mut self) -> Result<StepOutcome, ServiceError> {
         let (listing, survey) = self.worker.survey(false).await?;
         self.worker.sync(&listing, &mut self.synced).await?;
-        let differences = self.worker.compare(&listing, survey.as_ref()).summary();
+        let differences = self.worker.compare(&listing, &survey).summary();
         Ok(differences.map_or(StepOutcome::Done, StepOutcome::Differs))
     }
 
@@ -192,29 +186,23 @@ impl Switchover {
         if listing.schema_revision != self.synced.schema_revision {
             return Ok(StepOutcome::Outdated("the source has changed its schemas".to_owned()));
         }
-        if let Some(survey) = &survey {
-            mirrors.import_consumers(mirror, &survey.consumers).await?;
-            for (topic, number, list) in &survey.barriers {
-                if mirror.owns(&view, topic) {
-                    let copy = RangeCommand::CopyBarriers(mirror.token, list.clone());
-                    mirrors.command_partition(topic, *number, Command::Range(copy)).await?;
-                }
+        mirrors.import_consumers(mirror, &survey.consumers).await?;
+        for (topic, number, list) in &survey.barriers {
+            if mirror.owns(&view, topic) {
+                let copy = RangeCommand::CopyBarriers(mirror.token, list.clone());
+                mirrors.command_partition(topic, *number, Command::Range(copy)).await?;
             }
-            let copied = survey.acks.iter().filter(|(_, topic, ..)| mirror.owns(&view, topic));
-            let imports: Vec<_> = copied
-                .map(|(id, topic, number, acks)| {
-                    mirrors.import_acks(mirror, id, topic, *number, acks)
-                })
-                .collect();
-            stream::iter(imports)
-                .buffer_unordered(Limit::MirrorRequests.get(CONCURRENT_REQUESTS))
-                .try_collect::<()>()
-                .await?;
-            mirrors.import_kafka_groups(mirror, &survey.kafka).await?;
-        } else if !self.worker.sync_consumers().await? {
-            return Err(ServiceError::Unavailable("consumer offsets are missing".to_owned()));
         }
-        let differences = self.worker.compare(&listing, survey.as_ref()).summary();
+        let copied = survey.acks.iter().filter(|(_, topic, ..)| mirror.owns(&view, topic));
+        let imports: Vec<_> = copied
+            .map(|(id, topic, number, acks)| mirrors.import_acks(mirror, id, topic, *number, acks))
+            .collect();
+        stream::iter(imports)
+            .buffer_unordered(Limit::MirrorRequests.get(CONCURRENT_REQUESTS))
+            .try_collect::<()>()
+            .await?;
+        mirrors.import_kafka_groups(mirror, &survey.kafka).await?;
+        let differences = self.worker.compare(&listing, &survey).summary();
         Ok(differences.map_or(StepOutcome::Done, StepOutcome::Differs))
     }
 

@@ -142,17 +142,4 @@ fn batch_outcomes_are_counted_per_message() {
     assert!(output.status.success(), "{} {report}", stderr_of(&output));
     assert_eq!((&report["stored"], &report["batch"]), (&json!(20), &json!(8)), "{report}");
     assert_eq!(report["retried"], json!({ "503 overloaded": 1 }), "{report}");
-
-    let without = fault_proxy::start(|request| match request.path.as_str() {
-        "/publish/batch" => ProxyResponse::json(404, &json!({ "status": 404 })),
-        _ => {
-            ProxyResponse::json(200, &json!({ "status": "published", "partition": 0, "offset": 0 }))
-        }
-    });
-    let (output, _) = bench(&without, &arguments);
-    let stderr = stderr_of(&output);
-    assert!(
-        !output.status.success() && stderr.contains("does not have POST /publish/batch"),
-        "{stderr}"
-    );
 }

@@ -115,7 +115,6 @@ pub(crate) async fn tokens(
             // A request that arrives late must not replace the secret of a later attempt.
             let current = client.get(&format!("{PATH}/{name}")).await?;
             let rotations = models::Token::read(&current).rotations.map(Value::from);
-            anyhow::ensure!(rotations.is_some(), "the node cannot rotate tokens; upgrade it first");
             let fields = values::object([
                 ("overlap", overlap),
                 ("expires_in", expiry.expires_in),

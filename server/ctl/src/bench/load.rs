@@ -5,9 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use indicatif::ProgressBar;
-use reqwest::StatusCode;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -83,15 +82,14 @@ impl Load {
     ///
     /// # Errors
     ///
-    /// Fails if a node lacks the batch endpoint. Messages published until then stay stored.
+    /// Fails if a publisher task panics.
     pub(super) async fn run(self: &Arc<Self>, connections: usize) -> anyhow::Result<PublishStats> {
         let mut workers = JoinSet::new();
         for connection in 0..connections {
             workers.spawn(self.clone().work(connection));
         }
         while let Some(ended) = workers.join_next().await {
-            let published = ended.context("a publisher task failed")?;
-            published?;
+            ended.context("a publisher task failed")?;
         }
         for batch in self.next.load(Ordering::Relaxed)..self.schedule.batches() {
             let unsent = self.schedule.batch_messages(batch);
@@ -102,26 +100,26 @@ impl Load {
         Ok(std::mem::replace(&mut *self.stats(), PublishStats::new(0)))
     }
 
-    async fn work(self: Arc<Self>, connection: usize) -> anyhow::Result<()> {
+    async fn work(self: Arc<Self>, connection: usize) {
         loop {
             match timeout_at(self.deadline.into(), self.due.acquire()).await {
                 Ok(Ok(permit)) => permit.forget(),
                 // The last batch has been taken, or the deadline has passed.
-                Ok(Err(_)) | Err(_) => return Ok(()),
+                Ok(Err(_)) | Err(_) => return,
             }
             if Instant::now() >= self.deadline {
-                return Ok(());
+                return;
             }
             let batch = self.next.fetch_add(1, Ordering::Relaxed);
             if batch + 1 == self.schedule.batches() {
                 self.due.close();
             }
-            self.publish(batch, connection).await?;
+            self.publish(batch, connection).await;
         }
     }
 
     /// Publishes one batch, and retries the messages that fail with a retryable error.
-    async fn publish(&self, batch: u64, connection: usize) -> anyhow::Result<()> {
+    async fn publish(&self, batch: u64, connection: usize) {
         self.stats().record_sent(self.schedule.due(batch).elapsed());
         let mut left: Vec<u64> = self.schedule.batch_messages(batch).collect();
         let nodes = self.client.nodes();
@@ -130,11 +128,11 @@ impl Load {
             let result = timeout_at(self.deadline.into(), self.send(node, &left)).await;
             let Ok(outcomes) = result else {
                 self.fail(batch, UNANSWERED, left.len() as u64);
-                return Ok(());
+                return;
             };
             let mut again = Vec::new();
             let mut backoff = BACKOFF;
-            for (number, outcome) in left.iter().zip(outcomes?) {
+            for (number, outcome) in left.iter().zip(outcomes) {
                 if let Outcome::Retry { after, .. } = &outcome {
                     again.push(*number);
                     backoff = backoff.max(after.unwrap_or_default());
@@ -143,15 +141,14 @@ impl Load {
             }
             left = again;
             if left.is_empty() {
-                return Ok(());
+                return;
             }
             if Instant::now() + backoff > self.deadline {
                 self.fail(batch, "rejected until the end", left.len() as u64);
-                return Ok(());
+                return;
             }
             sleep(backoff).await;
         }
-        Ok(())
     }
 
     fn record(&self, batch: u64, number: u64, outcome: Outcome) {
@@ -178,7 +175,7 @@ impl Load {
     }
 
     /// Makes one attempt, and returns the outcome of each message.
-    async fn send(&self, node: &str, numbers: &[u64]) -> anyhow::Result<Vec<Outcome>> {
+    async fn send(&self, node: &str, numbers: &[u64]) -> Vec<Outcome> {
         let (path, media_type, body) = match numbers {
             [number] if !self.by_batch => {
                 ("/publish", "application/json", self.messages.body(*number))
@@ -186,18 +183,11 @@ impl Load {
             numbers => ("/publish/batch", "application/x-ndjson", self.messages.lines(numbers)),
         };
         let result = self.client.post_once(node, path, media_type, body.into_bytes()).await;
-        let absent = [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED];
-        if let Ok(response) = &result
-            && self.by_batch
-            && absent.contains(&response.status)
-        {
-            bail!("{node} does not have POST {path}; omit --batch or upgrade the node");
-        }
-        Ok(if self.by_batch {
+        if self.by_batch {
             batch_outcomes(&result, numbers.len())
         } else {
             vec![response_outcome(&result)]
-        })
+        }
     }
 }
 

@@ -184,8 +184,7 @@ pub(super) async fn list_quotas(
     request_body = QuotaSettings,
     responses(
         (status = 201, description = "The new quota", body = Quota),
-        (status = 409, description = "The name is in use, a limit is reached, or a node has not \
-             been upgraded yet"),
+        (status = 409, description = "The name is in use, or a limit is reached"),
         (status = 503),
         (status = 504),
     )

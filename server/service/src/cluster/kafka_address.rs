@@ -14,7 +14,7 @@ use crate::settings::AdvertisedAddress;
 /// The start of the name of the setting that holds a node's address. Its disk id follows.
 const LISTENER_SETTING: &str = "kafka.listener.";
 
-/// The same for its other listeners, as `NAME://HOST:PORT,...`. Older nodes ignore it.
+/// The same for its other listeners, as `NAME://HOST:PORT,...`.
 const NAMED_SETTING: &str = "kafka.listeners.";
 
 /// The name of the listener of `--kafka-port`.

@@ -43,7 +43,7 @@ pub(super) struct NodeSeries {
 /// The series of the nodes that responded, and the copies of the others' series.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterHistory {
-    /// The nodes that are down, did not respond, or run an older release.
+    /// The nodes that are down or did not respond.
     pub(crate) missing: Vec<DiskId>,
     nodes: BTreeMap<DiskId, NodeHistory>,
     /// The last second that all nodes have sampled. A sum over a later one would be too low.

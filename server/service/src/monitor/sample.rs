@@ -17,7 +17,7 @@ pub struct ClusterSample {
     pub time: WallTime,
     /// The sample of each node that responded.
     pub nodes: BTreeMap<DiskId, NodeSample>,
-    /// The nodes that are down, did not respond, or run an older release.
+    /// The nodes that are down or did not respond.
     pub(crate) missing: Vec<DiskId>,
 }
 

@@ -203,8 +203,7 @@ pub(super) async fn list_groups(
     responses(
         (status = 201, description = "The group exists, and its start position is fixed",
             body = ConsumerGroup),
-        (status = 409, description = "The id is in use, a limit is reached, or a node has not been \
-             upgraded yet"),
+        (status = 409, description = "The id is in use, or a limit is reached"),
         (status = "4XX", description = "No group was created"),
         (status = 503),
         (status = 504),

@@ -171,8 +171,7 @@ pub(super) async fn one(
     responses(
         (status = 200, description = "The updated subscription", body = Subscription),
         (status = 404, description = "The subscription does not exist"),
-        (status = 409, description = "The subscription was re-created during the request, or a \
-             node has not been upgraded yet"),
+        (status = 409, description = "The subscription was re-created during the request"),
         (status = "4XX", description = "Nothing was changed"),
         (status = 503),
         (status = 504),
@@ -264,7 +263,6 @@ pub(super) async fn pull(
     let wait = query.wait()?;
     let decode = fetch::parse_decode(&mut query, format)?;
     query.finish("max, wait, decode")?;
-    // A header, because older nodes reject an unknown parameter.
     let prefetch = headers
         .get("sprawl-prefetch")
         .map_or(Some(false), |value| value.to_str().ok()?.to_ascii_lowercase().parse().ok());

@@ -143,7 +143,7 @@ impl Modify for RequireTopicsOrGroup {
         (status = 200, description = "The subscription exists, and its start position is fixed",
             body = Subscribed),
         (status = 409, description = "A subscription with this id has different settings, the \
-             group has different topics, a limit is reached, or a node has not been upgraded yet"),
+             group has different topics, or a limit is reached"),
         (status = "4XX", description = "Nothing was created"),
         (status = 503, description = "Nothing was created; retry"),
         (status = 504, description = "The outcome is unknown; subscribe again with the same id"),
