@@ -1,6 +1,7 @@
 //! Handlers of `DescribeAcls`, `CreateAcls` and `DeleteAcls`.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::create_acls_request::AclCreation;
@@ -118,17 +119,18 @@ pub(crate) async fn delete_acls(
     let listed = check_size(request.filters.len()).and(listed);
     let mut results = Vec::new();
     // Several filters may select one binding. It is deleted once, and each reports that outcome.
-    let mut deleted = BTreeMap::new();
+    // The key is its place in the list, because an old role may hold a second copy of it.
+    let mut deleted: BTreeMap<usize, Option<ServiceError>> = BTreeMap::new();
     for filter in request.filters {
         let mut matching = Vec::new();
-        for acl in listed.as_deref().unwrap_or_default() {
+        for (place, acl) in listed.as_deref().unwrap_or_default().iter().enumerate() {
             if !selects(&filter, acl) {
                 continue;
             }
-            if !deleted.contains_key(acl) {
-                deleted.insert(acl.clone(), ctx.kafka.delete_acl(ctx.caller, acl).await.err());
+            if let Entry::Vacant(outcome) = deleted.entry(place) {
+                outcome.insert(ctx.kafka.delete_acl(ctx.caller, acl).await.err());
             }
-            matching.push(matching_acl(acl.clone(), deleted[acl].as_ref()));
+            matching.push(matching_acl(acl.clone(), deleted[&place].as_ref()));
         }
         let (error_code, message) = status(listed.as_ref().err());
         let result = DeleteAclsFilterResult::default()

@@ -67,6 +67,12 @@ def test_acl_that_an_earlier_release_stored_as_a_role_is_listed_and_revoked(tmp_
         assert produce_error(ann, topic, b"denied") == KafkaError.TOPIC_AUTHORIZATION_FAILED
         assert node.request("GET", "/auth/roles/kafka-acls.ann")[0] == 404
 
+        # A restore can bring the role back to a cluster that has the same ACL.
+        create_acls(node, rule)
+        node.call("POST", "/auth/roles", role)
+        result(client.delete_acls([AclBindingFilter(*rule)]))
+        assert produce_error(ann, topic, b"denied") == KafkaError.TOPIC_AUTHORIZATION_FAILED
+
 
 def test_acls_are_restored_unless_their_principal_has_others(tmp_path):
     (tmp_path / "objects").mkdir()
