@@ -366,6 +366,8 @@ pub enum Report {
         /// The log ends.
         ends: LogEnds,
     },
+    /// The partitions of a drain request whose delivery state is committed.
+    Drained(Vec<PartitionId>),
     /// The receiver of a key range has committed `Acquired`, so the route can switch.
     RangeAcquired(Transfer),
     /// A partition's leader wants to reserve more offsets. It repeats this until the view has them.

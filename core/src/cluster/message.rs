@@ -164,18 +164,16 @@ pub enum RegistrationStatus {
 }
 
 /// The controller's request for the log ends of some partitions on a node.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LogEndsQuery {
     /// The request id, echoed in the response.
     pub number: u64,
     /// The partitions.
     pub partitions: Vec<PartitionId>,
-}
-
-impl LogEndsQuery {
-    /// The request id that a node uses during shutdown to have its own shards commit their delivery
-    /// state. The controller's ids start at 1.
-    pub(crate) const DRAIN: u64 = 0;
+    /// Whether a node that shuts down asks its own shards to commit their delivery state. They
+    /// respond with `Report::Drained`. Such a request never leaves its node.
+    #[serde(skip)]
+    pub is_drain: bool,
 }
 
 /// The response to a [`LogEndsQuery`].
@@ -192,32 +190,26 @@ pub struct LogEnds {
 /// The end of a partition's log on one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LogEnd {
-    /// The epoch of the last durable entry, or 0 while the replica is verifying its log.
+    /// The epoch of the last durable entry.
     pub epoch: Epoch,
     /// The last durable entry.
     pub last: EntryIndex,
-    /// The last entry that the node knows to be committed, or 0 while its task table is cold.
+    /// The last entry that the node knows to be committed.
     pub commit: EntryIndex,
     /// Whether the log fails verification, has to be truncated below the commit index, or is still
     /// being backfilled.
     pub damaged: bool,
+    /// Whether the replica has entries that it has not verified, or whose epoch it does not know.
+    /// Surplus replicas have to stay, because it may need their entries (rule P8b).
+    pub is_unverified: bool,
+    /// Whether a replica of a `_sys` partition has yet to fold much of its log (rule J10).
+    pub is_cold: bool,
 }
 
 impl LogEnd {
-    /// Marks the replica's task table as cold. A commit index that is too low is always safe, so
-    /// older controllers need not know the mark.
-    pub(crate) fn into_cold(self) -> Self {
-        Self { commit: EntryIndex(0), ..self }
-    }
-
-    /// Whether a replica of a `_sys` partition has yet to fold much of its log (rule J10).
-    pub(crate) fn is_cold(&self) -> bool {
-        self.commit == EntryIndex(0) && self.last > EntryIndex(0)
-    }
-
-    /// Whether surplus replicas have to stay, because this one may need their entries (rule P8b).
-    pub(crate) fn is_unverified(&self) -> bool {
-        self.epoch == Epoch(0) && self.last > EntryIndex(0)
+    /// The epoch by which an election ranks the log. An unverified log ranks lowest.
+    pub(crate) fn verified_epoch(&self) -> Epoch {
+        if self.is_unverified { Epoch::default() } else { self.epoch }
     }
 }
 

@@ -3,11 +3,11 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::cluster::message::{
-    ControlMessage, Heartbeat, HeartbeatResponse, JoinAttempt, JoinResponse, LogEnds, LogEndsQuery,
-    ReplicaReport, SubscriptionPartitions,
+    ControlMessage, Heartbeat, HeartbeatResponse, JoinAttempt, JoinResponse, LogEnd, LogEnds,
+    LogEndsQuery, ReplicaReport, SubscriptionPartitions,
 };
 use crate::cluster::metadata::Registration;
-use crate::ids::{Boot, ChangeIndex, ClusterId, DiskId};
+use crate::ids::{Boot, ChangeIndex, ClusterId, DiskId, EntryIndex, Epoch, PartitionId};
 use crate::time::WallTime;
 
 /// The bit of a heartbeat's send time that marks an unreachable sender. Release 0.3.0 echoes it in
@@ -42,7 +42,7 @@ enum Positional {
     HeartbeatResponse(HeartbeatResponse),
     Join(Registration, Option<ClusterId>, Option<DiskId>),
     LogEndsQuery(LogEndsQuery),
-    LogEnds(LogEnds),
+    LogEnds(u64, Vec<(PartitionId, PositionalLogEnd)>),
     ReplicaReport(ReplicaReport),
     JoinResponse(DiskId, Boot, JoinResponse),
     StartsQuery(SubscriptionPartitions),
@@ -50,6 +50,32 @@ enum Positional {
     Shutdown,
     Rebalance,
     JoinWithHistory(Box<JoinAttempt>),
+}
+
+/// If the log has entries, an epoch of 0 means that it is unverified, and a commit index of 0 that
+/// it is cold.
+#[derive(Serialize, Deserialize)]
+struct PositionalLogEnd {
+    epoch: Epoch,
+    last: EntryIndex,
+    commit: EntryIndex,
+    damaged: bool,
+}
+
+impl From<LogEnd> for PositionalLogEnd {
+    fn from(end: LogEnd) -> Self {
+        let commit = if end.is_cold { EntryIndex(0) } else { end.commit };
+        Self { epoch: end.verified_epoch(), last: end.last, commit, damaged: end.damaged }
+    }
+}
+
+impl From<PositionalLogEnd> for LogEnd {
+    fn from(old: PositionalLogEnd) -> Self {
+        let PositionalLogEnd { epoch, last, commit, damaged } = old;
+        let is_unverified = last > EntryIndex(0) && epoch == Epoch(0);
+        let is_cold = last > EntryIndex(0) && commit == EntryIndex(0);
+        Self { epoch, last, commit, damaged, is_unverified, is_cold }
+    }
 }
 
 impl From<ControlMessage> for Positional {
@@ -66,7 +92,9 @@ impl From<ControlMessage> for Positional {
             }
             ControlMessage::Join(attempt) => Self::JoinWithHistory(attempt),
             ControlMessage::LogEndsQuery(query) => Self::LogEndsQuery(query),
-            ControlMessage::LogEnds(ends) => Self::LogEnds(ends),
+            ControlMessage::LogEnds(LogEnds { number, ends }) => {
+                Self::LogEnds(number, ends.into_iter().map(|(id, end)| (id, end.into())).collect())
+            }
             ControlMessage::ReplicaReport(report) => Self::ReplicaReport(report),
             ControlMessage::JoinResponse { disk, boot, response } => {
                 Self::JoinResponse(disk, boot, response)
@@ -96,7 +124,10 @@ impl From<Positional> for ControlMessage {
             }
             Positional::JoinWithHistory(attempt) => Self::Join(attempt),
             Positional::LogEndsQuery(query) => Self::LogEndsQuery(query),
-            Positional::LogEnds(ends) => Self::LogEnds(ends),
+            Positional::LogEnds(number, ends) => {
+                let ends = ends.into_iter().map(|(id, end)| (id, end.into())).collect();
+                Self::LogEnds(LogEnds { number, ends })
+            }
             Positional::ReplicaReport(report) => Self::ReplicaReport(report),
             Positional::JoinResponse(disk, boot, response) => {
                 Self::JoinResponse { disk, boot, response }
@@ -106,5 +137,31 @@ impl From<Positional> for ControlMessage {
             Positional::Shutdown => Self::Shutdown,
             Positional::Rebalance => Self::Rebalance,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::{self, tagged};
+
+    #[test]
+    fn states_of_a_log_end_are_zeros_only_at_level_10() {
+        let message =
+            |end| ControlMessage::LogEnds(LogEnds { number: 9, ends: vec![(PartitionId(1), end)] });
+        let end = LogEnd {
+            epoch: Epoch(2),
+            last: EntryIndex(7),
+            commit: EntryIndex(5),
+            damaged: false,
+            is_unverified: true,
+            is_cold: true,
+        };
+        assert_eq!(tagged::decode(&tagged::encode(&message(end))), Ok(message(end)));
+
+        let frame = wire::encode(&message(end));
+        assert_eq!(frame, [1, 4, 9, 1, 1, 0, 7, 0, 0]);
+        let zeroed = LogEnd { epoch: Epoch(0), commit: EntryIndex(0), ..end };
+        assert_eq!(wire::decode(&frame), Ok(message(zeroed)));
     }
 }

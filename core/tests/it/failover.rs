@@ -133,7 +133,7 @@ impl Harness {
         let epoch = Epoch(epoch);
         let last = EntryIndex(last);
         let commit = EntryIndex(commit);
-        self.log_ends.insert(disk, LogEnd { epoch, last, commit, damaged: false });
+        self.log_ends.insert(disk, LogEnd { epoch, last, commit, ..LogEnd::default() });
     }
 }
 
@@ -386,8 +386,9 @@ fn election_on_trust_waits_for_the_epoch_of_a_verifying_replica() {
         harness.set_log_end(disk, 1, 4, 4);
     }
 
-    // The longest log is being verified, so its epoch is reported as 0.
-    harness.set_log_end(members[1], 0, 8, 4);
+    // The longest log is being verified.
+    harness.set_log_end(members[1], 1, 8, 4);
+    harness.log_ends.entry(members[1]).and_modify(|end| end.is_unverified = true);
     (0..9).for_each(|_| harness.tick(Duration::from_secs(1)));
     assert_eq!(harness.partition().led_by(), None);
 

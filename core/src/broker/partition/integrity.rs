@@ -9,7 +9,7 @@ use crate::broker::integrity::{LostEntries, ReplicaDamage};
 use crate::broker::log::Gap;
 use crate::cluster::message::LogEnd;
 use crate::error::{ReadFailure, Refused};
-use crate::ids::{EntryIndex, Epoch};
+use crate::ids::EntryIndex;
 use crate::time::WallTime;
 use crate::zoo::is_planted;
 
@@ -40,11 +40,11 @@ impl Partition {
         }
     }
 
-    /// The end of the log, once the delivery state is committed. The only replica also writes a
+    /// Returns whether the delivery state is committed. The only replica then also writes a
     /// checkpoint, so that the next start depends on no entry of which there is no other copy.
-    pub(crate) fn log_end_at_shutdown(&mut self, ctx: &mut Context<'_>) -> Option<LogEnd> {
+    pub(crate) fn try_finish_drain(&mut self, ctx: &mut Context<'_>) -> bool {
         if !self.is_drained() {
-            return None;
+            return false;
         }
         if self.log.view.replicas.len() == 1 && ctx.may_write() {
             self.log.replica.checkpoint_past(self.log.replica.commit());
@@ -52,7 +52,7 @@ impl Partition {
                 self.log.write_checkpoint(ctx);
             }
         }
-        Some(self.log.replication.log_end(&self.log.replica))
+        true
     }
 }
 
@@ -86,10 +86,11 @@ impl PartitionLog {
         if self.is_partly_loaded() {
             return Some(LogEnd::default());
         }
-        let end = self.replication.log_end(&self.replica);
+        let mut end = self.replication.log_end(&self.replica);
         let is_unverified = !is_planted("erased-before-verified")
             && self.replication.needs_surplus(&self.view, view, &mut self.replica);
-        Some(if is_unverified { LogEnd { epoch: Epoch(0), ..end } } else { end })
+        end.is_unverified |= is_unverified && end.last > EntryIndex(0);
+        Some(end)
     }
 
     /// The time up to which entries are evicted early, because only the object store has an intact

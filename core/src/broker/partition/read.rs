@@ -435,15 +435,7 @@ impl Partition {
                 &self.handover,
                 ctx,
             ),
-            ReadPurpose::FetchSeek(..)
-            | ReadPurpose::CursorSeek(..)
-            | ReadPurpose::Ahead(_)
-            | ReadPurpose::Position(_)
-            | ReadPurpose::FirstMessage(_)
-            | ReadPurpose::Backup(..)
-            | ReadPurpose::Entries { .. } => {
-                panic!("a seek or a background read reached the handler for message reads")
-            }
+            _ => panic!("a seek or a background read reached the handler for message reads"),
         }
     }
 

@@ -218,7 +218,15 @@ impl Replication {
             // The log has a gap, so its last entry would overstate what it holds.
             return LogEnd { commit, damaged: true, ..LogEnd::default() };
         }
-        LogEnd { epoch, last, commit, damaged: replica.damaged().is_some() }
+        let has_entries = last > EntryIndex(0);
+        LogEnd {
+            epoch,
+            last,
+            commit,
+            damaged: replica.damaged().is_some(),
+            is_unverified: has_entries && epoch == Epoch(0),
+            is_cold: has_entries && commit == EntryIndex(0),
+        }
     }
 
     /// The status of each follower; empty unless this node leads.

@@ -342,7 +342,7 @@ mod tests {
             older_rate: None,
         };
         let replication = Replication::new((DiskId(1), Boot(1)), &replica, Epoch(0), thresholds, 0);
-        let expected = LogEnd { epoch, last, commit: last, damaged: false };
+        let expected = LogEnd { epoch, last, commit: last, ..LogEnd::default() };
         assert_eq!(replication.log_end(&replica), expected);
     }
 }

@@ -7,37 +7,39 @@ use crate::broker::event::ShardEffect;
 use crate::broker::request::Response;
 use crate::cluster::event::Report;
 use crate::cluster::message::{LogEnds, LogEndsQuery};
-use crate::ids::{DiskId, PartitionId, RequestId};
+use crate::ids::{DiskId, EntryIndex, PartitionId, RequestId};
 
 impl Shard {
     /// Reports where the requested partitions' logs end, and starts their handover, because the
-    /// controller queries a live leader just before it moves leadership. The response to this
-    /// node's own drain request (at shutdown) lists only partitions whose delivery state is
-    /// committed.
+    /// controller queries a live leader just before it moves leadership. The response to a drain
+    /// request lists the partitions whose delivery state is committed instead.
     pub(super) fn on_log_ends_request(
         &mut self,
         requester: DiskId,
         request: &LogEndsQuery,
         ctx: &mut InputContext<'_>,
     ) {
-        let is_shutdown =
-            requester == self.placement.node.0 && request.number == LogEndsQuery::DRAIN;
+        let mut drained = Vec::new();
         let mut ends = Vec::new();
         for &id in &request.partitions {
             if self.partitions.get(id).is_some_and(|it| it.log.has_delivery_state()) {
                 self.with_partition(id, ctx, |partition, ctx| {
-                    partition.begin_handover(is_shutdown, ctx);
+                    partition.begin_handover(request.is_drain, ctx);
                 });
             }
-            let end = self.with_partition(id, ctx, |partition, ctx| {
-                if is_shutdown {
-                    partition.log_end_at_shutdown(ctx)
-                } else {
-                    partition.log.log_end(ctx)
+            if request.is_drain {
+                if self.with_partition(id, ctx, |it, ctx| it.try_finish_drain(ctx)) == Some(true) {
+                    drained.push(id);
                 }
-            });
-            let is_cold = self.tasks.cold.contains(&id);
-            ends.extend(end.flatten().map(|end| (id, if is_cold { end.into_cold() } else { end })));
+            } else if let Some(Some(mut end)) =
+                self.with_partition(id, ctx, |it, ctx| it.log.log_end(ctx))
+            {
+                end.is_cold |= self.tasks.cold.contains(&id) && end.last > EntryIndex(0);
+                ends.push((id, end));
+            }
+        }
+        if !drained.is_empty() {
+            ctx.effects.push(ShardEffect::Report(Report::Drained(drained)));
         }
         if !ends.is_empty() {
             let ends = LogEnds { number: request.number, ends };

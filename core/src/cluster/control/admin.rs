@@ -547,6 +547,7 @@ impl Control {
             Report::ChangeIsr(isr_change) => self.queue_isr_change(isr_change),
             Report::Replica(complaint) => self.forward_report(complaint, effects),
             Report::LogEnds { asker, ends } => self.on_shard_log_ends(asker, ends, now, effects),
+            Report::Drained(partitions) => self.on_drained(&partitions, now, effects),
         }
     }
 

@@ -232,9 +232,7 @@ impl Control {
         now: Now,
         effects: &mut Vec<ControlEffect>,
     ) {
-        if requester == self.registration.disk && ends.number == LogEndsQuery::DRAIN {
-            self.on_drained(&ends, now, effects);
-        } else if requester == self.registration.disk {
+        if requester == self.registration.disk {
             self.on_log_ends_response(requester, ends, now, effects);
         } else {
             let message = ControlMessage::LogEnds(ends);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::{Control, is_registered};
 use crate::cluster::consensus::RaftChange;
 use crate::cluster::event::{ControlEffect, ControlResponse};
-use crate::cluster::message::{ControlMessage, LogEnds, LogEndsQuery};
+use crate::cluster::message::{ControlMessage, LogEndsQuery};
 use crate::cluster::metadata::{IsrMember, Partition};
 use crate::ids::{PartitionId, RequestId};
 use crate::time::{Now, Time};
@@ -103,7 +103,7 @@ impl Control {
         if shutdown.retry_at <= now {
             shutdown.retry_at = now + DRAIN_POLL_INTERVAL;
             let partitions = draining.iter().copied().collect();
-            let request = LogEndsQuery { number: LogEndsQuery::DRAIN, partitions };
+            let request = LogEndsQuery { partitions, is_drain: true, ..LogEndsQuery::default() };
             effects.push(ControlEffect::AskShards { asker: self.registration.disk, ask: request });
         }
         true
@@ -112,12 +112,12 @@ impl Control {
     /// Handles a shard's report that the delivery state of these partitions is committed.
     pub(super) fn on_drained(
         &mut self,
-        ends: &LogEnds,
+        partitions: &[PartitionId],
         now: Now,
         effects: &mut Vec<ControlEffect>,
     ) {
         if let Some(draining) = self.shutdown.as_mut().and_then(|held| held.draining.as_mut()) {
-            for (partition, _) in &ends.ends {
+            for partition in partitions {
                 draining.remove(partition);
             }
             self.advance_shutdown(now, effects);

@@ -383,14 +383,16 @@ fn node_with_cold_tables_leads_no_task_until_they_are_warm() {
         led.filter(|one| one.topic.is_internal()).count()
     };
     let before = tasks(&harness, 2);
-    harness.set_log_end(DiskId(2), 1, 6, 0);
+    harness.set_log_end(DiskId(2), 1, 6, 5);
+    harness.log_ends.entry(DiskId(2)).and_modify(|end| end.is_cold = true);
     harness.fail(&[DiskId(1)]);
     harness.tick(Duration::ZERO);
     harness.tick(Duration::ZERO);
     assert_eq!([1, 2, 3].map(|disk| tasks(&harness, disk)), [0, before, 9 - before]);
 
     harness.register(DiskId(1), 2);
-    harness.set_log_end(DiskId(1), 1, 5, 0);
+    harness.set_log_end(DiskId(1), 1, 5, 5);
+    harness.log_ends.entry(DiskId(1)).and_modify(|end| end.is_cold = true);
     harness.settle(60);
     assert_eq!(tasks(&harness, 1), 0);
     harness.set_all_log_ends();

@@ -109,8 +109,8 @@ impl ShareSession {
         }
     }
 
-    /// Takes the leases of acknowledged offsets, by settlement. Renewed ones stay. Takes none if one
-    /// is not held.
+    /// Takes the leases of acknowledged offsets, by settlement. Renewed ones stay. Takes none if
+    /// one is not held.
     pub(super) fn take(
         &mut self,
         key: PartitionKey,

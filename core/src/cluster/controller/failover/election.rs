@@ -140,10 +140,10 @@ impl Elector<'_> {
 
     /// Returns the replica with the most up-to-date intact log, if its node is up.
     fn most_up_to_date(&self, partition: &Partition, ends: &ReplicaEnds) -> Option<DiskId> {
-        // A replica that verifies its log reports no epoch, and would rank below any shorter log.
-        // It reports the epoch again once its own view shows this election.
-        let hides_epoch = |end: &LogEnd| !end.damaged && end.is_unverified();
-        if ends.values().any(hides_epoch) && !is_planted("verifying-log-ranked-last") {
+        // A replica that verifies its log would rank below any shorter log. It stops reporting
+        // that once its own view shows this election.
+        let is_verifying = |end: &LogEnd| !end.damaged && end.is_unverified;
+        if ends.values().any(is_verifying) && !is_planted("verifying-log-ranked-last") {
             return None;
         }
         let intact = ends.iter().filter(|(_, end)| !end.damaged);
@@ -152,7 +152,7 @@ impl Elector<'_> {
         // that a later leader has replaced.
         let greatest = intact
             .max_by_key(|(disk, end)| {
-                let epoch = (!is_planted("longest-log-trusted")).then_some(end.epoch);
+                let epoch = (!is_planted("longest-log-trusted")).then_some(end.verified_epoch());
                 (epoch, end.last, std::cmp::Reverse(**disk))
             })
             .map(|(disk, _)| *disk);
@@ -288,7 +288,7 @@ impl Elector<'_> {
             removed.clear();
         } else if self.suffices(partition, kept)
             && kept.contains(&next_leader)
-            && !ends[&next_leader].is_unverified()
+            && !ends[&next_leader].is_unverified
             && !preference.keeps_surplus
         {
             // The outgoing leader keeps its replica in this change. It responds to its in-flight
@@ -371,7 +371,8 @@ impl Elector<'_> {
         let is_intact = |disk: &DiskId| ends.get(disk).is_some_and(|end| !end.damaged);
         let is_eligible = |disk: &DiskId| !self.is_backfilling(partition, *disk) || is_intact(disk);
         let best = self.candidates(partition).filter(is_eligible).max_by_key(|disk| {
-            let end = ends.get(disk).map(|end| (is_warm(partition, end), end.epoch, end.last));
+            let end =
+                ends.get(disk).map(|end| (is_warm(partition, end), end.verified_epoch(), end.last));
             (Some(*disk) != slow_reporter, end, tie_breaker(partition, *disk))
         });
         best.filter(|best| Some(*best) != slow_reporter)
@@ -392,8 +393,9 @@ impl Elector<'_> {
         let others = self.candidates(partition).filter(|disk| *disk != partition.leader);
         let responded = others.filter(fits).filter_map(|disk| Some((ends.get(&disk)?, disk)));
         let warm = responded.filter(|(end, _)| is_warm(partition, end));
-        let best =
-            warm.max_by_key(|(end, disk)| (end.epoch, end.last, tie_breaker(partition, *disk)));
+        let best = warm.max_by_key(|(end, disk)| {
+            (end.verified_epoch(), end.last, tie_breaker(partition, *disk))
+        });
         best.map(|(_, disk)| disk)
     }
 
@@ -467,5 +469,5 @@ fn tie_breaker(partition: &Partition, disk: DiskId) -> IdHash {
 /// Whether a replica could serve at once. Tasks acknowledge only committed entries, so a warm
 /// replica with a shorter log loses nothing.
 fn is_warm(partition: &Partition, end: &LogEnd) -> bool {
-    !(partition.topic.is_internal() && end.is_cold())
+    !(partition.topic.is_internal() && end.is_cold)
 }

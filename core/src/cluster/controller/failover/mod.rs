@@ -472,7 +472,7 @@ impl Failover {
             for part in partitions
                 .chunks(Limit::LogEndsQuery.applied_to(partitions.len(), LOG_ENDS_PARTITIONS_MAX))
             {
-                let request = LogEndsQuery { number, partitions: part.to_vec() };
+                let request = LogEndsQuery { number, partitions: part.to_vec(), is_drain: false };
                 out.push(FailoverAction::Ask { to, ask: request });
             }
         }

@@ -266,7 +266,7 @@ impl BrokerCluster {
     /// move.
     pub(crate) fn query_log_end(&mut self, disk: u128, topic: &str) {
         let id = self.first_partition(topic).id;
-        let ask = LogEndsQuery { number: 1, partitions: vec![id] };
+        let ask = LogEndsQuery { number: 1, partitions: vec![id], is_drain: false };
         self.shard(
             DiskId(disk),
             shard_of(id, SHARDS),
