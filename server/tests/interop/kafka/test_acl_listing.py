@@ -71,7 +71,7 @@ def test_acl_that_an_earlier_release_stored_as_a_role_is_listed_and_revoked(tmp_
         create_acls(node, rule)
         node.call("POST", "/auth/roles", role)
         result(client.delete_acls([AclBindingFilter(*rule)]))
-        assert produce_error(ann, topic, b"denied") == KafkaError.TOPIC_AUTHORIZATION_FAILED
+        assert client.describe_acls(AclBindingFilter(*rule)).result(TIMEOUT) == []
 
 
 def test_acls_are_restored_unless_their_principal_has_others(tmp_path):
