@@ -91,6 +91,8 @@ impl From<PositionalPlan> for Plan {
     fn from(stored: PositionalPlan) -> Self {
         let PositionalPlan { source, join, filter, aggregation, select, key, grace } = stored;
         let mut plan = Self { join, filter, aggregation, key, grace, ..Self::of_source(source) };
+        // A stored plan is revised only if one of its clauses says so.
+        plan.is_revised = false;
         for item in select {
             match item {
                 Item::Named(name, expr) => plan.select.push(Selected::Named(name, expr)),
@@ -130,12 +132,11 @@ mod tests {
         let source = Source { topic: topic.clone(), columns: Vec::new(), time: None };
         Plan {
             select: vec![Selected::AllFields(0)],
-            is_revised: true,
             reader_schemas: vec![(topic, 7)],
             unnest: Some(Unnest { array: Expr::Column(0), is_left: true }),
             follows_changes: true,
             distinct: Some(Distinct::default()),
-            union_all: vec![Plan::of_source(source.clone())],
+            union_all: vec![Plan { is_revised: false, ..Plan::of_source(source.clone()) }],
             clock_tolerance: Some(1),
             state_ttl: Some(2),
             retains_for_mqtt: true,
@@ -151,7 +152,7 @@ mod tests {
 
     #[test]
     fn positional_clauses_follow_the_columns() {
-        let plan = Plan { is_revised: true, state_ttl: Some(2), ..Plan::of_source(plan().source) };
+        let plan = Plan { state_ttl: Some(2), ..Plan::of_source(plan().source) };
         let plan = Plan { select: vec![Selected::AllFields(0)], ..plan };
         let head = [1, 1, b't', 0, 0, 0, 0, 0];
         let select = [3, 1, 0, 2, 0, 2, 5, 4];

@@ -16,44 +16,20 @@ use crate::ids::{PartitionId, TopicName};
 
 /// The decoders and custom functions of a node.
 pub trait Extensions: fmt::Debug + Send + Sync {
-    /// Converts a payload in the schema registry's wire format to JSON.
+    /// Converts a payload in the schema registry's wire format to JSON. For a job, `task` is the
+    /// partition of its task.
     ///
     /// # Errors
     ///
-    /// The schema is unknown, or the payload does not match it.
-    fn to_json(&self, view: &View, payload: &[u8]) -> Result<String, FormatError>;
-
-    /// Like [`Self::to_json`], for the job whose task has the partition `task`.
-    ///
-    /// # Errors
-    ///
-    /// Also fails if the job's owner may not read the schema.
-    fn to_json_for_job(
+    /// The schema is unknown, the job's owner may not read it, or the payload does not match it.
+    fn to_json(
         &self,
-        view: &View,
-        _task: PartitionId,
-        payload: &[u8],
+        _: &View,
+        _task: Option<PartitionId>,
+        _: JsonForm,
+        _payload: &[u8],
     ) -> Result<String, FormatError> {
-        self.to_json(view, payload)
-    }
-
-    /// Like [`Self::to_json`], for a typed plan: a date is text, and the milliseconds of a time
-    /// have a fraction. `task` is set for a job. Nested records follow the reader's schema.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Self::to_json_for_job`].
-    fn to_exact_json(
-        &self,
-        view: &View,
-        task: Option<PartitionId>,
-        _reader: Option<u32>,
-        payload: &[u8],
-    ) -> Result<String, FormatError> {
-        match task {
-            Some(task) => self.to_json_for_job(view, task, payload),
-            None => self.to_json(view, payload),
-        }
+        Err(no_registry())
     }
 
     /// Converts a body whose schema is named by a message's header to the wire format.
@@ -92,6 +68,17 @@ pub trait Extensions: fmt::Debug + Send + Sync {
     fn charge(&self, _job: &Actor, _action: Action, _topic: &TopicName, _used: Traffic) {}
 }
 
+/// The JSON to which a payload in the registry's wire format is converted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JsonForm {
+    /// The form that the registry shows. Stored plans that are not revised read it.
+    Plain,
+    /// A date is text, and the milliseconds of a time have a fraction.
+    Exact,
+    /// The exact form, in which nested records follow the reader's schema with this id.
+    Resolved(u32),
+}
+
 /// The reason why a payload in the registry's wire format cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
@@ -119,10 +106,6 @@ pub enum FunctionError {
 pub struct NoExtensions;
 
 impl Extensions for NoExtensions {
-    fn to_json(&self, _: &View, _: &[u8]) -> Result<String, FormatError> {
-        Err(no_registry())
-    }
-
     fn call(&self, _: &View, name: &str, _: &[Value]) -> (Result<Value, FunctionError>, u64) {
         (Err(FunctionError::Failed(format!("function {name} does not exist"))), 0)
     }
@@ -173,18 +156,14 @@ impl<'a> Environment<'a> {
     }
 
     /// Calls a custom function.
-    ///
-    /// # Errors
-    ///
-    /// The function is missing, trapped or ran out of fuel.
-    pub fn call(&self, name: &str, arguments: &[Value]) -> Result<Value, FunctionError> {
+    pub(crate) fn call(&self, name: &str, arguments: &[Value]) -> Result<Value, FunctionError> {
         let (result, fuel) = self.extensions.call(self.view, name, arguments);
         self.spend(fuel);
         result
     }
 
     /// Counts work. One unit of fuel is about one WebAssembly instruction, or one byte scanned.
-    pub fn spend(&self, fuel: u64) {
+    pub(crate) fn spend(&self, fuel: u64) {
         self.fuel.set(self.fuel.get().saturating_add(fuel));
     }
 
@@ -209,18 +188,12 @@ impl<'a> Environment<'a> {
     ) -> Result<String, FormatError> {
         self.spend(bytes.len() as u64);
         let whole = header.map(|header| self.extensions.with_schema_id(self.view, header, bytes));
-        self.extensions.to_exact_json(
-            self.view,
-            self.task,
-            reader,
-            whole.transpose()?.as_deref().unwrap_or(bytes),
-        )
+        let form = reader.map_or(JsonForm::Exact, JsonForm::Resolved);
+        let whole = whole.transpose()?;
+        self.extensions.to_json(self.view, self.task, form, whole.as_deref().unwrap_or(bytes))
     }
 
     pub(super) fn to_json(&self, payload: &[u8]) -> Result<String, FormatError> {
-        match self.task {
-            Some(task) => self.extensions.to_json_for_job(self.view, task, payload),
-            None => self.extensions.to_json(self.view, payload),
-        }
+        self.extensions.to_json(self.view, self.task, JsonForm::Plain, payload)
     }
 }

@@ -32,16 +32,16 @@ mod watermark;
 
 pub use decode::{InputMessage, member_text};
 pub use expression::Expr;
-pub use extensions::{Environment, Extensions, FormatError, FunctionError, NoExtensions};
+pub use extensions::{Environment, Extensions, FormatError, FunctionError, JsonForm, NoExtensions};
 pub(crate) use pipeline::{Floors, Mode, Pipeline, SessionScan, Share};
 pub use plan::{
     Aggregate, AggregateFunction, Aggregation, Column, Distinct, Join, JoinKind, Plan, Selected,
     Source, TIME_MAX, Unnest, WINDOWS_PER_ROW_MAX, Window,
 };
-pub use properties::{Division, TimeColumn};
-pub use query::{QUERY_BYTES_MAX, QUERY_STATE_BYTES_MAX, QueryResult, QueryRun, StateTooLarge};
-pub use results::{Counters, RESULT_BYTES_MAX};
-pub(crate) use results::{Output, Rejected, ResultRow, table_row};
+pub use properties::Division;
+pub use query::{QUERY_BYTES_MAX, QueryResult, QueryRun, StateTooLarge};
+pub use results::Counters;
+pub(crate) use results::{Output, RESULT_BYTES_MAX, Rejected, ResultRow, table_row};
 pub use row_type::{DataType, Field, OutputFormat, RowType};
 pub use state::KEY_BYTES_MAX;
 pub(crate) use state::{Section, StoredRows};

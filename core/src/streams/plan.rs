@@ -231,7 +231,7 @@ impl Plan {
             select: Vec::new(),
             key: Vec::new(),
             grace: 0,
-            is_revised: false,
+            is_revised: true,
             follows_changes: false,
             unnest: None,
             distinct: None,

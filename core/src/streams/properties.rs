@@ -6,7 +6,6 @@ use super::plan::{Column, Plan, Selected, Source};
 
 /// The way in which the tasks of a job share its work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Division {
     /// The job has no state, and each task reads some of the partitions.
     Partitions,
@@ -18,8 +17,7 @@ pub enum Division {
 
 /// The origin of an output column that can hold an event time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum TimeColumn<'a> {
+pub(crate) enum TimeColumn<'a> {
     /// A column of the first source, as it is or converted to a time.
     Input(&'a Column),
     /// `window_start`.
@@ -65,8 +63,7 @@ impl Plan {
 
 impl Source {
     /// The column that holds the event time, unless that is computed.
-    #[must_use]
-    pub fn time_column(&self) -> Option<&Column> {
+    pub(crate) fn time_column(&self) -> Option<&Column> {
         self.columns.get(copied_column(self.time.as_ref()?)?)
     }
 }

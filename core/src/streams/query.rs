@@ -18,7 +18,7 @@ use crate::small_limits::Limit;
 use crate::time::WallTime;
 
 /// The maximum size of a query's groups and joined rows, in bytes.
-pub const QUERY_STATE_BYTES_MAX: usize = 64 << 20;
+const QUERY_STATE_BYTES_MAX: usize = 64 << 20;
 /// The maximum size of the rows that a one-off query returns, in bytes.
 pub const QUERY_BYTES_MAX: usize = 16 << 20;
 /// The number of changed rows, and their bytes, at which they are collected.
@@ -26,7 +26,7 @@ const PENDING_MAX: (usize, usize) = (4_096, 4 << 20);
 /// The fuel after which [`QueryRun::drain`] returns.
 const DRAIN_FUEL_MAX: u64 = 4_000_000;
 
-/// The error of a query whose state exceeds [`QUERY_STATE_BYTES_MAX`].
+/// The error of a query whose state exceeds `QUERY_STATE_BYTES_MAX`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the query needs more than {} MiB for its groups, joins and rows; narrow it, or create a \
@@ -68,12 +68,11 @@ struct Branch {
     is_row_wise: bool,
 }
 
-/// The order of a query's rows.
+/// The order of a query's rows. NULL is the largest value.
 #[derive(Debug)]
 struct Order {
     /// For each expression of the plan's key, whether the order is descending.
     descending: Vec<bool>,
-    is_null_largest: bool,
 }
 
 impl QueryRun {
@@ -216,7 +215,7 @@ impl QueryRun {
             Branch { pipeline, state, is_row_wise }
         };
         let branches = plan.branches().map(branch).collect();
-        let order = Order { descending, is_null_largest: plan.is_revised };
+        let order = Order { descending };
         let topic = plan.source.topic;
         let (rows, bytes, first_cut, first_error) = Default::default();
         Self { branches, topic, order, limit, rows, bytes, first_cut, first_error }
@@ -305,7 +304,7 @@ impl Branch {
 impl Order {
     fn compare(&self, left: &ResultRow, right: &ResultRow) -> Ordering {
         let keys = left.key.iter().flatten().zip(right.key.iter().flatten());
-        let is_last = |value: &Value| self.is_null_largest && *value == Value::Null;
+        let is_last = |value: &Value| *value == Value::Null;
         let mut orders = keys.zip(&self.descending).map(|((left, right), &is_descending)| {
             let order = is_last(left).cmp(&is_last(right)).then_with(|| left.total_cmp(right));
             if is_descending { order.reverse() } else { order }

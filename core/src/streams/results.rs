@@ -10,7 +10,7 @@ use super::value::{Value, sort_key};
 use crate::wire;
 
 /// The maximum size of a result in bytes, unless its topic has a lower limit.
-pub const RESULT_BYTES_MAX: usize = 1 << 20;
+pub(crate) const RESULT_BYTES_MAX: usize = 1 << 20;
 /// The bytes that a message counts in addition to its key and payload.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
 /// The byte between a table's row and its trailer, which is its group or its key. No UTF-8 has it.

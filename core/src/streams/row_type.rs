@@ -14,7 +14,6 @@ const STORED_BYTES_MAX: usize = 48 << 10;
 
 /// The type of a column or an expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum DataType {
     /// Not known in advance: each value has the type of its JSON.
     Any,
@@ -57,7 +56,7 @@ pub enum DataType {
     /// The text of a PostgreSQL type whose order is not known, such as an enum.
     Other,
     /// The type of the field `_payload`, which is the whole payload unless that has such a field.
-    /// No expression has this type or the next. Both need feature level 10.
+    /// No expression has this type or the next.
     Payload,
     /// The same for `_headers`, and the headers as a JSON object.
     Headers,
@@ -65,7 +64,6 @@ pub enum DataType {
 
 /// A top-level field of a payload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Field {
     /// The name.
     pub name: String,
@@ -81,7 +79,6 @@ pub struct Field {
 
 /// The columns of a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RowType {
     /// The known columns.
     pub fields: Vec<Field>,
@@ -93,7 +90,6 @@ pub struct RowType {
 
 /// The encoding of a job's results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum OutputFormat {
     /// JSON.
     Json,

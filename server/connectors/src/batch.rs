@@ -53,8 +53,7 @@ impl SinkBatch {
 
     /// Identifies the series of batches to which this one belongs. Only the latest batch of a
     /// series is ever repeated. Each partition has a second series for its delayed messages.
-    #[must_use]
-    pub fn series(&self) -> u32 {
+    pub(crate) fn series(&self) -> u32 {
         if self.due_ms.is_some() { !self.partition } else { self.partition }
     }
 }

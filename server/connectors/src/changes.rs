@@ -32,34 +32,12 @@ pub struct Sweep {
     pub headers: Vec<(String, String)>,
     /// The dead letter for the case that the node cannot find all rows.
     pub dead_letter: Option<SourceMessage>,
-    /// Whether it follows the table's first snapshot. A node that cannot sweep just skips it.
-    pub is_initial: bool,
 }
 
 impl Sweep {
     /// Creates the deletion of all rows that have the header `scope`.
     #[must_use]
     pub fn new(table: usize, scope: (String, String), headers: Vec<(String, String)>) -> Self {
-        Self { table, scope, except: None, headers, dead_letter: None, is_initial: false }
-    }
-}
-
-impl From<SourceBatch> for Changes {
-    /// Treats the batch as that of one table with unknown columns and without a snapshot.
-    fn from(batch: SourceBatch) -> Self {
-        let targets = vec![0; batch.messages.len()];
-        let tables = vec![SourceTable::default()];
-        Self { sweeps: Vec::new(), batch, targets, tables }
-    }
-}
-
-impl From<Changes> for SourceBatch {
-    /// Reports each truncation and reload by its dead letter.
-    fn from(Changes { sweeps, batch, .. }: Changes) -> Self {
-        let letters = sweeps
-            .into_iter()
-            .filter(|sweep| !sweep.is_initial)
-            .filter_map(|sweep| sweep.dead_letter);
-        Self { messages: letters.chain(batch.messages).collect(), ..batch }
+        Self { table, scope, except: None, headers, dead_letter: None }
     }
 }

@@ -18,7 +18,7 @@ use crate::s3::{S3Sink, S3SinkConfig};
 use crate::webhook::{WebhookSink, WebhookSinkConfig};
 
 /// The maximum size of a configuration as JSON, in bytes.
-pub const CONFIG_BYTES_MAX: usize = 32 << 10;
+const CONFIG_BYTES_MAX: usize = 32 << 10;
 
 /// A valid configuration. It holds the names of secrets, and never their values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sprawl_core::streams::RowType;
 use sprawl_core::tasks::connectors::SourceTable;
 
-use crate::batch::{Rejection, SinkBatch, SinkMessage, SourceBatch};
+use crate::batch::{Rejection, SinkBatch, SinkMessage};
 use crate::changes::Changes;
 use crate::error::ConnectorError;
 use crate::key_fields::KeyFields;
@@ -83,13 +83,8 @@ pub trait Connector: Send {
     ///
     /// The checkpoint must be a committed one, because the source may discard everything before
     /// it. It is empty at first.
-    fn read<'a>(&'a mut self, _checkpoint: &'a [u8]) -> ConnectorFuture<'a, SourceBatch> {
+    fn read<'a>(&'a mut self, _checkpoint: &'a [u8]) -> ConnectorFuture<'a, Changes> {
         Box::pin(async { Err(ConnectorError::fatal("this connector is not a source")) })
-    }
-
-    /// Like [`Self::read`], and tells the tables of a source apart. The node calls this method.
-    fn read_changes<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, Changes> {
-        Box::pin(async move { self.read(checkpoint).await.map(Changes::from) })
     }
 
     /// Tells a source the failure after which an operator has resumed it. If that reported a loss

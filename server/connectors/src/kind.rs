@@ -53,7 +53,6 @@ impl FromStr for ConnectorKind {
 
 /// The effect of a message at the destination of a sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum SinkEffect {
     /// It is passed on with its position and headers.
     Forward,

@@ -48,7 +48,7 @@ pub use batch::{
 };
 pub use changes::{Changes, Sweep};
 #[cfg(not(madsim))]
-pub use config::{CONFIG_BYTES_MAX, ConnectorConfig, open};
+pub use config::{ConnectorConfig, open};
 pub use connector::{Connector, ConnectorFuture, ConnectorIdentity};
 #[cfg(not(madsim))]
 pub use environment::Environment;

@@ -8,12 +8,6 @@ pub trait Catalog {
     /// Describes a topic; `None` if it does not exist.
     fn topic(&self, name: &TopicName) -> Option<TopicEntry>;
 
-    /// Whether plans follow PostgreSQL. Only the tests of plans from before feature level 9, which
-    /// stored jobs still run, turn this off.
-    fn is_typed(&self) -> bool {
-        true
-    }
-
     /// Returns the columns of a topic; `None` if they are not known.
     fn columns(&self, _topic: &TopicName) -> Option<RowType> {
         None

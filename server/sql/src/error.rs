@@ -26,7 +26,6 @@ pub(crate) const START: Location = Location { line: 1, column: 1 };
 
 /// The end of the hint for what the built-in engine leaves to a larger one.
 pub(crate) const FLINK_HINT: &str = "run the query in Flink: see docs/guide/flink.md";
-const UPGRADE_HINT: &str = "finish the upgrade of the cluster: see docs/operating/upgrade.md";
 
 /// Creates an error.
 pub(crate) fn error(at: Location, message: impl AsRef<str>, hint: impl AsRef<str>) -> SqlError {
@@ -42,11 +41,6 @@ pub(crate) fn refuse<T>(
     hint: impl AsRef<str>,
 ) -> Result<T> {
     Err(error(at, message, hint))
-}
-
-/// Refuses something that older nodes of the cluster could not run.
-pub(crate) fn needs_upgrade<T>(at: Location, what: &str) -> Result<T> {
-    refuse(at, format!("{what} needs feature level 9"), UPGRADE_HINT)
 }
 
 /// Quotes a part of the statement for a message.

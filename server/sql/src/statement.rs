@@ -127,8 +127,7 @@ pub struct Query {
     pub explanation: String,
 }
 
-/// The direction of an ORDER BY expression. NULL is the largest value in a revised plan, and
-/// otherwise the smallest.
+/// The direction of an ORDER BY expression. NULL is the largest value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
     /// Smallest first.

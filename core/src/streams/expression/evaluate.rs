@@ -14,7 +14,7 @@ use crate::streams::value::Value;
 
 /// The maximum number of bytes that one evaluation of one expression scans and produces. It bounds
 /// both the time and the memory of an evaluation.
-pub const WORK_MAX: usize = 64 << 20;
+pub(crate) const WORK_MAX: usize = 64 << 20;
 
 impl Expr {
     /// Computes the expression's value for a row.
@@ -26,15 +26,6 @@ impl Expr {
         self.value_for(row, env).map_err(|error| error.to_string())
     }
 
-    /// Tests a condition on a row. NULL counts as false.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::evaluate`], or the value is not a boolean.
-    pub fn is_true(&self, row: &[Value], env: &Environment<'_>) -> Result<bool, String> {
-        self.holds_for(row, env).map_err(|error| error.to_string())
-    }
-
     /// Like [`Self::evaluate`], with a typed error.
     pub(crate) fn value_for(
         &self,
@@ -44,7 +35,7 @@ impl Expr {
         Evaluation { row, env, work: 0 }.value(self).map(Cow::into_owned)
     }
 
-    /// Like [`Self::is_true`], with a typed error.
+    /// Tests a condition on a row. NULL counts as false.
     pub(crate) fn holds_for(&self, row: &[Value], env: &Environment<'_>) -> Result<bool, RowError> {
         Ok(Evaluation { row, env, work: 0 }.truth(self)? == Some(true))
     }
@@ -392,4 +383,72 @@ fn holds(comparison: Comparison, order: Ordering) -> bool {
 
 fn text_bytes(value: &Value) -> usize {
     value.bytes() - size_of::<Value>()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::form::{Arithmetic, CastTarget, TimeField};
+    use super::*;
+    use crate::cluster::metadata::View;
+    use crate::streams::extensions::NoExtensions;
+
+    /// Checks the JSON or the error of an operation, whose operands are the elements of an array.
+    fn check(operation: impl Fn(Vec<Expr>) -> Expr, operands: &str, expected: &str) {
+        let operands: Vec<serde_json::Value> = serde_json::from_str(operands).expect("an array");
+        let values = operands.iter().map(|one| Value::from_json(&one.to_string()).expect("JSON"));
+        let expr = operation(values.map(Expr::Literal).collect());
+        let result = expr.evaluate(&[], &Environment::new(&View::default(), &NoExtensions));
+        assert_eq!(result.map_or_else(|error| error, |one| one.to_json()), expected, "{expr:?}");
+    }
+
+    #[test]
+    fn operators_of_stored_untyped_plans_keep_their_results() {
+        use Arithmetic::{Add, Divide, Multiply, Remainder};
+        use Operator::{Cast, TryCast};
+        for (operator, operands, expected) in [
+            (Operator::Compare(Comparison::Greater), r#"["a", 5]"#, "true"),
+            (Operator::Arithmetic(Divide), "[-7, 2]", "-3"),
+            (Operator::Arithmetic(Divide), "[7, 2.0]", "3.5"),
+            (Operator::Arithmetic(Divide), "[7, 0]", "null"),
+            (Operator::Arithmetic(Remainder), "[5.5, 2]", "1.0"),
+            (Operator::Arithmetic(Remainder), "[7, 0]", "null"),
+            (Operator::Arithmetic(Add), "[9223372036854775807, 1]", "9.223372036854776e+18"),
+            (Operator::Arithmetic(Multiply), "[1e308, 10]", "null"),
+            (Operator::Arithmetic(Multiply), r#"["a", 2]"#, "*: expected a number, found text"),
+            (Cast(CastTarget::Int), "[-2.5]", "-2"),
+            (Cast(CastTarget::Int), r#"[" 9007199254740993 "]"#, "9007199254740993"),
+            (Cast(CastTarget::Int), "[1e19]", "cannot convert the number 1e19 to BIGINT"),
+            (Cast(CastTarget::Float), r#"["1.5"]"#, "1.5"),
+            (Cast(CastTarget::Bool), r#"["TRUE"]"#, "true"),
+            (Cast(CastTarget::Text), "[7]", r#""7""#),
+            (Cast(CastTarget::Json), r#"[" [1]"]"#, "[1]"),
+            (Cast(CastTarget::Timestamp), r#"["1970-01-01T05:30+0530"]"#, "0"),
+            (Cast(CastTarget::Timestamp), r#"["1970-01-01 00:00:01.0019-00"]"#, "1001"),
+            (TryCast(CastTarget::Float), r#"["inf"]"#, "null"),
+            (TryCast(CastTarget::Timestamp), r#"["2023-02-29"]"#, "null"),
+        ] {
+            check(|all| Expr::Operator(operator, all), operands, expected);
+        }
+    }
+
+    #[test]
+    fn functions_of_stored_untyped_plans_keep_their_results() {
+        for (function, operands, expected) in [
+            (Function::Abs, "[-9223372036854775808]", "9.223372036854776e+18"),
+            (Function::Round, "[-2.5]", "-3.0"),
+            (Function::Round, "[-1250, -2]", "-1300"),
+            (Function::Round, "[1.5, 400]", "1.5"),
+            (Function::Ceil, "[-2.5]", "-2.0"),
+            (Function::Mod, "[7, 0]", "null"),
+            (Function::Sqrt, "[-1]", "null"),
+            (Function::Upper, r#"["Grüße"]"#, r#""GRÜSSE""#),
+            (Function::Substring, r#"["Grüße", -2]"#, r#""ße""#),
+            (Function::Substring, r#"["Grüße", 3, -5]"#, r#""Gr""#),
+            (Function::DateTrunc(TimeField::Hour), "[-1]", "-3600000"),
+            (Function::Extract(TimeField::Week), r#"["2021-01-03"]"#, "53"),
+            (Function::FormatTimestamp, r#"[9223372036854775807, "%Y"]"#, r#""292278994""#),
+        ] {
+            check(|all| Expr::Function(function, all), operands, expected);
+        }
+    }
 }

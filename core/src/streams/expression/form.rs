@@ -20,7 +20,7 @@ pub enum Expr {
     Function(Function, Vec<Expr>),
     /// A call of the custom function with this name.
     Custom(String, Vec<Expr>),
-    /// An operation that follows PostgreSQL. It needs feature level 9.
+    /// An operation that follows PostgreSQL.
     Typed(Operation, Vec<Expr>),
 }
 

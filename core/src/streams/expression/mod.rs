@@ -17,8 +17,7 @@ mod text;
 mod typed;
 
 pub use calendar::parse_time;
-pub use evaluate::WORK_MAX;
+pub(crate) use evaluate::WORK_MAX;
 pub use form::{Arithmetic, CastTarget, Comparison, Expr, Function, Operator, TimeField};
 pub use operation::{Operation, RegexFunction};
-pub use text::TEXT_BYTES_MAX;
 pub(super) use typed::{PatternError, RegexCache};

@@ -7,7 +7,6 @@ use crate::streams::row_type::DataType;
 
 /// An operation with PostgreSQL's rules for types, rounding and errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Operation {
     /// A comparison or arithmetic.
     Operator(Operator),
@@ -29,7 +28,7 @@ pub enum Operation {
     Element,
     /// A number without the zeros at the end of its fraction, for the output.
     Shortest,
-    /// `a || b` on JSON. This and the following operations need feature level 10.
+    /// `a || b` on JSON.
     Merge,
     /// `a @> b`.
     Contains,
@@ -62,7 +61,6 @@ pub enum Operation {
 
 /// A function of a text, a regular expression, and optional flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum RegexFunction {
     /// Whether there is a match.
     Like,

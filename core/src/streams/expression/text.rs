@@ -10,7 +10,7 @@ use crate::streams::row_error::RowError;
 use crate::streams::value::Value;
 
 /// The maximum size of the text or JSON that a function returns, in bytes.
-pub const TEXT_BYTES_MAX: usize = 1 << 20;
+const TEXT_BYTES_MAX: usize = 1 << 20;
 
 /// Calls a function whose first argument is `text`, and whose other arguments are not NULL.
 pub(super) fn call(

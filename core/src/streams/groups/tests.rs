@@ -32,7 +32,7 @@ fn aggregate(window: Window, arrivals: &[Arrival]) -> (Vec<(i64, i64, i64)>, Vec
     let env = Environment::new(&view, &NoExtensions);
     let source = Source { topic: "t".parse().expect("a name"), columns: Vec::new(), time: None };
     let aggregated = Some(aggregation.clone());
-    let plan = Plan { aggregation: aggregated, is_revised: true, ..Plan::of_source(source) };
+    let plan = Plan { aggregation: aggregated, ..Plan::of_source(source) };
     let mut groups = Groups::new(Form::of(&plan, Mode::Stream));
     let mut rows = MemoryRows::default();
     let mut changes = Changes::default();

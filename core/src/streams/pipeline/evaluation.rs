@@ -135,7 +135,7 @@ impl Step<'_> {
         for part in &self.plan.key {
             let value = part.value_for(values, self.env)?;
             key.push(match self.mode {
-                Mode::Batch if self.is_revised => value.canonical()?.sortable()?,
+                Mode::Batch => value.canonical()?.sortable()?,
                 _ if is_identity => value.canonical()?,
                 _ => value,
             });

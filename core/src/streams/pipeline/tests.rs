@@ -115,7 +115,6 @@ fn plan(left_join: Option<bool>, [is_filtered, is_grouped, has_having]: [bool; 3
     let select = columns.into_iter().map(named).collect();
     let filter = is_filtered.then(|| above(value, 0));
     let mut plan = Plan { join, filter, aggregation, select, key, ..Plan::of_source(source(true)) };
-    plan.is_revised = true;
     if !is_grouped {
         let on = plan.key.clone();
         let order = vec![(Expr::Column(value), true)];

@@ -8,15 +8,6 @@ use crate::streams::row_type::DataType;
 
 impl Value {
     /// The elements of a JSON array. NULL has none.
-    ///
-    /// # Errors
-    ///
-    /// The value is not an array, or an element is out of range.
-    pub fn elements(&self) -> Result<Vec<Self>, String> {
-        self.array_elements().map_err(String::from)
-    }
-
-    /// Like [`Self::elements`], with a typed error.
     pub(crate) fn array_elements(&self) -> Result<Vec<Self>, ValueError> {
         let elements: Option<Vec<&RawValue>> = match self {
             Self::Null => Some(Vec::new()),

@@ -29,7 +29,6 @@ const UNITS: [(&[&str], [i64; 3]); 9] = [
 
 /// A length of time. This is a stored form: add no fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Interval {
     /// The months.
     pub months: i32,

@@ -151,8 +151,7 @@ impl Value {
     }
 
     /// Returns a number in its shortest form, so that equal keys print alike.
-    #[must_use]
-    pub fn normalized(self) -> Self {
+    pub(crate) fn normalized(self) -> Self {
         match self {
             Self::Float(_) | Self::Real(_) => self.millis().map_or(self, Self::Int),
             Self::Decimal(number) => {

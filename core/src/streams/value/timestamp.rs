@@ -19,7 +19,6 @@ pub(crate) const DATE_BYTES: usize = 10;
 
 /// A timestamp. This is a stored form: add no fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Timestamp {
     /// Microseconds since 1970. The smallest and the largest value are infinite.
     pub micros: i64,

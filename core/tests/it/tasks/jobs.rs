@@ -45,7 +45,8 @@ fn start() -> BrokerCluster {
 
 fn create_paused_job(cluster: &mut BrokerCluster) {
     let source = streams::Source { topic: name("in"), columns: vec![Column::Payload], time: None };
-    let plan = Plan { select: vec![Selected::AllFields(0)], ..Plan::of_source(source) };
+    let select = vec![Selected::AllFields(0)];
+    let plan = Plan { select, is_revised: false, ..Plan::of_source(source) };
     let definition = JobDefinition {
         sql: String::new(),
         explanation: String::new(),

@@ -95,11 +95,11 @@ impl ChangeContext<'_> {
     }
 
     /// Returns the deletion of the rows that the snapshot at this position did not publish.
-    pub(super) fn outdated_rows(&self, table: usize, is_initial: bool) -> Sweep {
+    pub(super) fn outdated_rows(&self, table: usize) -> Sweep {
         let reason = "the table was loaded, and rows that it no longer has may lack a tombstone";
         let dead_letter = Some(self.dead_letter(None, reason.to_owned()));
         let all = Sweep::new(table, self.table_header(), self.headers());
-        Sweep { except: Some(self.lsn_header()), dead_letter, is_initial, ..all }
+        Sweep { except: Some(self.lsn_header()), dead_letter, ..all }
     }
 
     fn headers(&self) -> Vec<(String, String)> {

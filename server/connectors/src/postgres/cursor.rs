@@ -298,7 +298,8 @@ impl Cursor {
             let context = ChangeContext { table, operation: "delete", lsn };
             // Earlier inserts stay, unless the snapshot has repeated them under other keys.
             if !published.is_insert_only || published.row_id.is_some() {
-                batch.sweeps.push(context.outdated_rows(index, progress.reload.take().is_none()));
+                progress.reload = None;
+                batch.sweeps.push(context.outdated_rows(index));
             }
             self.should_describe = true;
             return Ok(());

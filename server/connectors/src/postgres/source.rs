@@ -267,11 +267,7 @@ impl PostgresSource {
 }
 
 impl Connector for PostgresSource {
-    fn read<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, SourceBatch> {
-        Box::pin(async move { self.read_changes(checkpoint).await.map(SourceBatch::from) })
-    }
-
-    fn read_changes<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, Changes> {
+    fn read<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, Changes> {
         Box::pin(async move {
             let result = self.read_past_gap(checkpoint).await.and_then(check_size);
             // A change of a table that stops the source may also stop the application's writes.

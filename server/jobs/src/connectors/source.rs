@@ -102,7 +102,7 @@ impl<'a> Source<'a> {
         let committed = store.state().checkpoint.clone();
         let changes = match self.uncommitted.take() {
             Some((changes, _)) => changes,
-            None => self.connector.read_changes(&committed).await?,
+            None => self.connector.read(&committed).await?,
         };
         let bytes = changes.batch.messages.iter().map(|message| message.size()).sum();
         let (changes, _) = self.uncommitted.insert((changes, CONNECTORS.charge(bytes)));

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sprawl_core::cluster::access::{Action, Actor, Allowance, Traffic};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
-use sprawl_core::streams::{Extensions, FormatError, FunctionError, Value};
+use sprawl_core::streams::{Extensions, FormatError, FunctionError, JsonForm, Value};
 use sprawl_server_service::owners::WeakService;
 
 /// The extensions that the tasks of jobs get.
@@ -17,27 +17,14 @@ pub(super) struct JobAdmission {
 }
 
 impl Extensions for JobAdmission {
-    fn to_json(&self, view: &View, payload: &[u8]) -> Result<String, FormatError> {
-        self.inner.to_json(view, payload)
-    }
-
-    fn to_json_for_job(
-        &self,
-        view: &View,
-        task: PartitionId,
-        payload: &[u8],
-    ) -> Result<String, FormatError> {
-        self.inner.to_json_for_job(view, task, payload)
-    }
-
-    fn to_exact_json(
+    fn to_json(
         &self,
         view: &View,
         task: Option<PartitionId>,
-        reader: Option<u32>,
+        form: JsonForm,
         payload: &[u8],
     ) -> Result<String, FormatError> {
-        self.inner.to_exact_json(view, task, reader, payload)
+        self.inner.to_json(view, task, form, payload)
     }
 
     fn with_schema_id(

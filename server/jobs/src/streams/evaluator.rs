@@ -9,8 +9,8 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::streams::{
-    Environment, Extensions, FormatError, FunctionError, InputMessage, QueryRun, StateTooLarge,
-    Value,
+    Environment, Extensions, FormatError, FunctionError, InputMessage, JsonForm, QueryRun,
+    StateTooLarge, Value,
 };
 use sprawl_server_service::memory::{Charge, QUERIES};
 use sprawl_server_service::{Caller, Service, ServiceError};
@@ -130,20 +130,15 @@ impl CancellableExtensions {
 }
 
 impl Extensions for CancellableExtensions {
-    fn to_json(&self, view: &View, payload: &[u8]) -> Result<String, FormatError> {
-        self.check_schema(view, payload)?;
-        self.inner.to_json(view, payload)
-    }
-
-    fn to_exact_json(
+    fn to_json(
         &self,
         view: &View,
         task: Option<PartitionId>,
-        reader: Option<u32>,
+        form: JsonForm,
         payload: &[u8],
     ) -> Result<String, FormatError> {
         self.check_schema(view, payload)?;
-        self.inner.to_exact_json(view, task, reader, payload)
+        self.inner.to_json(view, task, form, payload)
     }
 
     fn with_schema_id(

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use sprawl_core::cluster::metadata::{SettingKey, View};
 use sprawl_core::ids::PartitionId;
-use sprawl_core::streams::{Extensions, FormatError, FunctionError, Value};
+use sprawl_core::streams::{Extensions, FormatError, FunctionError, JsonForm, Value};
 use sprawl_core::time::WallTime;
 use sprawl_server_service::Service;
 use sprawl_server_service::catalog::function_definition::FunctionDefinition;
@@ -41,31 +41,18 @@ pub(super) fn check_module(definition: FunctionDefinition, module: &[u8]) -> Res
 }
 
 impl Extensions for NodeExtensions {
-    fn to_json(&self, view: &View, payload: &[u8]) -> Result<String, FormatError> {
-        self.schemas.to_json(view, payload).map_err(format_error)
-    }
-
-    fn to_json_for_job(
-        &self,
-        view: &View,
-        task: PartitionId,
-        payload: &[u8],
-    ) -> Result<String, FormatError> {
-        self.check_schema(view, task, payload)?;
-        self.to_json(view, payload)
-    }
-
-    fn to_exact_json(
+    fn to_json(
         &self,
         view: &View,
         task: Option<PartitionId>,
-        reader: Option<u32>,
+        form: JsonForm,
         payload: &[u8],
     ) -> Result<String, FormatError> {
         task.map_or(Ok(()), |task| self.check_schema(view, task, payload))?;
-        let json = match reader {
-            Some(reader) => self.schemas.to_resolved_json(view, reader, payload),
-            None => self.schemas.to_exact_json(view, payload),
+        let json = match form {
+            JsonForm::Plain => self.schemas.to_json(view, payload),
+            JsonForm::Exact => self.schemas.to_exact_json(view, payload),
+            JsonForm::Resolved(reader) => self.schemas.to_resolved_json(view, reader, payload),
         };
         json.map_err(format_error)
     }

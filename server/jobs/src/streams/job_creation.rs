@@ -257,10 +257,6 @@ pub(super) fn check_definition(
     basis: &View,
     job: &JobEntry,
 ) -> Result<(), ServiceError> {
-    if view.level != basis.level {
-        let detail = "the feature level rose while the statement was compiled; try again";
-        return Err(ServiceError::Unavailable(detail.to_owned()));
-    }
     let conflict = |detail: String| Err(ServiceError::Conflict(detail));
     let definition = &job.definition;
     for function in custom_functions(&definition.plan) {

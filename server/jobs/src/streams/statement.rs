@@ -86,7 +86,7 @@ impl Jobs {
         let visible = self.service.access().visibility(caller)?;
         // The client may just have created a topic, a job or a function through another node.
         self.service.catch_up_view().await;
-        // The feature level decides what a statement means.
+        // The feature level decides how a job is stored and replaced.
         self.service.await_first_level().await;
         let types = TopicColumns::new(&self.service, caller)?;
         let names =

@@ -6,6 +6,7 @@ use sqlparser::ast::{BinaryOperator, Expr as Ast};
 
 use super::Binder;
 use super::coercion::{CAST_HINT, is_quoted, scalar};
+use super::expression::comparison;
 use super::literal::evaluate;
 use super::typed_call::is_array;
 use crate::error::{Result, error, refuse};
@@ -27,14 +28,8 @@ impl Binder<'_> {
         operator: &BinaryOperator,
         array: &Ast,
     ) -> Result<Expr> {
-        let comparison = match operator {
-            BinaryOperator::Eq => Comparison::Equal,
-            BinaryOperator::NotEq => Comparison::NotEqual,
-            BinaryOperator::Lt => Comparison::Less,
-            BinaryOperator::LtEq => Comparison::LessOrEqual,
-            BinaryOperator::Gt => Comparison::Greater,
-            BinaryOperator::GtEq => Comparison::GreaterOrEqual,
-            _ => return refuse(self.at, "ANY and ALL need a comparison", "write a = ANY(array)"),
+        let Some(comparison) = comparison(operator) else {
+            return refuse(self.at, "ANY and ALL need a comparison", "write a = ANY(array)");
         };
         let mut left = self.expression(left)?;
         if !matches!(comparison, Comparison::Equal | Comparison::NotEqual) {

@@ -83,8 +83,8 @@ const OTHERS: [(&str, Builtin, RangeInclusive<usize>); 10] = [
     ("MIN", Builtin::Aggregate(AggregateFunction::Min), 1..=1),
     ("MAX", Builtin::Aggregate(AggregateFunction::Max), 1..=1),
 ];
-/// The functions of typed plans. A custom function may have one of the new names, and then wins.
-const TYPED: [(&str, Builtin, RangeInclusive<usize>); 35] = [
+/// The functions whose names a custom function may have too. The custom function then wins.
+const OVERRIDABLE: [(&str, Builtin, RangeInclusive<usize>); 35] = [
     ("ARRAY_AGG", Builtin::Derived(DerivedAggregate::Array), 1..=1),
     ("ARRAY_TO_STRING", Builtin::Operation(Operation::ArrayToString), 2..=2),
     ("BOOL_AND", Builtin::Derived(DerivedAggregate::BoolAnd), 1..=1),
@@ -166,14 +166,17 @@ pub(super) fn find(name: &str) -> Option<(Builtin, RangeInclusive<usize>)> {
     all().find(|(known, ..)| *known == name).map(|(_, builtin, arity)| (builtin, arity))
 }
 
-/// Like [`find`], among the functions that only typed plans have.
-pub(super) fn find_typed(name: &str) -> Option<(Builtin, RangeInclusive<usize>)> {
-    TYPED.into_iter().find(|(known, ..)| *known == name).map(|(_, builtin, arity)| (builtin, arity))
+/// Like [`find`], among the functions that a custom function can override.
+pub(super) fn find_overridable(name: &str) -> Option<(Builtin, RangeInclusive<usize>)> {
+    OVERRIDABLE
+        .into_iter()
+        .find(|(known, ..)| *known == name)
+        .map(|(_, builtin, arity)| (builtin, arity))
 }
 
 /// The names that an error can suggest.
 pub(super) fn names<'a>() -> impl Iterator<Item = &'a str> {
-    all().chain(TYPED).map(|(name, ..)| name).chain(["TUMBLE", "HOP", "SESSION"])
+    all().chain(OVERRIDABLE).map(|(name, ..)| name).chain(["TUMBLE", "HOP", "SESSION"])
 }
 
 /// A hint for a function that other systems have.
@@ -182,17 +185,12 @@ pub(super) fn alternative(name: &str) -> Option<&'static str> {
         "NOW" | "CURRENT_DATE" | "CURRENT_TIME" | "CURRENT_TIMESTAMP" | "LOCALTIME"
         | "LOCALTIMESTAMP" => "results must not depend on the clock; use _timestamp",
         "RAND" | "RANDOM" | "UUID" => "results must be repeatable; use _partition and _offset",
-        "TO_TIMESTAMP" => "write CAST(x AS TIMESTAMP), for epoch milliseconds or RFC 3339 text",
-        "STRFTIME" | "TO_CHAR" | "DATE_FORMAT" => "write FORMAT_TIMESTAMP(time, '%Y-%m-%d')",
+        "STRFTIME" | "DATE_FORMAT" => "write FORMAT_TIMESTAMP(time, '%Y-%m-%d')",
         "JSON_EXTRACT" | "JSON_VALUE" => "write a.b[0]",
-        "LOG" => "use LN, LOG10 or LOG2",
         "GROUP_CONCAT" | "LISTAGG" => "use STRING_AGG",
         "COLLECT_LIST" | "COLLECT_SET" => "use ARRAY_AGG",
         "TIME_BUCKET" => "use DATE_BIN, or TUMBLE in GROUP BY",
-        _ => match find_typed(name)?.0 {
-            Builtin::Operation(_) | Builtin::Derived(_) => "it needs feature level 10",
-            _ => "it needs feature level 9",
-        },
+        _ => return None,
     })
 }
 

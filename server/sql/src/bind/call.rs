@@ -11,7 +11,7 @@ use sqlparser::tokenizer::Location;
 use super::builtins::{self, Builtin};
 use super::coercion::{cast, scalar};
 use super::source_types::label_of;
-use super::{Binder, Clause, Slot};
+use super::{Binder, Clause, Slot, literal};
 use crate::error::{FLINK_HINT, Result, SqlError, error, quoted, refuse, suggest};
 
 const UNSUPPORTED_CLAUSE: &str = "the call has a clause that is not supported";
@@ -29,11 +29,8 @@ impl Binder<'_> {
                 .iter()
                 .any(|one| self.catalog.function_arity(one).is_some())
         };
-        let typed = match builtins::find_typed(&upper) {
-            Some(found) if self.is_typed && !is_custom() => Some(found),
-            Some(_) | None => None,
-        };
-        let Some((builtin, arity)) = typed.or_else(|| builtins::find(&upper)) else {
+        let overridable = builtins::find_overridable(&upper).filter(|_| !is_custom());
+        let Some((builtin, arity)) = overridable.or_else(|| builtins::find(&upper)) else {
             return self.custom(call, &name);
         };
         let bind_arguments = |binder: &mut Self| binder.arguments(call, &upper, &arity);
@@ -76,12 +73,9 @@ impl Binder<'_> {
                 };
                 let is_unit = matches!(builtin, Builtin::DateTrunc);
                 let function = if is_unit { Function::DateTrunc } else { Function::Extract };
-                let part = Expr::Function(function(self.time_field(&unit, is_unit)?), arguments);
-                if is_unit || !self.is_typed {
-                    part
-                } else {
-                    cast(self.typed(part)?, DataType::Double)
-                }
+                let field = literal::time_field(&unit, is_unit, self.at)?;
+                let part = Expr::Function(function(field), arguments);
+                if is_unit { part } else { cast(self.typed(part)?, DataType::Double) }
             }
         })
     }

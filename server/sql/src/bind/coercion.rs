@@ -17,7 +17,6 @@ impl Binder<'_> {
     /// Types an operation whose operands are typed. A second call changes nothing.
     pub(super) fn typed(&self, expr: Expr) -> Result<Expr> {
         match expr {
-            _ if !self.is_typed => Ok(expr),
             Expr::Operator(operator, all) => self.typed_operator(operator, self.align_offsets(all)),
             Expr::Function(function, all) => self.typed_function(function, self.align_offsets(all)),
             other => Ok(other),
@@ -39,7 +38,7 @@ impl Binder<'_> {
     pub(crate) fn join_keys(&self, left: &Expr, right: &Expr) -> [Expr; 2] {
         let types = [left, right].map(|side| self.type_of(side));
         let known = types.into_iter().find(|one| !is_open(*one));
-        let needs_cast = self.is_typed && types[0] != types[1];
+        let needs_cast = types[0] != types[1];
         let known = if needs_cast { known } else { None };
         let target = match known {
             Some(_) if types.iter().any(|one| one.is_time()) => Some(T::TimestampTz),
@@ -72,7 +71,6 @@ impl Binder<'_> {
         use AggregateFunction::{Avg, Count, Max, Min, Sum};
         drop_offsets(&mut argument);
         match (function, self.type_of(&argument)) {
-            _ if !self.is_typed => Ok((argument, None)),
             (Count, _) => Ok((self.json_text(&argument).unwrap_or(argument), None)),
             (Sum, T::BigInt) => Ok((argument, Some(T::Decimal(Some((WIDE_DIGITS, 0)))))),
             (Sum, T::Real) => Ok((argument, Some(T::Real))),

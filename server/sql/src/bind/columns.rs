@@ -12,7 +12,7 @@ use crate::error::{Result, quoted, refuse, suggest};
 impl Binder<'_> {
     /// Gives a source the columns of its topic. Declared ones add to them or replace them.
     pub(crate) fn describe_source(&mut self, source: usize, topic: &TopicName, declared: &[Field]) {
-        let known = if self.is_typed { self.catalog.columns(topic) } else { None };
+        let known = self.catalog.columns(topic);
         let inherits = (known.is_some() || declared.is_empty()).then(|| topic.clone());
         let mut row = known.unwrap_or_else(|| RowType::new(Vec::new(), declared.is_empty()));
         row.inherits = inherits.into_iter().collect();
@@ -29,9 +29,6 @@ impl Binder<'_> {
         let mut fields: Vec<Field> = Vec::new();
         for (name, data_type) in list {
             let at = name.span.start;
-            if !self.is_typed {
-                return refuse(at, "column types need feature level 9", "upgrade all nodes first");
-            }
             if fields.iter().any(|known| known.name == name.value) {
                 let message = format!("column {} is declared twice", quoted(&name.value));
                 return refuse(at, message, "remove one");
@@ -52,7 +49,6 @@ impl Binder<'_> {
         let column = match (self.known_field(source, name), self.message_part(source, name)) {
             (Some(field), _) => Column::Typed(field.clone()),
             (None, Some(part)) => Column::Typed(spelled(name, part)),
-            (None, None) if !self.is_typed => Column::Field(name.value.clone()),
             (None, None) if row.is_open => Column::Typed(spelled(name, DataType::Any)),
             (None, None) => {
                 let column = quoted(&name.value);
@@ -69,7 +65,7 @@ impl Binder<'_> {
     /// The type of `_payload` or `_headers`, if the name is one of them and the rows are messages.
     fn message_part(&self, source: usize, name: &Ident) -> Option<DataType> {
         let is_table_row = source == 0 && self.scans_table;
-        if is_table_row || name.quote_style.is_some() || !self.is_typed {
+        if is_table_row || name.quote_style.is_some() {
             return None;
         }
         match name.value.to_ascii_lowercase().as_str() {

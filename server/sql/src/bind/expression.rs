@@ -1,13 +1,16 @@
 //! Binds operators and the forms that have their own syntax.
 
-use sprawl_core::streams::expression::{Arithmetic, CastTarget, Comparison, Function, Operator};
+use sprawl_core::streams::expression::{
+    Arithmetic, Comparison, Function, Operation, Operator, RegexFunction,
+};
 use sprawl_core::streams::{Expr, Value};
 use sqlparser::ast::{
-    self, BinaryOperator, CastKind, CeilFloorKind, DataType, DateTimeField, Expr as Ast, InTarget,
+    self, BinaryOperator, CastKind, CeilFloorKind, DateTimeField, Expr as Ast, InTarget,
     TrimWhereField, UnaryOperator,
 };
 use sqlparser::tokenizer::Location;
 
+use super::coercion::{narrowed, scalar};
 use super::names::member;
 use super::times::is_interval;
 use super::{Binder, literal};
@@ -28,8 +31,7 @@ impl Binder<'_> {
         if self.depth > DEPTH_MAX {
             return Err(too_deep(self.at));
         }
-        let typed = if self.is_typed { self.typed_form(expr)? } else { None };
-        let bound = typed.map_or_else(|| self.operation(expr), Ok)?;
+        let bound = self.operation(expr)?;
         let mut bound = self.typed(bound)?;
         match expr {
             Ast::BinaryOp { op: BinaryOperator::Arrow, .. } => self.record_member(&bound),
@@ -51,21 +53,25 @@ impl Binder<'_> {
             Ast::CompoundIdentifier(names) => self.path(&names.iter().collect::<Vec<_>>()),
             Ast::CompoundFieldAccess { root, access_chain } => self.access(root, access_chain),
             Ast::Value(value) => literal::value(&value.value, self.at).map(Expr::Literal),
-            Ast::Interval(interval) => {
-                Ok(Expr::Literal(Value::Int(literal::interval(interval, self.at)?)))
-            }
+            Ast::Interval(interval) => literal::interval(interval, self.at).map(Expr::Literal),
             Ast::TypedString(typed) => {
                 let value = Expr::Literal(literal::value(&typed.value.value, self.at)?);
-                let is_date = typed.data_type == DataType::Date;
-                if is_date { self.to_time(value) } else { self.cast(value, &typed.data_type) }
+                self.cast_to(value, &typed.data_type, &CastKind::Cast)
             }
             Ast::Cast { kind, expr, data_type, format: None } => {
                 let value = self.expression(expr)?;
-                if matches!(kind, CastKind::Cast | CastKind::DoubleColon) {
-                    return self.cast(value, data_type);
-                }
-                let target = literal::cast_target(data_type, self.at)?;
-                Ok(Expr::Operator(Operator::TryCast(target), vec![value]))
+                self.cast_to(value, data_type, kind)
+            }
+            Ast::AtTimeZone { timestamp, time_zone } => {
+                let all = self.all([&**timestamp, time_zone])?;
+                self.checked(Operation::AtTimeZone, all)
+            }
+            Ast::Array(array) => self.array(&array.elem),
+            Ast::AnyOp { left, compare_op, right, .. } => {
+                self.quantified(Operation::Any, left, compare_op, right)
+            }
+            Ast::AllOp { left, compare_op, right } => {
+                self.quantified(Operation::All, left, compare_op, right)
             }
             Ast::UnaryOp { op, expr } => self.unary(op, expr),
             Ast::BinaryOp { op: op @ (BinaryOperator::And | BinaryOperator::Or), .. } => {
@@ -120,7 +126,7 @@ impl Binder<'_> {
         use CeilFloorKind::DateTimeField as To;
         let (function, arguments) = match expr {
             Ast::Extract { field, expr, .. } => {
-                let field = self.time_field(&field.to_string(), false)?;
+                let field = literal::time_field(&field.to_string(), false, self.at)?;
                 (Function::Extract(field), self.all([&**expr])?)
             }
             Ast::Ceil { expr, field: To(DateTimeField::NoDateTime) } => {
@@ -159,13 +165,6 @@ impl Binder<'_> {
         Ok(Expr::Function(function, arguments))
     }
 
-    fn cast(&self, value: Expr, data_type: &DataType) -> Result<Expr> {
-        match literal::cast_target(data_type, self.at)? {
-            CastTarget::Timestamp => self.to_time(value),
-            target => Ok(Expr::Operator(Operator::Cast(target), vec![value])),
-        }
-    }
-
     fn is(&mut self, expr: &Ast, value: Value) -> Result<Expr> {
         Ok(Expr::Operator(Operator::Is, vec![self.expression(expr)?, Expr::Literal(value)]))
     }
@@ -184,19 +183,24 @@ impl Binder<'_> {
                 }
             }
         }
-        Ok(Expr::Operator(operator, self.align_times(operands)?))
+        Ok(Expr::Operator(operator, operands))
     }
 
     fn unary(&mut self, operator: &UnaryOperator, operand: &Ast) -> Result<Expr> {
         let operand = self.expression(operand)?;
-        let arithmetic = match operator {
-            UnaryOperator::Not => return Ok(Expr::Operator(Operator::Not, vec![operand])),
-            UnaryOperator::Plus => Arithmetic::Add,
-            UnaryOperator::Minus => Arithmetic::Subtract,
-            other => return self.unknown_operator(other),
-        };
-        let zero = Expr::Literal(Value::Int(0));
-        Ok(Expr::Operator(Operator::Arithmetic(arithmetic), vec![zero, operand]))
+        match operator {
+            UnaryOperator::Not => Ok(Expr::Operator(Operator::Not, vec![operand])),
+            UnaryOperator::Plus => {
+                let zero = Expr::Literal(Value::Int(0));
+                Ok(Expr::Operator(Operator::Arithmetic(Arithmetic::Add), vec![zero, operand]))
+            }
+            UnaryOperator::Minus => {
+                let value = scalar(operand);
+                let own = self.type_of(&value);
+                Ok(narrowed(Expr::Typed(Operation::Negate, vec![value]), Some(own)))
+            }
+            other => self.unknown_operator(other),
+        }
     }
 
     /// Binds a run of AND or of OR as one operation, whatever its length.
@@ -217,42 +221,35 @@ impl Binder<'_> {
     }
 
     fn binary(&mut self, left: &Ast, operator: &BinaryOperator, right: &Ast) -> Result<Expr> {
-        let comparison = match operator {
-            BinaryOperator::Eq => Comparison::Equal,
-            BinaryOperator::NotEq => Comparison::NotEqual,
-            BinaryOperator::Lt => Comparison::Less,
-            BinaryOperator::LtEq => Comparison::LessOrEqual,
-            BinaryOperator::Gt => Comparison::Greater,
-            BinaryOperator::GtEq => Comparison::GreaterOrEqual,
-            BinaryOperator::Plus => return self.arithmetic(left, Arithmetic::Add, right),
-            BinaryOperator::Minus => return self.arithmetic(left, Arithmetic::Subtract, right),
-            BinaryOperator::Multiply => return self.arithmetic(left, Arithmetic::Multiply, right),
-            BinaryOperator::Divide => return self.arithmetic(left, Arithmetic::Divide, right),
-            BinaryOperator::Modulo => return self.arithmetic(left, Arithmetic::Remainder, right),
-            BinaryOperator::StringConcat => {
-                return Ok(Expr::Function(Function::Append, self.all([left, right])?));
+        use BinaryOperator as B;
+        if let Some(comparison) = comparison(operator) {
+            return self.compare(Operator::Compare(comparison), [left, right]);
+        }
+        match operator {
+            B::Plus => self.arithmetic(left, Arithmetic::Add, right),
+            B::Minus => self.arithmetic(left, Arithmetic::Subtract, right),
+            B::Multiply => self.arithmetic(left, Arithmetic::Multiply, right),
+            B::Divide => self.arithmetic(left, Arithmetic::Divide, right),
+            B::Modulo => self.arithmetic(left, Arithmetic::Remainder, right),
+            B::StringConcat => Ok(Expr::Function(Function::Append, self.all([left, right])?)),
+            B::Arrow => self.arrow(left, Function::Member, right),
+            B::LongArrow => self.arrow(left, Function::MemberText, right),
+            B::AtArrow => self.containment(left, right),
+            B::ArrowAt => self.containment(right, left),
+            B::PGRegexMatch | B::PGRegexIMatch | B::PGRegexNotMatch | B::PGRegexNotIMatch => {
+                let mut all = self.all([left, right])?;
+                let ignores_case = matches!(operator, B::PGRegexIMatch | B::PGRegexNotIMatch);
+                all.extend(ignores_case.then(|| Expr::Literal(Value::Text("i".to_owned()))));
+                let test = self.checked(Operation::Regex(RegexFunction::Like), all)?;
+                let is_negated = matches!(operator, B::PGRegexNotMatch | B::PGRegexNotIMatch);
+                Ok(if is_negated { Expr::Operator(Operator::Not, vec![test]) } else { test })
             }
-            BinaryOperator::Arrow => return self.arrow(left, Function::Member, right),
-            BinaryOperator::LongArrow => return self.arrow(left, Function::MemberText, right),
-            other => return self.unknown_operator(other),
-        };
-        self.compare(Operator::Compare(comparison), [left, right])
+            other => self.unknown_operator(other),
+        }
     }
 
     fn arithmetic(&mut self, left: &Ast, arithmetic: Arithmetic, right: &Ast) -> Result<Expr> {
-        let first = self.expression(left)?;
-        let second = self.expression(right)?;
-        let is_sum = !self.is_typed && matches!(arithmetic, Arithmetic::Add | Arithmetic::Subtract);
-        let time = |expr| if self.is_time(&expr) { Ok(expr) } else { self.to_time(expr) };
-        let operands = match (is_sum && is_interval(left), is_sum && is_interval(right)) {
-            (false, true) => vec![time(first)?, second],
-            (true, false) if arithmetic == Arithmetic::Add => vec![first, time(second)?],
-            (false, false) if arithmetic == Arithmetic::Subtract => {
-                self.align_times(vec![first, second])?
-            }
-            _ => vec![first, second],
-        };
-        Ok(Expr::Operator(Operator::Arithmetic(arithmetic), operands))
+        Ok(Expr::Operator(Operator::Arithmetic(arithmetic), self.all([left, right])?))
     }
 
     fn arrow(&mut self, value: &Ast, function: Function, key: &Ast) -> Result<Expr> {
@@ -280,6 +277,19 @@ impl Binder<'_> {
     }
 }
 
+/// The comparison that an operator stands for.
+pub(super) fn comparison(operator: &BinaryOperator) -> Option<Comparison> {
+    Some(match operator {
+        BinaryOperator::Eq => Comparison::Equal,
+        BinaryOperator::NotEq => Comparison::NotEqual,
+        BinaryOperator::Lt => Comparison::Less,
+        BinaryOperator::LtEq => Comparison::LessOrEqual,
+        BinaryOperator::Gt => Comparison::Greater,
+        BinaryOperator::GtEq => Comparison::GreaterOrEqual,
+        _ => return None,
+    })
+}
+
 /// Names an unsupported form, and gives a hint.
 fn unsupported(expr: &Ast) -> (&'static str, &'static str) {
     match expr {
@@ -289,12 +299,8 @@ fn unsupported(expr: &Ast) -> (&'static str, &'static str) {
         Ast::SimilarTo { .. } | Ast::RLike { .. } => {
             ("this form of a regular expression", "use ~, LIKE or ILIKE")
         }
-        Ast::AtTimeZone { .. } => {
-            ("AT TIME ZONE", "below feature level 9, times are in UTC; add an INTERVAL")
-        }
         Ast::Collate { .. } => ("COLLATE", "text compares by code point; use LOWER to ignore case"),
         Ast::Tuple(_) => ("a list in parentheses", "write its expressions one by one"),
-        Ast::Array(_) => ("an array literal", "write JSON_ARRAY(…)"),
         Ast::Ceil { .. } | Ast::Floor { .. } => {
             ("CEIL or FLOOR with a unit", "use ROUND(x, digits) or DATE_TRUNC('unit', time)")
         }

@@ -14,7 +14,7 @@ const DECIMAL: T = T::Decimal(None);
 pub(super) const WIDE_DIGITS: u16 = 38;
 
 impl Binder<'_> {
-    /// The type of an expression of a typed plan.
+    /// The type of an expression.
     pub(crate) fn type_of(&self, expr: &Expr) -> T {
         match expr {
             Expr::Literal(value) => of_value(value),
@@ -66,7 +66,7 @@ impl Binder<'_> {
             Slot::Input(_, column) if column.message_part().is_some() => T::Any,
             Slot::Aggregate(call) if is_list(call) => T::Json,
             Slot::Input(_, Column::Typed(field)) => field.data_type,
-            Slot::Input(_, Column::Key | Column::DecodedKey) => T::Text,
+            Slot::Input(_, Column::DecodedKey) => T::Text,
             Slot::Input(_, Column::Partition | Column::Offset | Column::Ordinal) => T::BigInt,
             Slot::Input(_, Column::Timestamp) | Slot::WindowStart | Slot::WindowEnd => {
                 T::TimestampTz
@@ -98,7 +98,6 @@ impl Binder<'_> {
                 let results = (0..all.len()).filter(|index| is_result(operator, *index, all.len()));
                 self.common_type(results.map(|index| &all[index])).unwrap_or(T::Any)
             }
-            Operator::Cast(_) | Operator::TryCast(_) => T::Any,
             _ => T::Bool,
         }
     }

@@ -1,7 +1,7 @@
 //! Constants, and the names of types and of the fields of a time.
 
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::streams::expression::{CastTarget, Operation, Operator, TimeField};
+use sprawl_core::streams::expression::{Operation, Operator, TimeField};
 use sprawl_core::streams::{
     DECIMAL_DIGITS_MAX, DataType as Type, Environment, Expr, NoExtensions, Value,
 };
@@ -36,7 +36,6 @@ pub(crate) fn constant(expr: &Expr) -> Option<Value> {
         matches!(
             node,
             Expr::Literal(_)
-                | Expr::Operator(Operator::Arithmetic(_) | Operator::Cast(_), _)
                 | Expr::Typed(
                     Operation::Operator(Operator::Arithmetic(_))
                         | Operation::Cast(_)
@@ -56,18 +55,13 @@ pub(super) fn evaluate(expr: &Expr) -> std::result::Result<Value, String> {
     expr.evaluate(&[], &Environment::new(&View::default(), &NoExtensions))
 }
 
-/// Like [`value`], but a number with a fraction is a decimal.
-pub(super) fn exact_value(literal: &ast::Value, at: Location) -> Result<Value> {
-    let ast::Value::Number(digits, false) = literal else { return value(literal, at) };
-    Value::parse_number(digits).map_or_else(|| value(literal, at), Ok)
-}
-
 /// Reads an interval as PostgreSQL does, or else as the duration of an option.
-pub(super) fn typed_interval(written: &Interval, at: Location) -> Result<Value> {
+pub(super) fn interval(written: &Interval, at: Location) -> Result<Value> {
     let read =
         |value| evaluate(&Expr::Typed(Operation::Cast(Type::Interval), vec![Expr::Literal(value)]));
     read(Value::Text(interval_text(written, at)?)).or_else(|_| {
-        read(Value::Int(interval(written, at)?)).map_err(|reason| error(at, reason, INTERVAL_HINT))
+        read(Value::Int(milliseconds(written, at)?))
+            .map_err(|reason| error(at, reason, INTERVAL_HINT))
     })
 }
 
@@ -111,6 +105,7 @@ pub(super) fn data_type(written: &DataType, at: Location) -> Result<Type> {
     })
 }
 
+/// Reads a constant. A number with a fraction is a decimal.
 pub(super) fn value(literal: &ast::Value, at: Location) -> Result<Value> {
     match literal {
         ast::Value::Null => Ok(Value::Null),
@@ -118,12 +113,10 @@ pub(super) fn value(literal: &ast::Value, at: Location) -> Result<Value> {
         ast::Value::SingleQuotedString(text) => Ok(Value::Text(text.clone())),
         ast::Value::Number(digits, false) => {
             let real = || digits.parse().ok().filter(|real: &f64| real.is_finite());
-            digits.parse().ok().map(Value::Int).or_else(|| real().map(Value::Float)).ok_or_else(
-                || {
-                    let message = format!("the number {} is out of range", quoted(digits));
-                    error(at, message, "numbers are 64-bit integers or floating-point numbers")
-                },
-            )
+            Value::parse_number(digits).or_else(|| real().map(Value::Float)).ok_or_else(|| {
+                let message = format!("the number {} is out of range", quoted(digits));
+                error(at, message, "numbers are 64-bit integers or floating-point numbers")
+            })
         }
         other => {
             let message = format!("the literal {} is not supported", quoted(&other.to_string()));
@@ -150,7 +143,7 @@ fn interval_text(interval: &Interval, at: Location) -> Result<String> {
 }
 
 /// Converts an interval to milliseconds.
-pub(super) fn interval(interval: &Interval, at: Location) -> Result<i64> {
+fn milliseconds(interval: &Interval, at: Location) -> Result<i64> {
     let text = interval_text(interval, at)?;
     let (sign, length) = text.trim().strip_prefix('-').map_or((1, &*text), |rest| (-1, rest));
     match parse_duration(length) {
@@ -161,33 +154,17 @@ pub(super) fn interval(interval: &Interval, at: Location) -> Result<i64> {
     }
 }
 
-pub(super) fn cast_target(data_type: &DataType, at: Location) -> Result<CastTarget> {
-    use DataType as T;
-    use ExactNumberInfo::None as Any;
-    Ok(match data_type {
-        T::Bool | T::Boolean => CastTarget::Bool,
-        T::Int(None) | T::Integer(None) | T::BigInt(None) | T::SmallInt(None) => CastTarget::Int,
-        T::Int4(None) | T::Int8(None) => CastTarget::Int,
-        T::Float(Any) | T::Double(Any) | T::DoublePrecision | T::Real | T::Float8 => {
-            CastTarget::Float
-        }
-        T::Text | T::Varchar(None) | T::String(None) => CastTarget::Text,
-        T::Timestamp(None | Some(3), _) => CastTarget::Timestamp,
-        T::JSON | T::JSONB => CastTarget::Json,
-        other => {
-            let message = format!("the type {} is not supported", quoted(&other.to_string()));
-            let hint = "the types are BOOLEAN, BIGINT, DOUBLE, TEXT, TIMESTAMP and JSON; see also \
-                        ROUND, LEFT and DATE_TRUNC";
-            return refuse(at, message, hint);
-        }
-    })
-}
-
 /// Looks up a field of `EXTRACT`, or a unit of `DATE_TRUNC`.
 pub(super) fn time_field(name: &str, is_unit: bool, at: Location) -> Result<TimeField> {
     let fields = &TIME_FIELDS[..if is_unit { UNIT_COUNT } else { TIME_FIELDS.len() }];
     let lower = name.trim_matches('\'').to_ascii_lowercase();
     let singular = lower.strip_suffix('s').unwrap_or(&lower);
+    if singular == "microsecond" {
+        return Ok(TimeField::Microsecond);
+    }
+    if lower == "isoyear" && !is_unit {
+        return Ok(TimeField::IsoYear);
+    }
     if let Some((_, field)) = fields.iter().find(|(name, _)| *name == singular) {
         return Ok(*field);
     }

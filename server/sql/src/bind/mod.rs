@@ -1,8 +1,8 @@
 //! Turns parsed expressions into the expressions of a plan.
 //!
 //! The rows of a plan are known only once all expressions are read: until then, `Expr::Column`
-//! holds the index of a [`Slot`]. Each operation is first bound in its untyped form, which is final
-//! below feature level 9, and then typed by `coercion`.
+//! holds the index of a [`Slot`]. Each operation is first bound as it is written, and then typed by
+//! `coercion`.
 
 mod aggregates;
 mod arrays;
@@ -62,7 +62,6 @@ pub(crate) struct Binder<'a> {
     catalog: &'a dyn Catalog,
     /// The name that qualifies each source's columns.
     qualifiers: Vec<&'a str>,
-    is_typed: bool,
     /// The columns of the first source and of the joined one.
     sources: [RowType; 2],
     /// The names that `UNNEST` adds, each with its qualifier.
@@ -92,7 +91,6 @@ impl<'a> Binder<'a> {
         Self {
             catalog,
             qualifiers,
-            is_typed: catalog.is_typed(),
             sources: [(); 2].map(|()| RowType::new(Vec::new(), true)),
             defined: Vec::new(),
             has_window,
@@ -128,10 +126,6 @@ impl<'a> Binder<'a> {
             Clause::Select => times::for_output(bound),
             _ => bound,
         })
-    }
-
-    pub(crate) fn is_typed(&self) -> bool {
-        self.is_typed
     }
 
     /// Returns a reference to a slot, which is added if it is new.

@@ -13,7 +13,7 @@ use crate::syntax::too_deep;
 use crate::{DEPTH_MAX, PLAN_BYTES_MAX, plan_too_large};
 
 const METADATA: [(&str, Column); 4] = [
-    ("_key", Column::Key),
+    ("_key", Column::DecodedKey),
     ("_timestamp", Column::Timestamp),
     ("_partition", Column::Partition),
     ("_offset", Column::Offset),
@@ -80,18 +80,16 @@ impl Binder<'_> {
     pub(super) fn path(&mut self, names: &[&Ident]) -> Result<Expr> {
         for (qualifier, name, value) in &self.defined {
             let rest = match names {
-                [first, second, rest @ ..]
-                    if self.spells(first, qualifier) && self.spells(second, name) =>
-                {
+                [first, second, rest @ ..] if spells(first, qualifier) && spells(second, name) => {
                     rest
                 }
-                [first, rest @ ..] if self.spells(first, name) => rest,
+                [first, rest @ ..] if spells(first, name) => rest,
                 _ => continue,
             };
             return Ok(member(value.clone(), rest.iter().copied().map(text).collect()));
         }
         let folded =
-            self.qualifiers.iter().position(|one| names.len() > 1 && self.spells(names[0], one));
+            self.qualifiers.iter().position(|one| names.len() > 1 && spells(names[0], one));
         let folded = folded.filter(|source| self.known_field(*source, names[0]).is_none());
         if let Some(source) = folded
             && self.sources[source].is_open
@@ -127,7 +125,7 @@ impl Binder<'_> {
             return Ok(self.refer(bound));
         }
         let alias = self.aliases.iter().find(|(alias, _)| *alias == name.value);
-        let folded = self.aliases.iter().find(|(alias, _)| self.spells(name, alias));
+        let folded = self.aliases.iter().find(|(alias, _)| spells(name, alias));
         // As in PostgreSQL, a column of the input comes before an alias.
         let has = [0, 1].map(|source| self.known_field(source, name).is_some());
         let is_read = |slot: &Slot| match slot {
@@ -175,18 +173,10 @@ impl Binder<'_> {
             let hint = "select it under another name in CREATE TABLE, or add EMIT CHANGES";
             return refuse(self.at, message, hint);
         }
-        let column = match metadata {
-            Some(Column::Key) if self.is_typed => Column::DecodedKey,
-            Some(column) => column,
-            None => return self.named_field(source, name),
-        };
-        Ok(self.refer(Slot::Input(source, column)))
-    }
-
-    /// Whether an identifier means a name that the statement has introduced.
-    fn spells(&self, written: &Ident, name: &str) -> bool {
-        let folds = self.is_typed && written.quote_style.is_none();
-        written.value == name || folds && written.value.eq_ignore_ascii_case(name)
+        match metadata {
+            Some(column) => Ok(self.refer(Slot::Input(source, column))),
+            None => self.named_field(source, name),
+        }
     }
 
     fn qualify(&self, name: &Ident) -> String {
@@ -203,6 +193,12 @@ pub(crate) fn window_bound(name: &Ident) -> Option<Slot> {
 /// The metadata column of this name, in any case.
 pub(crate) fn metadata_column(name: &str) -> Option<Column> {
     METADATA.into_iter().find(|(word, _)| name.eq_ignore_ascii_case(word)).map(|(_, column)| column)
+}
+
+/// Whether an identifier means a name that the statement has introduced.
+fn spells(written: &Ident, name: &str) -> bool {
+    let folds = written.quote_style.is_none();
+    written.value == name || folds && written.value.eq_ignore_ascii_case(name)
 }
 
 /// The number of names that spell the qualifier, if a column follows them.

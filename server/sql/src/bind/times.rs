@@ -1,9 +1,7 @@
 //! Converts values that meet a time or an interval, so that RFC 3339 text works wherever epoch
 //! milliseconds do.
 
-use sprawl_core::streams::expression::{
-    Arithmetic, CastTarget, Function, Operation, Operator, TimeField, parse_time,
-};
+use sprawl_core::streams::expression::{Arithmetic, Function, Operation, Operator, TimeField};
 use sprawl_core::streams::plan::Column;
 use sprawl_core::streams::{DataType, Expr, Value};
 use sqlparser::ast::{self, BinaryOperator};
@@ -11,7 +9,6 @@ use sqlparser::ast::{self, BinaryOperator};
 use super::{Binder, Slot, literal};
 use crate::error::{Result, quoted, refuse};
 
-const TO_TIME: Operator = Operator::Cast(CastTarget::Timestamp);
 /// The parts of a pattern of `TO_CHAR`, with their notation in `FORMAT_TIMESTAMP`.
 const PATTERNS: [(&str, &str); 15] = [
     ("YYYY", "%Y"),
@@ -34,30 +31,7 @@ const PATTERNS: [(&str, &str); 15] = [
 impl Binder<'_> {
     /// Whether an expression is known to be a time.
     pub(crate) fn is_time(&self, expr: &Expr) -> bool {
-        match expr {
-            _ if self.is_typed => self.type_of(expr).is_time(),
-            Expr::Operator(TO_TIME | Operator::TryCast(CastTarget::Timestamp), _)
-            | Expr::Function(Function::DateTrunc(_), _) => true,
-            Expr::Operator(Operator::Arithmetic(Arithmetic::Add), operands) => {
-                operands.iter().any(|operand| self.is_time(operand))
-            }
-            Expr::Operator(Operator::Arithmetic(Arithmetic::Subtract), operands) => {
-                self.is_time(&operands[0]) && !self.is_time(&operands[1])
-            }
-            _ => matches!(
-                self.slot(expr),
-                Some(Slot::Input(_, Column::Timestamp) | Slot::WindowStart | Slot::WindowEnd)
-            ),
-        }
-    }
-
-    /// Looks up a field of `EXTRACT`, or a unit of `DATE_TRUNC`.
-    pub(super) fn time_field(&self, name: &str, is_unit: bool) -> Result<TimeField> {
-        match name.trim_matches('\'').to_ascii_lowercase().as_str() {
-            "microsecond" | "microseconds" if self.is_typed => Ok(TimeField::Microsecond),
-            "isoyear" if self.is_typed && !is_unit => Ok(TimeField::IsoYear),
-            _ => literal::time_field(name, is_unit, self.at),
-        }
+        self.type_of(expr).is_time()
     }
 
     /// Binds `TO_CHAR(time, 'pattern')` as `FORMAT_TIMESTAMP`.
@@ -87,32 +61,16 @@ impl Binder<'_> {
 
     /// Converts an expression to a time. A `_timestamp` stays a bare column.
     pub(crate) fn to_time(&self, expr: Expr) -> Result<Expr> {
-        let operand = match expr {
-            _ if self.is_typed && self.is_time(&expr) => return Ok(expr),
-            _ if self.is_typed => return self.typed_cast(expr, DataType::TimestampTz),
-            Expr::Literal(Value::Text(text)) => match parse_time(&text) {
-                Some(time) => Expr::Literal(Value::Int(time)),
-                None => {
-                    let hint = "write a time as '2025-01-31T12:00:00Z' or '2025-01-31'";
-                    return refuse(self.at, format!("{} is not a valid time", quoted(&text)), hint);
-                }
-            },
-            Expr::Operator(TO_TIME, _) => return Ok(expr),
-            Expr::Column(_) if self.is_time(&expr) => return Ok(expr),
-            other => other,
-        };
-        Ok(Expr::Operator(TO_TIME, vec![operand]))
+        if self.is_time(&expr) { Ok(expr) } else { self.typed_cast(expr, DataType::TimestampTz) }
     }
 
     /// Converts the operands of a difference that is compared with an interval.
     pub(super) fn subtract_times(&self, expr: &mut Expr) -> Result<()> {
         if let Some((Operator::Arithmetic(Arithmetic::Subtract), _)) = expr.operator() {
             for operand in expr.operands_mut() {
-                *operand = match self.is_typed.then(|| self.type_of(operand)) {
-                    Some(DataType::Interval) => continue,
-                    Some(DataType::Date) => {
-                        self.typed_cast(operand.clone(), DataType::Timestamp)?
-                    }
+                *operand = match self.type_of(operand) {
+                    DataType::Interval => continue,
+                    DataType::Date => self.typed_cast(operand.clone(), DataType::Timestamp)?,
                     _ => self.to_time(operand.clone())?,
                 };
             }
@@ -121,8 +79,8 @@ impl Binder<'_> {
     }
 
     /// Decides whether the offsets of `TIMESTAMP` constants count. They do beside a value that
-    /// PostgreSQL would not have as a time, as below feature level 9. All others are dropped, at
-    /// the latest when the whole expression is bound.
+    /// PostgreSQL would not have as a time. All others are dropped, at the latest when the whole
+    /// expression is bound.
     pub(super) fn align_offsets(&self, mut operands: Vec<Expr>) -> Vec<Expr> {
         let lacks_zone =
             |one: &Expr| matches!(self.type_of(one), DataType::Date | DataType::Timestamp);
@@ -164,19 +122,6 @@ impl Binder<'_> {
             }
             (_, slot) => slot.is_some(),
         })
-    }
-
-    /// Converts the operands of a comparison or a subtraction to times if one of them is a time.
-    pub(super) fn align_times(&self, operands: Vec<Expr>) -> Result<Vec<Expr>> {
-        if self.is_typed || !operands.iter().any(|operand| self.is_time(operand)) {
-            return Ok(operands);
-        }
-        let align = |operand| match operand {
-            Expr::Literal(Value::Int(_) | Value::Float(_)) => Ok(operand),
-            operand if self.is_time(&operand) => Ok(operand),
-            operand => self.to_time(operand),
-        };
-        operands.into_iter().map(align).collect()
     }
 }
 
@@ -239,8 +184,7 @@ pub(super) fn drop_offsets(expr: &mut Expr) {
 /// Removes the conversion to a time around an expression.
 pub(crate) fn without_time_cast(expr: &Expr) -> &Expr {
     match expr {
-        Expr::Operator(TO_TIME, operands)
-        | Expr::Typed(Operation::Cast(DataType::Timestamp | DataType::TimestampTz), operands) => {
+        Expr::Typed(Operation::Cast(DataType::Timestamp | DataType::TimestampTz), operands) => {
             without_time_cast(&operands[0])
         }
         other => other,

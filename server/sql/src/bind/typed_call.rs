@@ -1,9 +1,9 @@
-//! Gives functions their typed form, and binds the forms that only typed plans have.
+//! Gives functions their typed form, and binds casts.
 
 use sprawl_core::streams::expression::{Arithmetic, Function, Operation, Operator, RegexFunction};
 use sprawl_core::streams::plan::Column;
 use sprawl_core::streams::{DataType as T, Expr, Value};
-use sqlparser::ast::{self, BinaryOperator, CastKind, CharacterLength, Expr as Ast, UnaryOperator};
+use sqlparser::ast::{self, CastKind, CharacterLength};
 
 use super::coercion::{CAST_HINT, cast, is_quoted, narrowed, rewrite, scalar};
 use super::literal::{self, evaluate};
@@ -14,56 +14,6 @@ use crate::error::{Result, error, refuse};
 const FUNCTIONS_HINT: &str = "see docs/reference/sql-functions.md";
 
 impl Binder<'_> {
-    /// Binds the syntax that an untyped plan lacks or reads otherwise; `None` for any other.
-    pub(super) fn typed_form(&mut self, expr: &Ast) -> Result<Option<Expr>> {
-        use BinaryOperator::{PGRegexIMatch, PGRegexMatch, PGRegexNotIMatch, PGRegexNotMatch};
-        Ok(Some(match expr {
-            Ast::Value(value) => Expr::Literal(literal::exact_value(&value.value, self.at)?),
-            Ast::Interval(interval) => Expr::Literal(literal::typed_interval(interval, self.at)?),
-            Ast::TypedString(typed) => {
-                let value = Expr::Literal(literal::exact_value(&typed.value.value, self.at)?);
-                self.cast_to(value, &typed.data_type, &CastKind::Cast)?
-            }
-            Ast::Cast { kind, expr, data_type, format: None } => {
-                let value = self.expression(expr)?;
-                self.cast_to(value, data_type, kind)?
-            }
-            Ast::UnaryOp { op: UnaryOperator::Minus, expr } => {
-                let value = scalar(self.expression(expr)?);
-                let own = self.type_of(&value);
-                narrowed(Expr::Typed(Operation::Negate, vec![value]), Some(own))
-            }
-            Ast::AtTimeZone { timestamp, time_zone } => {
-                let all = self.all([&**timestamp, time_zone])?;
-                self.checked(Operation::AtTimeZone, all)?
-            }
-            Ast::BinaryOp {
-                left,
-                op: op @ (PGRegexMatch | PGRegexIMatch | PGRegexNotMatch | PGRegexNotIMatch),
-                right,
-            } => {
-                let mut all = self.all([&**left, right])?;
-                let ignores_case = matches!(op, PGRegexIMatch | PGRegexNotIMatch);
-                all.extend(ignores_case.then(|| Expr::Literal(Value::Text("i".to_owned()))));
-                let test = self.checked(Operation::Regex(RegexFunction::Like), all)?;
-                let is_negated = matches!(op, PGRegexNotMatch | PGRegexNotIMatch);
-                if is_negated { Expr::Operator(Operator::Not, vec![test]) } else { test }
-            }
-            Ast::Array(array) => self.array(&array.elem)?,
-            Ast::AnyOp { left, compare_op, right, .. } => {
-                self.quantified(Operation::Any, left, compare_op, right)?
-            }
-            Ast::AllOp { left, compare_op, right } => {
-                self.quantified(Operation::All, left, compare_op, right)?
-            }
-            Ast::BinaryOp { left: whole, op: BinaryOperator::AtArrow, right: part }
-            | Ast::BinaryOp { left: part, op: BinaryOperator::ArrowAt, right: whole } => {
-                self.containment(whole, part)?
-            }
-            _ => return Ok(None),
-        }))
-    }
-
     pub(super) fn typed_function(&self, function: Function, mut all: Vec<Expr>) -> Result<Expr> {
         use Function as F;
         let keeps_padding = matches!(
@@ -212,7 +162,12 @@ impl Binder<'_> {
         Ok(Expr::Typed(Operation::Function(function), all))
     }
 
-    fn cast_to(&self, value: Expr, written: &ast::DataType, kind: &CastKind) -> Result<Expr> {
+    pub(super) fn cast_to(
+        &self,
+        value: Expr,
+        written: &ast::DataType,
+        kind: &CastKind,
+    ) -> Result<Expr> {
         use ast::DataType::{CharacterVarying, Timestamp, Varchar};
         let target = literal::data_type(written, self.at)?;
         if target == T::Text && self.slot(&value).is_none() && is_array(self.type_of(&value)) {

@@ -151,7 +151,7 @@ fn infix(separator: &str, operands: &[Expr], names: &[String]) -> String {
 fn operand(expr: &Expr, names: &[String]) -> String {
     let is_compound = match expr {
         Expr::Operator(operator, _) | Expr::Typed(Operation::Operator(operator), _) => {
-            !matches!(operator, Operator::Coalesce | Operator::Cast(_) | Operator::TryCast(_))
+            *operator != Operator::Coalesce
         }
         Expr::Function(function, _) | Expr::Typed(Operation::Function(function), _) => {
             is_infix(*function)

@@ -13,11 +13,9 @@ pub(super) fn key_bounds(query: &Plan, table: &Plan) -> (Option<Value>, Option<V
     let (Some(index), Some(filter)) = (index, &query.filter) else { return (None, None) };
     let key = Expr::Column(index as u32);
     let stored = key_type(table);
-    let constant = |expr: &Expr| match &query.source.columns[index] {
-        Column::Typed(field) => {
-            constant(expr).filter(|value| field.data_type == stored && is_bound(stored, value))
-        }
-        _ => constant(expr),
+    let Column::Typed(field) = &query.source.columns[index] else { return (None, None) };
+    let constant = |expr: &Expr| {
+        constant(expr).filter(|value| field.data_type == stored && is_bound(stored, value))
     };
     let mut lower = Vec::new();
     let mut upper = Vec::new();

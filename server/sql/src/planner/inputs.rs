@@ -28,9 +28,8 @@ impl Input {
         let (topic, is_compacted) = resolve(&relation.name, catalog)?;
         let declared = binder.declared_fields(&relation.columns)?;
         binder.describe_source(source, &topic, &declared);
-        let has_changes = catalog.is_typed()
-            && !relation.is_history
-            && catalog.has_changes(&topic).unwrap_or(is_compacted);
+        let has_changes =
+            !relation.is_history && catalog.has_changes(&topic).unwrap_or(is_compacted);
         let is_table = has_changes || is_compacted && !relation.is_history;
         Ok(Self { topic, has_changes, is_table })
     }

@@ -7,7 +7,7 @@ use super::options::Options;
 use super::select::{Context, Planned, Purpose};
 use super::union::plan_branches;
 use crate::catalog::Catalog;
-use crate::error::{Result, needs_upgrade, refuse};
+use crate::error::{Result, refuse};
 use crate::explain::explain_job;
 use crate::statement::{CreateJob, JobKind};
 use crate::syntax::{Create, Item, Select};
@@ -27,14 +27,10 @@ pub(super) fn plan_job(create: &Create, catalog: &dyn Catalog) -> Result<CreateJ
     };
     let Planned { mut plan, row_type, .. } = plan_branches(&create.select, context)?;
     check_key(create, &settings, &plan)?;
-    settings.add_timing(&mut plan, catalog)?;
-    if plan.is_revised {
-        check_ttl(create, &settings, &plan)?;
-        plan.row_type = Some(row_type);
-        settings.add_ttl_and_format(&mut plan)?;
-    } else if let Some(setting) = settings.get("state_ttl").or(settings.get("format")) {
-        return needs_upgrade(setting.name.at, &format!("the option {}", setting.name.value));
-    }
+    settings.add_timing(&mut plan)?;
+    check_ttl(create, &settings, &plan)?;
+    plan.row_type = Some(row_type);
+    settings.add_ttl_and_format(&mut plan)?;
     if let Some(aggregation) = plan.aggregation.as_ref()
         && plan.key.is_empty()
     {

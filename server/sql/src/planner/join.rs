@@ -49,13 +49,13 @@ pub(super) fn plan_join(
         }
         JoinKind::Table
     } else {
-        let (times, kind) = take_interval(binder, &mut rest, at)?;
+        let (times, kind) = find_interval(binder, &rest, at)?;
         left.time = Some(binder.to_time(times.0.clone())?);
         source.time = Some(binder.to_time(times.1.clone())?);
         kind
     };
     let mut rest: Vec<Expr> = rest.into_iter().cloned().collect();
-    if let (true, Some(left), Some(right)) = (binder.is_typed(), &left.time, &source.time) {
+    if let (Some(left), Some(right)) = (&left.time, &source.time) {
         for conjunct in &mut rest {
             compare_as_times(conjunct, left, right);
         }
@@ -106,10 +106,11 @@ struct TimeBound<'e> {
     is_temporal: bool,
 }
 
-/// Finds the pair of times that has both bounds, and removes the conditions that they replace.
-fn take_interval<'e>(
+/// Finds the pair of times that has both bounds. The bounds are whole milliseconds, and times are
+/// finer, so the join still tests the conditions themselves.
+fn find_interval<'e>(
     binder: &Binder<'_>,
-    conjuncts: &mut Vec<&'e Expr>,
+    conjuncts: &[&'e Expr],
     at: Location,
 ) -> Result<(Times<'e>, JoinKind)> {
     let bounds_of = |conjunct: &'e Expr| {
@@ -138,13 +139,6 @@ fn take_interval<'e>(
     if lower.abs().max(upper.abs()) > i128::from(TIME_MAX) {
         return refuse(at, "a time bound of the join is too large", BOUNDS_HINT);
     }
-    // The bounds are whole milliseconds. Typed times are finer, so their conditions stay.
-    conjuncts.retain(|conjunct| {
-        let mut parts = bounds_of(conjunct).peekable();
-        binder.is_typed()
-            || parts.peek().is_none()
-            || !parts.all(|bound| bound.is_some_and(|b| b.times == times))
-    });
     Ok((times, JoinKind::Interval { lower: lower as i64, upper: upper as i64 }))
 }
 
@@ -155,15 +149,13 @@ fn time_bound<'e>(
     comparison: Comparison,
     second: &'e Expr,
 ) -> Option<TimeBound<'e>> {
-    let (smaller, larger, gap) = match comparison {
-        Comparison::Less => (first, second, 1),
-        Comparison::LessOrEqual => (first, second, 0),
-        Comparison::Greater => (second, first, 1),
-        Comparison::GreaterOrEqual => (second, first, 0),
+    let (smaller, larger) = match comparison {
+        Comparison::Less | Comparison::LessOrEqual => (first, second),
+        Comparison::Greater | Comparison::GreaterOrEqual => (second, first),
         Comparison::Equal | Comparison::NotEqual => return None,
     };
     // The condition is now: the sum of the terms, plus the constant, is at most zero.
-    let mut sum = Sum { terms: Vec::new(), constant: if binder.is_typed() { 0 } else { gap } };
+    let mut sum = Sum { terms: Vec::new(), constant: 0 };
     let unit = if counts_days(binder, first) || counts_days(binder, second) { DAY } else { 1 };
     sum.add(binder, smaller, 1, unit);
     sum.add(binder, larger, -1, unit);

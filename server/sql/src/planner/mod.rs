@@ -65,7 +65,7 @@ fn plan_query(select: &Select, catalog: &dyn Catalog) -> Result<Query> {
     };
     let Planned { mut plan, order, .. } = union::plan_branches(select, context)?;
     if is_live {
-        settings.add_timing(&mut plan, catalog)?;
+        settings.add_timing(&mut plan)?;
     }
     let table = table.map(|table| {
         let (from, to) = bounds::key_bounds(&plan, &table.plan);

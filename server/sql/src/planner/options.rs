@@ -10,7 +10,6 @@ use sprawl_core::tasks::jobs::{LARGE_STATE_BYTES_MAX, PARALLELISM_MAX, UNLIMITED
 use sprawl_core::zoo::is_planted;
 use sprawl_server_formats::size;
 
-use crate::catalog::Catalog;
 use crate::error::{Result, SqlError, error, quoted, refuse, suggest};
 use crate::statement::{JobOptions, Start};
 use crate::syntax::{Name, Setting};
@@ -59,13 +58,13 @@ impl<'a> Options<'a> {
     }
 
     /// Gives a plan that has a watermark its default `grace`, and the option `clock_tolerance`.
-    pub(super) fn add_timing(&self, plan: &mut Plan, catalog: &dyn Catalog) -> Result<()> {
+    pub(super) fn add_timing(&self, plan: &mut Plan) -> Result<()> {
         let has_default_grace = plan.source.time.is_some() && self.get("grace").is_none();
         if has_default_grace && !is_planted("window-without-grace") {
             plan.grace = DEFAULT_GRACE_MS;
         }
         let tolerance = self.read("clock_tolerance", milliseconds)?;
-        if catalog.is_typed() && plan.source.time.is_some() {
+        if plan.source.time.is_some() {
             plan.clock_tolerance = Some(tolerance.unwrap_or(DEFAULT_CLOCK_TOLERANCE_MS));
         }
         Ok(())

@@ -27,7 +27,6 @@ impl Ordering {
         select: &Select,
         context: Context<'_>,
     ) -> Result<Self> {
-        let is_null_largest = context.catalog.is_typed();
         let on = select.distinct.as_ref().map(|distinct| &distinct.value[..]);
         let distinct = match on {
             None => Vec::new(),
@@ -44,7 +43,7 @@ impl Ordering {
                 binder.check_order(&key.value)?;
             }
             let sorted = Located { at: key.at, value: binder.sortable(key.value.clone())? };
-            let keys = with_null_order(sorted, sort, is_null_largest);
+            let keys = with_null_order(sorted, sort);
             match on {
                 None => {}
                 Some(_) if has(&ordering.distinct, &key.value) => {}
@@ -69,12 +68,8 @@ impl Ordering {
 }
 
 /// Returns a key, after `key IS NULL` if NULL must go to the other end than by default.
-fn with_null_order(
-    key: Located<Expr>,
-    sort: &SortKey,
-    is_null_largest: bool,
-) -> Vec<(Located<Expr>, Direction)> {
-    let is_first_by_default = is_null_largest == (sort.direction == Direction::Descending);
+fn with_null_order(key: Located<Expr>, sort: &SortKey) -> Vec<(Located<Expr>, Direction)> {
+    let is_first_by_default = sort.direction == Direction::Descending;
     let moved =
         sort.nulls_first.filter(|is_first| *is_first != is_first_by_default).map(|is_first| {
             let value =

@@ -12,7 +12,7 @@ use super::ordering::Ordering;
 use super::output::Output;
 use crate::bind::{Binder, Clause, Slot, without_time_cast};
 use crate::catalog::Catalog;
-use crate::error::{Result, needs_upgrade, refuse};
+use crate::error::{Result, refuse};
 use crate::statement::{Direction, JobKind};
 use crate::syntax::{Expression, Located, Name, Select, SortKey};
 
@@ -63,7 +63,6 @@ pub(super) fn plan_select(
     context: Context<'_>,
 ) -> Result<Planned> {
     let Context { catalog, purpose, grace, .. } = context;
-    check_level(select, catalog)?;
     let has_window = select.group_by.iter().any(|item| window_call(item).is_some());
     let scans_table = matches!(purpose, Purpose::Query { scans_table: true });
     let is_job = matches!(purpose, Purpose::Job { .. });
@@ -79,7 +78,7 @@ pub(super) fn plan_select(
             plan_join(binder, clause, &mut source, right.topic, right.is_table)
         });
     let join = join.transpose()?;
-    if is_job && catalog.is_typed() && join.iter().any(|join| join.kind != JoinKind::Table) {
+    if is_job && join.iter().any(|join| join.kind != JoinKind::Table) {
         // A result has the timestamp of its left row, which may wait in the state.
         binder.refer(Slot::Input(0, Column::Timestamp));
     }
@@ -100,10 +99,7 @@ pub(super) fn plan_select(
     let layout = Layout::new(binder);
     let plan = Plan { join, filter, grace, ..Plan::of_source(source) };
     let mut plan = lay_out(&layout, plan, is_aggregated.then_some(grouping), results)?;
-    if catalog.is_typed() {
-        plan.is_revised = true;
-        add_reader_schemas(&mut plan, catalog);
-    }
+    add_reader_schemas(&mut plan, catalog);
     if let Some((mut array, unnest)) = array.zip(select.unnest.as_ref()) {
         layout.over_source(&mut array);
         plan.unnest = Some(Unnest { array, is_left: unnest.is_left });
@@ -122,21 +118,6 @@ fn add_reader_schemas(plan: &mut Plan, catalog: &dyn Catalog) {
         if let Some(id) = catalog.reader_schema(&topic) {
             plan.reader_schemas.push((topic, id));
         }
-    }
-}
-
-/// Refuses the clauses that older nodes could not run.
-fn check_level(select: &Select, catalog: &dyn Catalog) -> Result<()> {
-    let mut relations = select.join.iter().map(|join| &join.relation).chain([&select.from]);
-    let clauses = [
-        ("DISTINCT", select.distinct.as_ref().map(|distinct| distinct.at)),
-        ("UNNEST", select.unnest.as_ref().map(|unnest| unnest.array.at)),
-        ("UNION ALL", select.union.first().map(|next| next.at)),
-        ("a list of columns", relations.find(|one| !one.columns.is_empty()).map(|one| one.name.at)),
-    ];
-    match clauses.into_iter().find_map(|(clause, at)| Some((clause, at?))) {
-        Some((clause, at)) if !catalog.is_typed() => needs_upgrade(at, clause),
-        _ => Ok(()),
     }
 }
 

@@ -8,14 +8,13 @@ use sprawl_core::time::WallTime;
 use sprawl_sql::{Statement, compile};
 
 use super::fixture::Fixture;
-use super::reference::Current;
 
 /// Takes the second at which each row was stored, and that of its event time. Returns the numbers
 /// of closed windows and of late rows.
 fn windows_and_late_rows(options: &str, rows: &[(u64, u64)]) -> (usize, u64) {
     let window = "TUMBLE(ts, INTERVAL '10' SECOND)";
     let sql = format!("SELECT COUNT(*) FROM t GROUP BY {window} EMIT CHANGES {options}");
-    let Ok(Statement::Select(query)) = compile(&sql, &Current) else { panic!("refused: {sql}") };
+    let Ok(Statement::Select(query)) = compile(&sql, &Fixture) else { panic!("refused: {sql}") };
     let topic = query.plan.source.topic.clone();
     let view = View::default();
     let env = Environment::new(&view, &Fixture);

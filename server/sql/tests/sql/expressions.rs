@@ -49,7 +49,8 @@ fn logic_has_three_values() {
         n BETWEEN NULL AND 3 => false
         n NOT BETWEEN NULL AND 9 => null
         9007199254740993 > 9007199254740992.0 => true
-        'a' > 5 AND 'a' <> 'A' AND 'a' != 'b' AND 1 <= 1 AND 1 >= 1 AND 0 < 1 => true
+        'a' > 5 => ! cannot convert the text \"a\" to INTEGER
+        'a' <> 'A' AND 'a' != 'b' AND 1 <= 1 AND 1 >= 1 AND 0 < 1 => true
         n AND TRUE => ! a condition must be a boolean, but is an integer",
     );
 }
@@ -72,23 +73,23 @@ fn conditional_expressions_evaluate_only_the_chosen_branch() {
 }
 
 #[test]
-fn arithmetic_follows_sqlite() {
+fn arithmetic_follows_postgresql() {
     check(
         "1 + n * 2 - 3 => 12
         n -1 => 6
         -n / 2 => -3
         -n % 4 => -3
-        n / 2.0 => 3.5
-        5.5 % 2 => 1.0
-        n / 0 => null
-        n % 0 => null
-        x / 0.0 => null
+        n / 2.0 => 3.5000000000000000
+        5.5 % 2 => 1.5
+        n / 0 => ! /: division by zero
+        n % 0 => ! %: division by zero
+        x / 0.0 => ! /: division by zero
         n + missing => null
-        9223372036854775807 + 1 => 9.223372036854776e+18
+        9223372036854775807 + 1 => ! +: the value is out of range for BIGINT
         -9223372036854775808 => -9223372036854775808
-        -9223372036854775808 / -1 => 9.223372036854776e+18
+        -9223372036854775808 / -1 => ! /: the value is out of range for BIGINT
         -9223372036854775808 % -1 => 0
-        1e308 * 10 => null
+        1e308 * 10 => ! *: the result is not a finite number
         s * 2 => ! *: expected a number, found text",
     );
 }
@@ -98,21 +99,22 @@ fn mathematical_functions_keep_integers() {
     check(
         "ABS(-n) => 7
         ABS(x) => 2.5
-        ABS(-9223372036854775808) => 9.223372036854776e+18
+        ABS(-9223372036854775808) => ! ABS: the value is out of range for BIGINT
         SIGN(x) => -1
-        ROUND(x) => -3.0
+        ROUND(x) => -3
         ROUND(1.2345, 2) => 1.23
-        ROUND(1.5, 400) => 1.5
+        ROUND(1.5, 4) => 1.5000
+        ROUND(1.5::DOUBLE, 400) => 1.5
         ROUND(-1250, -2) => -1300
         ROUND(n, -9223372036854775808) => 0
-        ROUND(1250.0, -2) => 1300.0
-        CEIL(x) => -2.0
-        FLOOR(x) => -3.0
-        TRUNC(x) + CEILING(n) => 5.0
+        ROUND(1250.0, -2) => 1300
+        CEIL(x) => -2
+        FLOOR(x) => -3
+        TRUNC(x) + CEILING(n) => 5
         MOD(5.5, 2) => 1.5
-        MOD(n, 0) => null
+        MOD(n, 0) => ! %: division by zero
         POWER(2, 10) + SQRT(16) + LOG10(100) + LOG2(8) + LN(EXP(0)) => 1033.0
-        SQRT(-1) => null
+        SQRT(-1) => ! SQRT: the result is not a finite number
         ABS(s) => ! ABS: expected a number, found text",
     );
 }
@@ -120,7 +122,7 @@ fn mathematical_functions_keep_integers() {
 #[test]
 fn text_functions_count_characters() {
     check(
-        r#"UPPER(s) || LOWER('Ä') => "GRÜSSEä"
+        r#"UPPER(s) || LOWER('Ä') => "GRÜßEä"
         'n' || 1 + n || TRUE => "n8true"
         s || missing => null
         CONCAT(s, missing, 1.5) => "Grüße1.5"
@@ -128,10 +130,10 @@ fn text_functions_count_characters() {
         CONCAT_WS(NULL, 'a') => null
         LENGTH(s) * 10 + OCTET_LENGTH(s) => 57
         SUBSTR(s, 3, 2) => "üß"
-        SUBSTR(s, -2) => "ße"
+        SUBSTR(s, -2) => "Grüße"
         SUBSTR(s, 0, 2) => "G"
-        SUBSTR(s, 3, -5) => "Gr"
-        SUBSTR(s, -9223372036854775808, -9223372036854775808) => ""
+        SUBSTR(s, 3, -5) => ! SUBSTR: the length is negative
+        SUBSTR(s, -9223372036854775808, -9223372036854775808) => ! SUBSTR: the length is negative
         SUBSTRING(s FROM 2 FOR 9223372036854775807) => "rüße"
         LEFT(s, 3) || RIGHT(s, 1) || LEFT(s, -4) || RIGHT(s, -3) => "GrüeGße"
         TRIM('  a ') || LTRIM('xxb', 'x') || RTRIM('c ') || TRIM('.d.', '.') => "abcd"
@@ -180,7 +182,7 @@ fn expensive_expression_fails_at_the_limit_of_work() {
 #[test]
 fn casts_convert_or_fail() {
     check(
-        r#"CAST(x AS INT) => -2
+        r#"CAST(x AS INT) => -3
         CAST(' 9007199254740993 ' AS BIGINT) => 9007199254740993
         '1.5'::DOUBLE + TRUE::INT => 2.5
         CAST(n AS TEXT) => "7"
@@ -189,11 +191,11 @@ fn casts_convert_or_fail() {
         CAST(missing AS INT) => null
         TRY_CAST(s AS INT) => null
         TRY_CAST('{' AS JSON) => null
-        TRY_CAST('inf' AS DOUBLE) => null
+        TRY_CAST('inf' AS DOUBLE) => "Infinity"
         TRY_CAST(s + 1 AS INT) => ! +: expected a number, found text
-        CAST(s AS INT) => ! cannot convert the text "Grüße" to BIGINT
-        CAST(LPAD('', 99) AS INT) => ! cannot convert a text of 99 bytes to BIGINT
-        CAST(1e19 AS INT) => ! cannot convert the number 1e19 to BIGINT"#,
+        CAST(s AS INT) => ! cannot convert the text "Grüße" to INTEGER
+        CAST(LPAD('', 99) AS INT) => ! cannot convert a text of 99 bytes to INTEGER
+        CAST(1e19 AS INT) => ! the value is out of range for INTEGER"#,
     );
 }
 
@@ -213,7 +215,7 @@ fn fields_are_found_by_exact_name_and_path() {
         JSON_ARRAY_LENGTH(user.tags) => 2
         JSON_OBJECT('a', JSON_ARRAY(n, NULL), 'b', s) => {"a":[7,null],"b":"Grüße"}
         TYPEOF(user) || TYPEOF(user.tags) || TYPEOF(x) || TYPEOF(missing) => "objectarrayfloatnull"
-        user[1.5] => ! ->: expected a name or an index, found a floating-point number
+        user[1.5] => ! ->: expected a name or an index, found a decimal number
         TWICE(n) + twice(1) => 16
         twice(s) => ! twice trapped"#,
     );
@@ -223,9 +225,10 @@ fn fields_are_found_by_exact_name_and_path() {
 fn times_are_milliseconds_or_text() {
     check(
         r#"CAST(ts AS TIMESTAMP) => 1709210710250
-        TIMESTAMP '1970-01-01 00:00:01.0019-00' => 1001
-        TIMESTAMP '1970-01-01T05:30+0530' => 0
-        DATE '1969-12-31' => -86400000
+        TIMESTAMP '1970-01-01 00:00:01.0019-00' => 1001.9
+        TIMESTAMP '1970-01-01T05:30+0530' => 19800000
+        TIMESTAMPTZ '1970-01-01T05:30+0530' => 0
+        DATE '1969-12-31' => "1969-12-31"
         INTERVAL '1.5' SECOND + INTERVAL '1 hour 1ms' + INTERVAL 2 MINUTES => 3721501
         INTERVAL '-1' DAY => -86400000
         ts + INTERVAL '1' SECOND * 2 => 1709210712250
@@ -241,14 +244,14 @@ fn times_are_milliseconds_or_text() {
         DATE_TRUNC('year', ts) = '2024-01-01' AND DATE_TRUNC('month', ts) = '2024-02-01' => true
         DATE_TRUNC('hour', -1) => -3600000
         EXTRACT(WEEK FROM '2021-01-03') => 53
-        EXTRACT(QUARTER FROM ts) + DATE_PART('minutes', ts) => 46
+        EXTRACT(QUARTER FROM ts) + DATE_PART('minutes', ts) => 46.0
         EXTRACT(DOW FROM DATE '2024-03-03') => 0
         TRY_CAST('2023-02-29' AS TIMESTAMP) => null
         TRY_CAST('2023-00-10' AS TIMESTAMP) => null
         TRY_CAST('2023-02-01T24:00:00Z' AS TIMESTAMP) => null
-        DATE_TRUNC('day', -9223372036854775808) => ! DATE_TRUNC: the time is out of range
-        FORMAT_TIMESTAMP(9223372036854775807, '%Y') => "292278994"
-        TRUE::TIMESTAMP => ! a time must be epoch milliseconds or RFC 3339 text, but is a boolean"#,
+        DATE_TRUNC('day', -9223372036854775808) => ! DATE_TRUNC: the value is out of range for TIMESTAMP
+        FORMAT_TIMESTAMP(9223372036854775807, '%Y') => ! the value is out of range for TIMESTAMP
+        TRUE::TIMESTAMP => ! cannot convert a boolean to TIMESTAMP"#,
     );
 }
 

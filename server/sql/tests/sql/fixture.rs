@@ -3,7 +3,7 @@
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
 use sprawl_core::streams::plan::{Column, Selected};
-use sprawl_core::streams::{Environment, Extensions, FormatError, FunctionError, QueryRun, Value};
+use sprawl_core::streams::{DataType, Environment, Extensions, FunctionError, QueryRun, Value};
 use sprawl_sql::{
     Catalog, CreateJob, Direction, JobEntry, Query, SqlError, Statement, TopicEntry, compile,
 };
@@ -20,10 +20,6 @@ const TABLES: [(&str, &str); 2] = [
 pub(crate) struct Fixture;
 
 impl Catalog for Fixture {
-    fn is_typed(&self) -> bool {
-        false
-    }
-
     fn topic(&self, name: &TopicName) -> Option<TopicEntry> {
         let is_compacted = COMPACTED.contains(&name.as_str());
         (is_compacted || STREAMS.contains(&name.as_str())).then_some(TopicEntry { is_compacted })
@@ -50,10 +46,6 @@ impl Catalog for Fixture {
 }
 
 impl Extensions for Fixture {
-    fn to_json(&self, _: &View, _: &[u8]) -> Result<String, FormatError> {
-        Err(FormatError::UnknownSchema(0))
-    }
-
     fn call(
         &self,
         _: &View,
@@ -85,12 +77,15 @@ pub(crate) fn query(sql: &str) -> Query {
     *query
 }
 
-/// Evaluates an expression over fields that are given as JSON, and returns its value as JSON.
+/// Evaluates an expression over fields that are given as JSON. Returns its value as JSON, or the
+/// reason why it is refused or fails.
 pub(crate) fn evaluate(expression: &str, fields: &[(&str, &str)]) -> Result<String, String> {
-    let plan = query(&format!("SELECT {expression} AS result FROM t")).plan;
+    let sql = format!("SELECT {expression} AS result FROM t");
+    let statement = compile(&sql, &Fixture).map_err(|error| error.message)?;
+    let (plan, _) = statement.plan().expect("a plan");
     let value = |column: &Column| {
-        let field = fields.iter().find(|(name, _)| *column == Column::Field((*name).to_owned()));
-        field.and_then(|(_, json)| Value::from_json(json)).unwrap_or_default()
+        let field = fields.iter().find(|(name, _)| column.field_name() == Some(*name));
+        field.map_or(Value::Null, |(_, json)| Value::read(json, DataType::Any).expect("JSON"))
     };
     let row: Vec<_> = plan.source.columns.iter().map(value).collect();
     let [Selected::Named(_, expr)] = &plan.select[..] else { panic!("not one column") };

@@ -1,4 +1,4 @@
-//! The functions and columns of feature level 10.
+//! The columns `_payload` and `_headers`, and the functions on arrays and groups.
 
 use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::cluster::metadata::View;
@@ -8,12 +8,11 @@ use sprawl_core::time::WallTime;
 use sprawl_sql::{Statement, compile};
 
 use super::fixture::Fixture;
-use super::reference::Current;
 
 /// Returns the values of an expression over messages with these payloads, or the first error.
 fn values(expression: &str, payloads: &[&'static str]) -> Result<String, String> {
     let sql = format!("SELECT {expression} AS v FROM t");
-    let statement = compile(&sql, &Current).map_err(|error| error.message)?;
+    let statement = compile(&sql, &Fixture).map_err(|error| error.message)?;
     let Statement::Select(query) = statement else { panic!("not a query") };
     let topic = query.plan.source.topic.clone();
     let view = View::default();

@@ -5,11 +5,10 @@ use sprawl_core::streams::{Environment, QueryRun};
 use sprawl_sql::{SqlError, Statement, compile};
 
 use super::fixture::Fixture;
-use super::reference::Current;
 
 fn select(expression: &str) -> Result<String, SqlError> {
     let sql = format!("SELECT {expression} AS v FROM t (j JSONB, absent JSONB)");
-    let Statement::Select(query) = compile(&sql, &Current)? else { panic!("not a query") };
+    let Statement::Select(query) = compile(&sql, &Fixture)? else { panic!("not a query") };
     let view = View::default();
     let env = Environment::new(&view, &Fixture);
     let mut run = QueryRun::once(query.plan, Vec::new(), 1);

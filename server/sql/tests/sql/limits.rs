@@ -48,7 +48,7 @@ fn depth_of_an_expression_is_limited() {
             ("CASE WHEN TRUE THEN ", " END", "1"),
             ("CAST(", " AS INT)", "1"),
             ("", " IS NOT NULL", "true"),
-            ("(", " NOT BETWEEN 5 AND 6)", "true"),
+            ("(", " NOT BETWEEN NULL AND NULL)", "null"),
         ] {
             let deepest = nested(opening, closing, DEPTH_MAX - 1);
             assert_eq!(evaluate(&deepest, &[("a", "1")]).as_deref(), Ok(value), "{deepest}");

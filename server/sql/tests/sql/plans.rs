@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sprawl_core::streams::plan::{Column, JoinKind, Window};
-use sprawl_core::streams::{Expr, Value};
+use sprawl_core::streams::{DataType, Expr, Field, Value};
 use sprawl_sql::{JobKind, Listing, Start, Statement, custom_functions, is_builtin_function};
 
 use super::fixture::{job, query, run, statement};
@@ -14,6 +14,10 @@ const ORDERS: [&str; 4] = [
     r#"{"id":3,"who":"b","amount":30,"ts":61000}"#,
     r#"{"id":4,"who":"a","ts":62000}"#,
 ];
+
+fn field(name: &str) -> Column {
+    Column::Typed(Field::new(name, DataType::Any))
+}
 
 #[test]
 fn commands_are_recognized() {
@@ -71,7 +75,6 @@ fn options_are_read() {
     assert_eq!(options.idle_timeout, Duration::from_secs(2));
     assert_eq!((options.retention.as_secs(), options.state_limit), (43_200, 2 << 20));
     assert!(job.if_not_exists && job.plan.grace == 90_000);
-    let field = |name: &str| Column::Field(name.to_owned());
     assert_eq!(job.plan.source.columns, [Column::Payload, field("a"), field("id")]);
     assert_eq!(job.plan.key, [Expr::Column(1), Expr::Column(2)]);
 }
@@ -79,9 +82,9 @@ fn options_are_read() {
 #[test]
 fn sources_have_dotted_or_quoted_names_and_metadata() {
     let sql = r#"SELECT shop.eu._key, _timestamp, _partition, _OFFSET, "_key" AS k FROM shop.eu"#;
-    let metadata = [Column::Key, Column::Timestamp, Column::Partition, Column::Offset];
+    let metadata = [Column::DecodedKey, Column::Timestamp, Column::Partition, Column::Offset];
     let columns = query(sql).plan.source.columns;
-    assert_eq!((&columns[..4], &columns[4]), (&metadata[..], &Column::Field("_key".to_owned())));
+    assert_eq!((&columns[..4], &columns[4]), (&metadata[..], &field("_key")));
     let source = |name| query(&format!("SELECT c.* FROM {name} AS c")).plan.source.topic;
     assert_eq!(source("\"customer-changes\"").as_str(), "customer-changes");
     assert_eq!(source("totals").as_str(), "totals.out");
@@ -97,7 +100,8 @@ fn columns_are_named_and_sorted() {
         |order| run(&format!("SELECT -id AS id FROM orders ORDER BY {order}"), &ORDERS).concat();
     assert_eq!(ids("id LIMIT 2"), r#"{"id":-4}{"id":-3}"#);
     assert_eq!(ids("amount NULLS FIRST LIMIT 1"), r#"{"id":-4}"#);
-    assert_eq!(ids("amount DESC, 1 ASC LIMIT 2"), r#"{"id":-3}{"id":-2}"#);
+    assert_eq!(ids("amount DESC, 1 ASC LIMIT 2"), r#"{"id":-4}{"id":-3}"#);
+    assert_eq!(ids("amount DESC NULLS LAST, 1 ASC LIMIT 2"), r#"{"id":-3}{"id":-2}"#);
 }
 
 #[test]
@@ -140,25 +144,20 @@ fn windows_have_bounds_and_keys() {
 
 #[test]
 fn interval_join_takes_the_tightest_bounds_in_any_form() {
-    for (bounds, lower, upper, has_rest) in [
-        ("p.ts BETWEEN o.ts AND o.ts + INTERVAL '5' SECOND", 0, 5_000, false),
-        ("o.ts BETWEEN p.ts - INTERVAL '2' SECOND AND p.ts + 1000", -1_000, 2_000, false),
-        ("p.ts > o.ts AND o.ts + 10 > p.ts", 1, 9, false),
-        ("(p.ts - o.ts BETWEEN -5 AND 50 AND p.ts <= o.ts + 20)", -5, 20, false),
-        ("p._timestamp BETWEEN o._timestamp AND o._timestamp + 7 AND p.n <> o.n", 0, 7, true),
-        ("p.n BETWEEN o.n AND o.n + 1 AND p.ts - o.ts BETWEEN 0 AND INTERVAL '3s'", 0, 3_000, true),
-        (
-            "p.n BETWEEN o.n AND o.n + 1 AND p.ts BETWEEN o.ts AND o.ts + INTERVAL '3s'",
-            0,
-            3_000,
-            true,
-        ),
-        ("p.ts BETWEEN o.ts AND o.deadline AND p.ts <= o.ts + 4", 0, 4, true),
+    for (bounds, lower, upper) in [
+        ("p.ts BETWEEN o.ts AND o.ts + INTERVAL '5' SECOND", 0, 5_000),
+        ("o.ts BETWEEN p.ts - INTERVAL '2' SECOND AND p.ts + 1000", -1_000, 2_000),
+        ("p.ts > o.ts AND o.ts + 10 > p.ts", 0, 10),
+        ("(p.ts - o.ts BETWEEN -5 AND 50 AND p.ts <= o.ts + 20)", -5, 20),
+        ("p._timestamp BETWEEN o._timestamp AND o._timestamp + 7 AND p.n <> o.n", 0, 7),
+        ("p.n BETWEEN o.n AND o.n + 1 AND p.ts - o.ts BETWEEN 0 AND INTERVAL '3s'", 0, 3_000),
+        ("p.n BETWEEN o.n AND o.n + 1 AND p.ts BETWEEN o.ts AND o.ts + INTERVAL '3s'", 0, 3_000),
+        ("p.ts BETWEEN o.ts AND o.deadline AND p.ts <= o.ts + 4", 0, 4),
     ] {
         let sql = format!("SELECT o.id FROM orders o JOIN payments p ON p.id = o.id AND {bounds}");
         let join = query(&sql).plan.join.expect("a join");
         assert_eq!(join.kind, JoinKind::Interval { lower, upper }, "{bounds}");
-        assert_eq!(join.condition.is_some(), has_rest, "{bounds}");
+        assert!(join.condition.is_some(), "{bounds}");
     }
 }
 
@@ -170,10 +169,11 @@ fn joined_jobs_are_explained() {
         WHERE o.user.tags[0] IS NOT NULL
         GROUP BY o.customer, TUMBLE(o.ts, INTERVAL '1' HOUR) HAVING COUNT(*) > 1");
     let expected = "Read topic orders from the beginning\n\
-        Left join topic payments on left.id = right.order_id, with right.ts::TIMESTAMP 0s to 5m \
-        after left.ts::TIMESTAMP, if right.ok\n\
+        Left join topic payments on left.id = right.order_id, with right.ts::TIMESTAMPTZ 0s to 5m \
+        after left.ts::TIMESTAMPTZ, if (right.ts::TIMESTAMPTZ BETWEEN left.ts::TIMESTAMPTZ AND \
+        (left.ts + INTERVAL '00:05:00')) AND right.ok\n\
         Keep rows where NOT (left.user.tags[0] IS NULL)\n\
-        Group by left.customer in tumbling windows of 1h on left.ts::TIMESTAMP\n\
+        Group by left.customer in tumbling windows of 1h on left.ts::TIMESTAMPTZ\n\
         Keep groups where COUNT(*) > 1\n\
         Select left.customer AS customer, SUM(right.amount) AS total\n\
         Accept rows up to 10s late; a partition is idle after 10s\n\
@@ -184,7 +184,8 @@ fn joined_jobs_are_explained() {
     let table = job("CREATE STREAM named WITH (parallelism = 2) AS
         SELECT totals.total, o.* FROM orders o JOIN totals ON totals.who = LOWER(o.customer)");
     let expected = "Read topic orders from the beginning\n\
-        Join the newest row of each key of topic totals.out on LOWER(left.customer) = right.who\n\
+        Join the newest row of each key of topic totals.out on LOWER(left.customer)::TEXT = \
+        right.who::TEXT\n\
         Select right.total AS total, left.*\n\
         Write to topic named, keyed by the message key\n\
         Write late and failed rows to topic named.errors\n\

@@ -68,7 +68,6 @@ fn unsupported_clauses_are_refused() {
         SELECT a FROM t WHERE a IN (§SELECT a FROM t) => subqueries
         SELECT a FROM t §UNION SELECT a FROM t => UNION is not supported
         SELECT * §EXCEPT (a) FROM t => EXCEPT is not supported
-        SELECT §DISTINCT a FROM t => needs feature level 9
         SELECT §SUM(a) OVER () FROM t => OVER
         SELECT a §INTO b FROM t => CREATE STREAM
         SELECT a §ISNULL FROM t => IS NULL
@@ -87,9 +86,9 @@ fn unsupported_expressions_are_refused() {
         "SELECT a FROM t WHERE a AND ",
         r#"§a & 1 => the operator "&"
         §a SIMILAR TO 'x' => LIKE
-        §a AT TIME ZONE 'CET' => UTC
-        CAST(§a AS DECIMAL(9, 2)) => the types are
-        CAST(§a AS VARCHAR(3)) => the types are
+        §a AT TIME ZONE 'Mars' => not a time zone
+        CAST(§a AS DECIMAL(9, 12)) => the scale is out of range
+        CAST(§a AS BYTEA) => lists the types
         §1e999 => out of range
         a = §$1 => the literal
         §a[1:2] => this access
@@ -106,13 +105,11 @@ fn unsupported_expressions_are_refused() {
         §DATE_TRUNC(a, a) => constant text
         §DATE_TRUNC('dow', a) => not a supported part
         EXTRACT(CENTURY FROM §a) => not a supported part
-        a > INTERVAL §'1' MONTH => no fixed length
         a > INTERVAL §'5' => the unit is missing
-        a > INTERVAL §'0.5 ms' => whole number
-        a > INTERVAL §'999999999' DAY => too long
+        a > INTERVAL §'999999999999' DAY => too long
         a > INTERVAL §'1:30' HOUR TO MINUTE => this form
-        a > TIMESTAMP §'2023-02-30' => not a valid time
-        §_timestamp > 'yesterday' => not a valid time
+        a > TIMESTAMP §'2023-02-30' => cannot convert the text
+        §_timestamp > 'yesterday' => cannot convert the text
         §COUNT(*) > 1 => not allowed here"#,
     );
 }
@@ -157,6 +154,8 @@ fn bad_groups_are_refused() {
         1 FROM t GROUP BY TUMBLE(ts, 1), §SESSION(ts, 1) => only one window
         1 FROM t GROUP BY §TUMBLE() => wrong number of arguments
         1 FROM t GROUP BY §TUMBLE(ts, 0) => positive
+        1 FROM t GROUP BY §TUMBLE(ts, INTERVAL '1' MONTH) => positive interval
+        1 FROM t GROUP BY §TUMBLE(ts, INTERVAL '0.5 ms') => positive interval
         1 FROM t GROUP BY §TUMBLE(ts, a) => constant
         1 FROM t GROUP BY §TUMBLE(ts, 9007199254740993) => positive interval
         1 FROM t GROUP BY §TUMBLE(5, 1) => time of a window
@@ -183,7 +182,7 @@ fn bad_joins_are_refused() {
         JOIN orders o ON §t.a = o.a AND o.ts >= t.ts => lower and an upper bound
         JOIN orders o ON §t.a = o.a AND o.ts >= t.ts AND o.at <= t.ts => lower and an upper bound
         JOIN orders o ON §t.a = o.a AND o.ts + t.ts BETWEEN 0 AND 1 => lower and an upper bound
-        JOIN orders o ON §t.a = o.a AND o.ts > t.ts AND o.ts < t.ts => no two rows
+        JOIN orders o ON §t.a = o.a AND o.ts > t.ts + 1 AND o.ts < t.ts => no two rows
         JOIN orders o ON §t.a = o.a AND o.ts - t.ts BETWEEN 0 AND 9007199254740993 => too large
         JOIN t o ON t.a = o.a AND o.c - t.c BETWEEN 0 AND 1 GROUP BY §TUMBLE(t.d, 1) => same time
         JOIN users u ON t.a = u.a GROUP BY §TUMBLE(u.ts, 1) => source after FROM",

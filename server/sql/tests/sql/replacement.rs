@@ -14,7 +14,7 @@ use sprawl_core::tasks::jobs::{
 use sprawl_core::time::WallTime;
 use sprawl_sql::{JobKind, Statement, compile};
 
-use super::reference::Current;
+use super::fixture::Fixture;
 
 const TOTALS: &str = "TABLE x AS SELECT shop, SUM(v) AS total FROM orders GROUP BY shop";
 const MINUTES: &str =
@@ -25,7 +25,7 @@ const NOW_MS: u64 = 1_000_000;
 
 fn define(text: &str) -> JobDefinition {
     let sql = format!("CREATE {text}");
-    let job = match compile(&sql, &Current) {
+    let job = match compile(&sql, &Fixture) {
         Ok(Statement::Create(job)) => *job,
         other => panic!("{sql}: {other:?}"),
     };

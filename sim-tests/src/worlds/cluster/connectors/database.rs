@@ -132,7 +132,7 @@ impl DatabaseClient {
 }
 
 impl Connector for DatabaseClient {
-    fn read_changes<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, Changes> {
+    fn read<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, Changes> {
         Box::pin(async move {
             // A quick answer lets a sweep begin while earlier rows are in the outbox.
             sleep(Duration::from_millis(1)).await;

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use sprawl_connectors::{
-    Connector, ConnectorError, ConnectorFuture, Rejection, SinkBatch, SinkMessage, SourceBatch,
-    SourceMessage,
+    Changes, Connector, ConnectorError, ConnectorFuture, Rejection, SinkBatch, SinkMessage,
+    SourceBatch, SourceMessage,
 };
+use sprawl_core::tasks::connectors::SourceTable;
 use tokio::time::sleep;
 
 use super::reminders::{REMINDER_LEDGER, REMINDER_SINKS};
@@ -180,7 +181,7 @@ impl Connector for SystemClient {
         self.partial_write.take()
     }
 
-    fn read<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, SourceBatch> {
+    fn read<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, Changes> {
         Box::pin(async move {
             self.travel().await?;
             let state = self.shared.state();
@@ -192,12 +193,15 @@ impl Connector for SystemClient {
                 payload: Some(change.to_string().into()),
                 ..SourceMessage::default()
             };
-            Ok(SourceBatch {
+            let batch = SourceBatch {
                 messages: (first..end).map(message).collect(),
                 checkpoint: end.to_be_bytes().to_vec(),
                 has_more: end < state.changes,
                 lag_bytes: 0,
-            })
+            };
+            // The source has one table, with unknown columns and without a snapshot.
+            let targets = vec![0; batch.messages.len()];
+            Ok(Changes { sweeps: Vec::new(), batch, targets, tables: vec![SourceTable::default()] })
         })
     }
 
