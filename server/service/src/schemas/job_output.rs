@@ -55,7 +55,7 @@ impl Schemas<'_> {
         let format = format.map(|format| match format {
             OutputFormat::Avro => Format::Avro,
             OutputFormat::Protobuf => Format::Protobuf,
-            _ => Format::Json,
+            OutputFormat::Json => Format::Json,
         });
         if !is_required && matches!(format, None | Some(Format::Json)) {
             return Ok(None);

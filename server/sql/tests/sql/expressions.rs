@@ -249,8 +249,8 @@ fn times_are_milliseconds_or_text() {
         TRY_CAST('2023-02-29' AS TIMESTAMP) => null
         TRY_CAST('2023-00-10' AS TIMESTAMP) => null
         TRY_CAST('2023-02-01T24:00:00Z' AS TIMESTAMP) => null
-        DATE_TRUNC('day', -9223372036854775808) => ! DATE_TRUNC: the value is out of range for TIMESTAMP
-        FORMAT_TIMESTAMP(9223372036854775807, '%Y') => ! the value is out of range for TIMESTAMP
+        DATE_TRUNC('day', -1e17::BIGINT) => ! DATE_TRUNC: the value is out of range for TIMESTAMP
+        FORMAT_TIMESTAMP(9223372036854775807) => ! the value is out of range for TIMESTAMP
         TRUE::TIMESTAMP => ! cannot convert a boolean to TIMESTAMP"#,
     );
 }
