@@ -17,7 +17,7 @@ use crate::cluster::message::{
 };
 use crate::cluster::metadata::{
     CatalogChange, Change, ClusterRestore, IsrChange, Leaving, RestoredTopic, SettingKey,
-    SettingUpdate, SettingValue, View,
+    SettingUpdate, SettingValue, TopicBasis, View,
 };
 use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{DeliveryPatch, StartFrom};
@@ -283,6 +283,9 @@ pub enum ControlRequest {
         config: TopicConfig,
         /// The way in which the topic maps keys to partitions.
         routing: Routing,
+        /// The basis of `config`, if the topic is to follow the defaults. Only a topic with modulo
+        /// routing does.
+        basis: Option<TopicBasis>,
     },
     /// Grow a topic, or split or merge a key range. The response comes when the moves are recorded.
     Resize {

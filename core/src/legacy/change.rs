@@ -193,10 +193,10 @@ impl From<Change> for Positional {
             }
             Change::RestoreCluster(restore) => Self::RestoreCluster(restore),
             Change::Mirrored(change) => Self::Mirrored(change),
-            Change::CreateTopic { name, config, settings } if settings.is_empty() => {
+            Change::CreateTopic { name, config, settings, .. } if settings.is_empty() => {
                 Self::CreateTopic(name, config)
             }
-            Change::CreateTopic { name, config, settings } => {
+            Change::CreateTopic { name, config, settings, .. } => {
                 Self::CreateTopicWithSettings(name, config, settings)
             }
             Change::RestoreTopic { topic, settings, at } if settings.is_empty() => {
@@ -273,7 +273,7 @@ impl TryFrom<Positional> for Change {
             Old::Mirrored(change) => Self::Mirrored(change),
             Old::CreateTopic(name, config) => Self::create_topic(name, config),
             Old::CreateTopicWithSettings(name, config, settings) => {
-                Self::CreateTopic { name, config, settings }
+                Self::CreateTopic { name, config, settings, planned_from: None }
             }
             Old::RestoreTopic(topic, at) => Self::RestoreTopic { topic, settings: Vec::new(), at },
             Old::RestoreTopicWithSettings(topic, settings, at) => {

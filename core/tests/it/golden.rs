@@ -237,7 +237,10 @@ fn setting_changes() -> [Change; 2] {
         update(SettingScope::Subscription(name("s")), None),
     ];
     let config = TopicConfig::default();
-    [Change::CreateTopic { name: name("u"), config, settings }, Change::Set { updates }]
+    [
+        Change::CreateTopic { name: name("u"), config, settings, planned_from: None },
+        Change::Set { updates },
+    ]
 }
 
 #[test]

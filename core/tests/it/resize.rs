@@ -323,7 +323,8 @@ fn subscribed(options: ShardOptions) -> Node {
     let mut node = Node::start_with(Disk::default(), options);
     settle(&mut node);
     let config = TopicConfig::default();
-    let create = ControlRequest::CreateTopic { name: topic(), config, routing: Routing::Range };
+    let create =
+        ControlRequest::CreateTopic { name: topic(), config, routing: Routing::Range, basis: None };
     assert_eq!(control(&mut node, create), ControlResponse::Done);
     node.subscribe();
     settle(&mut node);
@@ -358,6 +359,7 @@ fn control_reports_the_outcome_of_each_request() {
         name: name.parse().expect("a valid name"),
         config: TopicConfig::default(),
         routing,
+        basis: None,
     };
     let fixed = Refused::Resize(ResizeError::RoutingFixed(topic(), "range"));
     assert_eq!(

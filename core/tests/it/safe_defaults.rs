@@ -7,12 +7,12 @@ use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::group::GroupConfig;
 use sprawl_core::cluster::metadata::{
     CatalogChange, Change, ClusterDefault, ClusterRestore, SettingKey, SettingScope, SettingValue,
-    View,
+    TopicBasis, View,
 };
 use sprawl_core::cluster::subscription::{
     Condition, Delivery, DeliveryPatch, EXPIRES_TEMPORARY, Expires, Filter, StartFrom,
 };
-use sprawl_core::cluster::topic::{ConfigPatch, RETENTION_DEFAULT, TopicConfig};
+use sprawl_core::cluster::topic::{ConfigPatch, RETENTION_DEFAULT, Routing, TopicConfig};
 use sprawl_core::ids::{Boot, ClusterId, DiskId, SubscriptionId, TopicName};
 use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 use sprawl_core::tasks::connectors::SourceTable;
@@ -276,4 +276,58 @@ fn old_defaults_delete_nothing_before_the_migration() {
     let response = node.control_responses.remove(&request);
     assert!(matches!(response, Some(ControlResponse::Subscribed { .. })), "{response:?}");
     assert_eq!(node.pull().len(), 1);
+}
+
+/// Creates a topic of Kafka clients with the limits in `stated`, while a change of the default
+/// retention to a day is about to commit. Returns the node and the number of changes of the topic.
+fn create_during_change_of_defaults(level: u32, stated: &ConfigPatch) -> (Node, usize) {
+    let mut node = Node::start(Disk::default());
+    node.hold_level(level);
+    let defaults = node.view.settings.defaults();
+    let config = stated.apply(&defaults.topic(None));
+    let mut newer = defaults.clone();
+    newer.0.insert(ClusterDefault::Retention, Some(DAY.as_millis() as u64));
+    node.request_control(ControlRequest::Set(newer.updates(NOW)));
+
+    let basis = Some(TopicBasis { defaults, settings: node.view.own_limits(&topic(), stated) });
+    let routing = Routing::Modulo;
+    let request = ControlRequest::CreateTopic { name: topic(), config, routing, basis };
+    let id = node.request_control(request);
+    while !node.control_responses.contains_key(&id) {
+        assert!(!node.unsynced.is_empty(), "the creation gets no response");
+        node.sync_one();
+    }
+    assert_eq!(node.control_responses[&id], ControlResponse::Done);
+    let is_of_topic = |change: &&Change| {
+        matches!(change, Change::CreateTopic { name, .. } | Change::ConfigureTopic { name, .. }
+            if *name == topic())
+    };
+    let changes = node.disk.changes.iter().filter(is_of_topic).count();
+    (node, changes)
+}
+
+#[test]
+fn creation_takes_the_defaults_that_commit_before_it() {
+    // Only the old level needs a second change.
+    for (level, expected) in [(OLD_LEVEL, 2), (SAFE_DEFAULTS_LEVEL, 1)] {
+        let (node, changes) = create_during_change_of_defaults(level, &ConfigPatch::default());
+        assert_eq!(node.view.topics[&topic()].config.retention, Some(DAY), "level {level}");
+        assert_eq!(changes, expected, "level {level}");
+        for change in &node.disk.changes {
+            let frame = sprawl_core::wire::encode_at(level, change);
+            assert_eq!(sprawl_core::wire::decode_any::<Change>(&frame).as_ref(), Ok(change));
+        }
+    }
+}
+
+#[test]
+fn newer_default_never_lowers_the_retention_that_a_creation_states() {
+    for level in [OLD_LEVEL, SAFE_DEFAULTS_LEVEL] {
+        // A week is also the old default.
+        for retention in [WEEK, MONTH, None] {
+            let (node, changes) = create_during_change_of_defaults(level, &keeping(retention));
+            assert_eq!(node.view.topics[&topic()].config.retention, retention, "level {level}");
+            assert_eq!(changes, 1, "level {level}");
+        }
+    }
 }

@@ -11,7 +11,7 @@ use crate::cluster::event::{
 };
 use crate::cluster::load::{ClientReport, LoadReport};
 use crate::cluster::metadata::{
-    CatalogChange, Change, Requester, RestoredTopic, SettingKey, SettingValue,
+    CatalogChange, Change, ClusterDefaults, Requester, RestoredTopic, SettingKey, SettingValue,
 };
 use crate::cluster::topic::{ConfigPatch, KeyRange};
 use crate::error::Refused;
@@ -43,6 +43,8 @@ pub(super) struct PendingChange {
     pub(super) change: Change,
     /// The time at which the outcome is reported as unknown.
     pub(super) deadline: Time,
+    /// The defaults from which the creation of a topic was planned.
+    pub(super) defaults: Option<ClusterDefaults>,
 }
 
 /// A client request with its arrival time, queued if this boot is not registered yet.
@@ -145,8 +147,13 @@ impl Control {
             ControlRequest::RestoreTopicWithSettings(topic, settings) => {
                 self.propose_valid(id, self.restoration(topic, settings, now), since, effects)
             }
-            ControlRequest::CreateTopic { name, config, routing } => {
-                self.propose_valid(id, self.topic_creation(name, config, routing), since, effects)
+            ControlRequest::CreateTopic { name, config, routing, basis } => {
+                let change = self.topic_creation(name, config, routing, basis.as_ref());
+                let refused = self.propose_valid(id, change, since, effects);
+                if let Some(pending) = self.pending_changes.get_mut(&id) {
+                    pending.defaults = basis.map(|basis| basis.defaults);
+                }
+                refused
             }
             ControlRequest::Resize { topic, resize } => {
                 let change = self.view.resizing(&topic, resize, self.requester(id));
@@ -429,7 +436,7 @@ impl Control {
             return None;
         }
         let deadline = since + CHANGE_WAIT;
-        self.pending_changes.insert(id, PendingChange { change, deadline });
+        self.pending_changes.insert(id, PendingChange { change, deadline, defaults: None });
         self.deadlines.insert((deadline, id));
         None
     }

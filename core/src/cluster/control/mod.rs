@@ -257,9 +257,16 @@ impl Control {
             self.committed_starts.retain_consumed(&id, &self.view);
         }
         let completed = self.pending_changes.extract_if(.., |_, waiting| waiting.change == *change);
-        for (id, PendingChange { change, deadline }) in completed.collect::<Vec<_>>() {
-            self.deadlines.remove(&(deadline, id));
-            let response = self.outcome(&change);
+        for (id, pending) in completed.collect::<Vec<_>>() {
+            let response = self.outcome(&pending.change);
+            if response == ControlResponse::Done
+                && let Some(change) = self.creation_correction(&pending)
+            {
+                effects.push(ControlEffect::Propose(change.clone()));
+                self.pending_changes.insert(id, PendingChange { change, ..pending });
+                continue;
+            }
+            self.deadlines.remove(&(pending.deadline, id));
             effects.push(ControlEffect::Reply { id, response });
         }
         self.after_view_change(now, effects);

@@ -1,9 +1,10 @@
 //! Requests that set or change the routing of a topic, and the end of a key range move.
 
 use super::Control;
+use super::admin::PendingChange;
 use crate::cluster::event::{ControlEffect, ControlResponse};
 use crate::cluster::layout::{Layout, Transfer};
-use crate::cluster::metadata::{Change, SettingValue, View};
+use crate::cluster::metadata::{Change, SettingValue, TopicBasis, View};
 use crate::cluster::topic::{Resize, Routing, TopicConfig};
 use crate::error::{Refused, ResizeError};
 use crate::ids::TopicName;
@@ -15,6 +16,7 @@ impl Control {
         name: TopicName,
         config: TopicConfig,
         routing: Routing,
+        basis: Option<&TopicBasis>,
     ) -> Result<Change, Refused> {
         let replication = config.replication;
         if let Some(min_in_sync) = config.min_in_sync.filter(|count| *count > replication) {
@@ -22,7 +24,20 @@ impl Control {
         }
         self.check_routing(&name, routing)?;
         self.check_topics([name.clone()])?;
-        Ok(View::creation(name, config, routing))
+        Ok(match basis.filter(|_| routing == Routing::Modulo) {
+            Some(basis) => self.view.inheriting_creation(name, config, basis),
+            None => View::creation(name, config, routing),
+        })
+    }
+
+    /// Returns the change that completes a committed creation of feature level 10, if the defaults
+    /// have changed since its plan.
+    pub(super) fn creation_correction(&self, pending: &PendingChange) -> Option<Change> {
+        let Change::CreateTopic { name, planned_from: None, .. } = &pending.change else {
+            return None;
+        };
+        let patch = self.view.missed_defaults(name, pending.defaults.as_ref()?)?;
+        Some(Change::ConfigureTopic { name: name.clone(), patch, reset: false })
     }
 
     /// Returns the response for a committed change that creates or resizes a topic; `None` for

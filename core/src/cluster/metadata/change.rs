@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::catalog::CatalogChange;
 use super::cluster_restore::ClusterRestore;
+use super::defaults::ClusterDefaults;
 use super::mirrored::MirroredChange;
 use super::partitions::IsrState;
 use super::settings::{SettingKey, SettingUpdate, SettingValue};
@@ -230,6 +231,10 @@ pub enum Change {
         config: TopicConfig,
         /// The topic's settings.
         settings: Vec<(SettingName, SettingValue)>,
+        /// The defaults from which `config` was planned. The limits that the topic inherits take
+        /// the values of the current ones instead. This needs feature level 11.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        planned_from: Option<ClusterDefaults>,
     },
     /// Creates a durable subscription or a consumer group, and missing topics that it names without
     /// wildcards. Does nothing if a subscription of that name exists.
@@ -433,7 +438,7 @@ impl Change {
     /// Returns the change that creates a topic without settings.
     #[must_use]
     pub fn create_topic(name: TopicName, config: TopicConfig) -> Self {
-        Self::CreateTopic { name, config, settings: Vec::new() }
+        Self::CreateTopic { name, config, settings: Vec::new(), planned_from: None }
     }
 
     /// Limits the topics that a change of a subscription creates, if there is a list (rule Z12).

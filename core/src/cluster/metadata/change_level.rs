@@ -47,7 +47,8 @@ impl Versioned for Change {
             | Self::ForceRecovery { .. }
             | Self::ReplaceLostPartitions { .. }
             | Self::SetObjectStore { .. } => BASE_LEVEL,
-            Self::CreateTopic { name, settings, .. } => {
+            Self::CreateTopic { planned_from: Some(_), .. } => SAFE_DEFAULTS_LEVEL,
+            Self::CreateTopic { name, settings, planned_from: None, .. } => {
                 settings.iter().map(|(_, value)| value.level()).fold(name.level(), u32::max)
             }
             Self::Resize { .. } | Self::SwitchRange(_) => GROUPS_LEVEL,

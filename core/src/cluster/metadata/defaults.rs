@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::{SettingKey, SettingScope, SettingUpdate, SettingValue, Settings};
 use crate::cluster::subscription::{Delivery, EXPIRES_TEMPORARY, Expires};
 use crate::cluster::topic::TopicConfig;
@@ -13,7 +15,7 @@ use crate::time::WallTime;
 const CHANGED_AT: &str = "defaults.changed-at";
 
 /// A setting that has a default for the whole cluster. Times are in milliseconds.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum ClusterDefault {
     /// The number of partitions of a new topic.
     Partitions,
@@ -32,7 +34,7 @@ pub enum ClusterDefault {
 }
 
 /// The defaults that an administrator has set. A value of `None` turns a limit off.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ClusterDefaults(pub BTreeMap<ClusterDefault, Option<u64>>);
 
 impl ClusterDefault {

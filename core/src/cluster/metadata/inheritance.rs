@@ -6,6 +6,10 @@
 //!
 //! Earlier releases made no such marks, so any retention of their topics may be the topic's own.
 //! Only a topic that was created since then follows a lower retention.
+//!
+//! A creation may be planned before a change of the defaults, and commit after it. From feature
+//! level 11 it names the defaults of its plan, and applying it passes the newer ones on. Level 10
+//! cannot store them, so the proposer's control machine follows the creation with a correction.
 
 use std::time::Duration;
 
@@ -14,10 +18,20 @@ use super::{
     Settings, View, WriteMode,
 };
 use crate::cluster::subscription::DeliveryPatch;
-use crate::cluster::topic::{ConfigPatch, Routing, Topic, dead_letters};
+use crate::cluster::topic::{ConfigPatch, Routing, Topic, TopicConfig, dead_letters};
 use crate::ids::{SettingName, SubscriptionId, TopicName};
 use crate::level::{DEFAULTS_LEVEL, SAFE_DEFAULTS_LEVEL};
 use crate::time::WallTime;
+
+/// The sources of the configuration of a new topic that follows the cluster's defaults.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct TopicBasis {
+    /// The defaults that the creator knew.
+    pub defaults: ClusterDefaults,
+    /// The topic's settings, among them the marks of its own limits. They are created with the
+    /// topic, or a stated retention that equals the old default could be lowered.
+    pub settings: Vec<SettingUpdate>,
+}
 
 /// A change of the cluster's defaults.
 pub(super) struct DefaultsChange {
@@ -73,14 +87,22 @@ impl View {
         name: &TopicName,
         basis: &ClusterDefaults,
     ) -> Option<ConfigPatch> {
-        let current = self.settings.defaults();
-        if current == *basis {
-            return None;
-        }
         let topic = self.topics.get(name).filter(|topic| self.settings.follows_defaults(topic))?;
-        let change = DefaultsChange { old: basis.clone(), new: current };
-        let patch = change.inheritance(self, topic).patch;
+        let patch = self.inherited_since(name, &topic.config, basis);
         (patch.apply(&topic.config) != topic.config).then_some(patch)
+    }
+
+    /// Returns the current values of the limits that a topic's `config` has inherited from the
+    /// defaults `basis`.
+    #[must_use]
+    pub fn inherited_since(
+        &self,
+        name: &TopicName,
+        config: &TopicConfig,
+        basis: &ClusterDefaults,
+    ) -> ConfigPatch {
+        let change = DefaultsChange { old: basis.clone(), new: self.settings.defaults() };
+        change.inheritance(self, name, config).patch
     }
 
     /// Records that a new topic has marks for its own limits. A topic that is restored or mirrored
@@ -115,7 +137,7 @@ impl DefaultsChange {
     }
 
     fn pass_on_to_topic(&self, view: &mut View, topic: &Topic) {
-        let Inheritance { patch, marks } = self.inheritance(view, topic);
+        let Inheritance { patch, marks } = self.inheritance(view, &topic.name, &topic.config);
         for (key, value) in marks {
             view.settings.put(key, value);
         }
@@ -127,22 +149,22 @@ impl DefaultsChange {
         }
     }
 
-    fn inheritance(&self, view: &View, topic: &Topic) -> Inheritance {
-        let old = self.old.topic(Some(topic.config.replication));
-        let new = self.new.topic(Some(topic.config.replication));
-        let deletes = has_delete_policy(view, topic);
-        let has_marks = view.settings.contains_key(&inheritance_key(&topic.name));
+    fn inheritance(&self, view: &View, name: &TopicName, own: &TopicConfig) -> Inheritance {
+        let old = self.old.topic(Some(own.replication));
+        let new = self.new.topic(Some(own.replication));
+        let deletes = has_delete_policy(view, name, own);
+        let has_marks = view.settings.contains_key(&inheritance_key(name));
         let mut inherited = Vec::new();
         let mut marks = Vec::new();
         for setting in ClusterDefault::ALL {
             let Some(config) = setting.topic_config() else { continue };
-            let key = config_key(&topic.name, config);
+            let key = config_key(name, config);
             let is_retention =
                 matches!(setting, ClusterDefault::Retention | ClusterDefault::RetentionBytes);
             if view.settings.contains_key(&key) || is_retention && !deletes {
                 continue;
             }
-            let value = setting.of_topic(&topic.config);
+            let value = setting.of_topic(own);
             let is_lower = setting.of_topic(&new).unwrap_or(u64::MAX) < value.unwrap_or(u64::MAX);
             if is_retention && is_lower && !has_marks {
                 continue;
@@ -204,14 +226,14 @@ fn extend_dead_letters(
 
 /// Returns whether retention applies to a topic. One that holds rows has no limits,
 /// whatever the defaults are.
-fn has_delete_policy(view: &View, topic: &Topic) -> bool {
-    let policy = view.settings.get(&config_key(&topic.name, "cleanup.policy"));
+fn has_delete_policy(view: &View, name: &TopicName, config: &TopicConfig) -> bool {
+    let policy = view.settings.get(&config_key(name, "cleanup.policy"));
     let Some(SettingValue::Text(policy)) = policy.map(|value| &**value) else {
-        let is_of_source = view.level >= SAFE_DEFAULTS_LEVEL
-            && view.settings.holds_rows(&topic.name, &topic.config);
-        return !topic.config.compaction && !is_of_source;
+        let is_of_source =
+            view.level >= SAFE_DEFAULTS_LEVEL && view.settings.holds_rows(name, config);
+        return !config.compaction && !is_of_source;
     };
-    policy.contains("delete") && policy.contains("compact") == topic.config.compaction
+    policy.contains("delete") && policy.contains("compact") == config.compaction
 }
 
 impl Settings {
@@ -264,7 +286,7 @@ pub(super) fn mark(value: Option<u64>) -> SettingValue {
 mod tests {
     use super::*;
     use crate::cluster::metadata::{Change, ClusterRestore, FEATURE_LEVEL, single_node_view};
-    use crate::cluster::topic::{RETENTION_DEFAULT, TopicConfig};
+    use crate::cluster::topic::RETENTION_DEFAULT;
 
     const HOUR: Duration = Duration::from_secs(3_600);
     const NOW: WallTime = WallTime(1 << 40);

@@ -62,6 +62,7 @@ pub use change::{
 pub use cluster_restore::{ClusterRestore, is_own_topic};
 pub use defaults::{ClusterDefault, ClusterDefaults};
 pub use fingerprint::Fingerprint;
+pub use inheritance::TopicBasis;
 pub use mirrored::MirroredChange;
 pub use node_table::Nodes;
 pub use partition_table::Partitions;
@@ -163,8 +164,8 @@ impl View {
             }
             Change::Revive { nodes } => self.revive(nodes),
             Change::Raise { level } => self.raise_level(*level),
-            Change::CreateTopic { name, config, settings } => {
-                self.create_topic_with_settings(name, config, settings);
+            Change::CreateTopic { name, config, settings, planned_from } => {
+                self.create_topic_with_settings(name, config, settings, planned_from.as_ref());
             }
             Change::RestoreTopic { topic, settings, at } => {
                 self.restore_topic_with_settings(topic, settings, *at);

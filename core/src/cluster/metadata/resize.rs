@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use imbl::ordmap::DiffItem;
 
-use super::inheritance::not_inheriting;
+use super::inheritance::{TopicBasis, not_inheriting};
 use super::{Change, Requester, SettingKey, SettingScope, SettingValue, Settings, View, WriteMode};
 use crate::cluster::layout::growth::{Growth, modulo_hash, receivers, remainder};
 use crate::cluster::layout::{KeyOwners, Layout, MovedKeys, PendingMove, RangeTable, Transfer};
@@ -231,9 +231,24 @@ impl View {
             Routing::Range => Change::create_topic(name, config),
             Routing::Modulo => {
                 let settings = vec![(layout_name(), SettingValue::Layout(Layout::Modulo))];
-                Change::CreateTopic { name, config, settings }
+                Change::CreateTopic { name, config, settings, planned_from: None }
             }
         }
+    }
+
+    /// Returns the change that creates a topic which follows the defaults.
+    pub(in crate::cluster) fn inheriting_creation(
+        &self,
+        name: TopicName,
+        config: TopicConfig,
+        basis: &TopicBasis,
+    ) -> Change {
+        let mut settings = vec![(layout_name(), SettingValue::Layout(Layout::Modulo))];
+        for (key, value) in &basis.settings {
+            settings.extend(value.clone().map(|value| (key.name.clone(), value)));
+        }
+        let planned_from = (self.level >= SAFE_DEFAULTS_LEVEL).then(|| basis.defaults.clone());
+        Change::CreateTopic { name, config, settings, planned_from }
     }
 
     /// Returns the routing of a new topic for which no request names one.
@@ -253,7 +268,7 @@ impl View {
         config: TopicConfig,
     ) -> Change {
         let settings = self.default_routing_settings(&name);
-        Change::CreateTopic { name, config, settings }
+        Change::CreateTopic { name, config, settings, planned_from: None }
     }
 
     /// Creates a missing topic for which no request names a routing.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::inheritance::DefaultsChange;
 use super::write_mode::WRITE_MODE;
-use super::{DeletionRule, View, WriteMode};
+use super::{ClusterDefaults, DeletionRule, View, WriteMode};
 use crate::cluster::access::{AccessPolicy, AccessRecord};
 use crate::cluster::layout::Layout;
 use crate::cluster::topic::TopicConfig;
@@ -155,6 +155,7 @@ impl View {
         name: &TopicName,
         config: &TopicConfig,
         settings: &[(SettingName, SettingValue)],
+        planned_from: Option<&ClusterDefaults>,
     ) {
         if self.topics.contains_key(name) {
             return;
@@ -174,6 +175,9 @@ impl View {
         if next.validate_settings(&updates).is_ok() {
             next.apply_settings(&updates);
             next.start_inheriting(name);
+            if let Some(patch) = planned_from.and_then(|basis| next.missed_defaults(name, basis)) {
+                next.configure_topic(name, &patch, false);
+            }
             *self = next;
         }
     }
@@ -254,7 +258,7 @@ mod tests {
     fn create(topic: &str, value: SettingValue) -> Change {
         let name = topic.parse().expect("valid topic name");
         let settings = vec![("option".parse().expect("valid setting name"), value)];
-        Change::CreateTopic { name, config: TopicConfig::default(), settings }
+        Change::CreateTopic { name, config: TopicConfig::default(), settings, planned_from: None }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use sprawl_core::cluster::access::Operation;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{
-    ClusterDefault, Partition, SettingKey, SettingScope, SettingValue, View,
+    ClusterDefault, Partition, SettingKey, SettingScope, SettingValue, TopicBasis, View,
 };
 use sprawl_core::cluster::topic::{Routing, TopicConfig};
 use sprawl_core::error::Refused;
@@ -72,9 +72,14 @@ impl Kafka {
         self.authorize_creation(caller, name)?;
         check_not_reserved(caller.protocol, name)?;
         let defaults = self.service.view().settings.defaults();
+        let basis = Some(TopicBasis { defaults, settings: Vec::new() });
         let config = self.kafka_topic_defaults();
-        let request =
-            ControlRequest::CreateTopic { name: name.clone(), config, routing: Routing::Modulo };
+        let request = ControlRequest::CreateTopic {
+            name: name.clone(),
+            config,
+            routing: Routing::Modulo,
+            basis,
+        };
         let creation = self.service.change_metadata(request);
         let result =
             self.service.quotas().within_topic_quota(caller, vec![name.clone()], creation).await;
@@ -83,7 +88,6 @@ impl Kafka {
             self.service
                 .audit()
                 .record(caller, AuditEvent::new("Metadata", resource, AuditOutcome::Success));
-            return self.service.cluster().follow_newer_defaults(name, &defaults).await;
         }
         // Another client may have created the topic first, with other settings.
         result.or_else(|error| find_topic(&self.service.view(), name).map(drop).map_err(|_| error))

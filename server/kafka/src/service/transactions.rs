@@ -167,7 +167,12 @@ impl Kafka {
         let config = transactions_topic_config();
         match self
             .service
-            .change_metadata(ControlRequest::CreateTopic { name, config, routing: Routing::Range })
+            .change_metadata(ControlRequest::CreateTopic {
+                name,
+                config,
+                routing: Routing::Range,
+                basis: None,
+            })
             .await
         {
             Err(ServiceError::Refused(Refused::TopicExists(_))) => Ok(()),

@@ -112,7 +112,8 @@ impl Mqtt {
         if self.service.view().topics.contains_key(&name) {
             return Ok(());
         }
-        let request = ControlRequest::CreateTopic { name, config, routing: Routing::Range };
+        let request =
+            ControlRequest::CreateTopic { name, config, routing: Routing::Range, basis: None };
         match self.service.change_metadata(request).await {
             Ok(()) | Err(ServiceError::Refused(Refused::TopicExists(_))) => Ok(()),
             Err(error) => Err(error),

@@ -46,7 +46,12 @@ async fn publish(service: &Service, messages: &[PublishRequest]) -> Result<(), S
         let config = TopicConfig { retention: Some(RETENTION), ..TopicConfig::default() };
         let name = audit_topic();
         service
-            .change_metadata(ControlRequest::CreateTopic { name, config, routing: Routing::Range })
+            .change_metadata(ControlRequest::CreateTopic {
+                name,
+                config,
+                routing: Routing::Range,
+                basis: None,
+            })
             .await?;
     }
     let responses = service.submit_batch(messages.to_vec()).await;

@@ -5,15 +5,12 @@ use std::time::Duration;
 
 use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
 use sprawl_core::cluster::access::Operation;
-use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{CatalogChange, ClusterDefault, ClusterDefaults, View};
 use sprawl_core::cluster::topic::PARTITIONS_MAX;
-use sprawl_core::ids::TopicName;
 
 use super::Cluster;
 use crate::authorization::Need;
 use crate::messages::delivery_settings::EXPIRES;
-use crate::topics::topic_change::incomplete;
 use crate::topics::topic_settings::{LIFETIME, REPLICATION, RETENTION_BYTES};
 use crate::{Caller, ServiceError};
 
@@ -52,18 +49,6 @@ impl Cluster<'_> {
                 Ok((change, defaults))
             })
             .await
-    }
-
-    /// Completes a committed change of a topic that was planned with the defaults `basis`. This
-    /// node may not have known the latest ones then, but its view now has every earlier change.
-    pub async fn follow_newer_defaults(
-        self,
-        name: &TopicName,
-        basis: &ClusterDefaults,
-    ) -> Result<(), ServiceError> {
-        let Some(patch) = self.service.view().missed_defaults(name, basis) else { return Ok(()) };
-        let request = ControlRequest::ConfigureTopic { name: name.clone(), patch, reset: false };
-        self.service.change_metadata(request).await.map_err(|error| incomplete(&error))
     }
 }
 

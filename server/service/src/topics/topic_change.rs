@@ -6,7 +6,7 @@
 use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{
-    ClusterDefault, ClusterDefaults, SettingUpdate, View, compression_update,
+    ClusterDefault, ClusterDefaults, SettingUpdate, TopicBasis, View, compression_update,
 };
 use sprawl_core::cluster::topic::{ConfigPatch, Resize, Routing, TopicConfig};
 use sprawl_core::error::{Refused, ResizeError};
@@ -165,7 +165,10 @@ impl Topics<'_> {
         let mut has_begun = creation.is_some() || growth.is_some();
         if let Some((mut config, routing)) = creation {
             config.dead_letter_topic.take_if(|_| ownership.is_some());
-            let request = ControlRequest::CreateTopic { name: name.clone(), config, routing };
+            let defaults = change.defaults.clone();
+            let basis = Some(TopicBasis { defaults, settings: change.own_limits.clone() });
+            let request =
+                ControlRequest::CreateTopic { name: name.clone(), config, routing, basis };
             self.service.change_metadata(request).await?;
         }
         let moves = match growth {
@@ -216,7 +219,13 @@ impl Topics<'_> {
             let stored = self.service.change_metadata(ControlRequest::Set(updates)).await;
             stored.map_err(|error| incomplete(&error))?;
         }
-        self.service.cluster().follow_newer_defaults(&name, &change.defaults).await?;
+        // A reset writes the defaults that this node knew, which may not have been the latest.
+        let missed = self.service.view().missed_defaults(&name, &change.defaults);
+        if let Some(patch) = missed {
+            let request =
+                ControlRequest::ConfigureTopic { name: name.clone(), patch, reset: false };
+            self.service.change_metadata(request).await.map_err(|error| incomplete(&error))?;
+        }
         self.await_moves(&name, &moves).await;
         Ok(())
     }

@@ -36,6 +36,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/legacy/change.rs", None),
     ("core/src/legacy/control_message.rs", None),
     ("core/src/cluster/metadata/change.rs", None),
+    ("core/src/cluster/metadata/defaults.rs", None),
     ("core/src/cluster/metadata/mirrored.rs", None),
     ("core/src/cluster/metadata/nodes.rs", None),
     ("core/src/cluster/metadata/settings.rs", None),

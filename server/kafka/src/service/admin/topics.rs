@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use sprawl_core::cluster::access::Operation;
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{DeletionRule, SettingUpdate, View};
+use sprawl_core::cluster::metadata::{DeletionRule, SettingUpdate, TopicBasis, View};
 use sprawl_core::cluster::topic::{PARTITIONS_MAX, Resize, Routing, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, TopicName};
@@ -81,14 +81,14 @@ impl Kafka {
         if validate_only {
             return Ok(created);
         }
-        let mut updates = overrides.updates(&Overrides::default(), name);
-        updates.extend(overrides.get(RETENTION_MS).map(|_| DeletionRule::CreateTime.turn_on(name)));
-        let creation = self.commit_creation(name, config, updates);
+        let mut settings = overrides.updates(&Overrides::default(), name);
+        settings
+            .extend(overrides.get(RETENTION_MS).map(|_| DeletionRule::CreateTime.turn_on(name)));
+        let creation = self.commit_creation(name, config, TopicBasis { defaults, settings });
         let result =
             self.service.quotas().within_topic_quota(caller, vec![name.clone()], creation).await;
         self.audit_topic_change(caller, "CreateTopics", name, None, &result);
         result?;
-        self.service.cluster().follow_newer_defaults(name, &defaults).await?;
         Ok(created)
     }
 
@@ -199,17 +199,28 @@ impl Kafka {
         &self,
         name: &TopicName,
         config: TopicConfig,
-        updates: Vec<SettingUpdate>,
+        basis: TopicBasis,
     ) -> Result<(), ServiceError> {
-        let topic = name.clone();
         let routing = Routing::Modulo;
-        let request = ControlRequest::CreateTopic { name: topic, config: config.clone(), routing };
+        let request = ControlRequest::CreateTopic {
+            name: name.clone(),
+            config: config.clone(),
+            routing,
+            basis: Some(basis.clone()),
+        };
         let created = self.service.change_metadata(request).await;
         // Another client may have created the topic first, with other settings.
         let view = self.service.view();
-        let differs =
-            |found: &TopicConfig| *found != config || view.settings.routing(name) != routing;
-        if view.topics.get(name).is_some_and(|topic| differs(&topic.config)) {
+        let is_stored = |(key, value): &SettingUpdate| {
+            view.settings.get(key).map(|stored| &**stored) == value.as_ref()
+        };
+        let updates: Vec<_> = basis.settings.into_iter().filter(|it| !is_stored(it)).collect();
+        let inherited = view.inherited_since(name, &config, &basis.defaults).apply(&config);
+        let is_same = |found: &TopicConfig| {
+            let has_limits = *found == config || (updates.is_empty() && *found == inherited);
+            has_limits && view.settings.routing(name) == routing
+        };
+        if view.topics.get(name).is_some_and(|topic| !is_same(&topic.config)) {
             return Err(Refused::TopicExists(name.clone()).into());
         }
         created?;

@@ -30,7 +30,7 @@ impl Client {
         let config = TopicConfig { partitions: plan.partitions, ..TopicConfig::default() };
         let routing = if plan.is_modulo { Routing::Modulo } else { Routing::Range };
         let topics = vec![
-            ControlRequest::CreateTopic { name: name(KEYED_TOPIC), config, routing },
+            ControlRequest::CreateTopic { name: name(KEYED_TOPIC), config, routing, basis: None },
             topic(BATCH_TOPIC, None, None),
             topic(TABLE_TOPIC, None, Some(true)),
         ];

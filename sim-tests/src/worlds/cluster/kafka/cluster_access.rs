@@ -42,7 +42,12 @@ impl Client {
                 let name = topic.parse().expect("the topic name is valid");
                 let request = if [SPLIT, TABLE].contains(&topic) {
                     let config = node.view().patched_config(&name, &patch);
-                    ControlRequest::CreateTopic { name, config, routing: Routing::Range }
+                    ControlRequest::CreateTopic {
+                        name,
+                        config,
+                        routing: Routing::Range,
+                        basis: None,
+                    }
                 } else {
                     ControlRequest::ConfigureTopic { name, patch, reset: false }
                 };

@@ -84,7 +84,7 @@ impl Client {
                     retention: None,
                     ..TopicConfig::default()
                 };
-                ControlRequest::CreateTopic { name: topic(), config, routing }
+                ControlRequest::CreateTopic { name: topic(), config, routing, basis: None }
             };
             self.control(request).await;
         }

@@ -71,7 +71,13 @@ impl Client {
         let routing = self.rng.pick(&[Routing::Range, Routing::Range, Routing::Modulo]);
         let config = TopicConfig { partitions, retention: None, ..TopicConfig::default() };
         let known = self.view().partitions.last_id();
-        self.change(ControlRequest::CreateTopic { name: name.clone(), config, routing }).await;
+        self.change(ControlRequest::CreateTopic {
+            name: name.clone(),
+            config,
+            routing,
+            basis: None,
+        })
+        .await;
         let view = self.view();
         let first = view.partition_number(&name, 0).map(|partition| partition.id);
         if first.is_none_or(|first| first <= known) || view.settings.contains_key(&label(&name)) {

@@ -32,7 +32,12 @@ impl Client {
                 return;
             } else if let Some(node) = self.pick_machine().and_then(|machine| machine.handle()) {
                 let config = TopicConfig::default();
-                let request = ControlRequest::CreateTopic { name: name.clone(), config, routing };
+                let request = ControlRequest::CreateTopic {
+                    name: name.clone(),
+                    config,
+                    routing,
+                    basis: None,
+                };
                 timeout(RESPONSE_TIMEOUT, node.control(request)).await.ok();
             }
         }
