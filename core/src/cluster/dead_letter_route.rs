@@ -1,12 +1,13 @@
 //! Dead-letter targets that clients have chosen. Such a target copies messages from one topic to
 //! another, so it works only while its owner may do that (rule Z10).
 
+use serde::{Deserialize, Serialize};
+
 use super::access::{Action, Actor, Owner, Suspension};
 use super::metadata::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
 use super::topic::dead_letters;
 use crate::ids::TopicName;
 use crate::time::WallTime;
-use crate::wire;
 
 /// The topic setting that holds a target and its owner.
 const SETTING: &str = "dead_letter.owner";
@@ -25,6 +26,13 @@ pub struct DeadLetterRoute {
     is_torn: bool,
 }
 
+/// The stored form of a target and of the client that set it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Ownership {
+    target: TopicName,
+    owner: Owner,
+}
+
 impl DeadLetterRoute {
     /// Returns the route of a topic, unless it has the default target.
     #[must_use]
@@ -34,11 +42,8 @@ impl DeadLetterRoute {
             return None;
         }
         let stored = view.settings.get(&key(topic));
-        let decoded = stored.and_then(|value| {
-            let SettingValue::Bytes(bytes) = &**value else { return None };
-            wire::decode::<(TopicName, Owner)>(bytes).ok()
-        });
-        let (chosen, owner) = decoded.unzip();
+        let decoded = stored.and_then(|value| value.decode_bare::<Ownership>());
+        let (chosen, owner) = decoded.map(|it| (it.target, it.owner)).unzip();
         let is_torn = stored.is_some() && chosen.as_ref() != Some(&target);
         Some(Self { topic: topic.clone(), target, owner, is_torn })
     }
@@ -51,8 +56,14 @@ impl DeadLetterRoute {
 
     /// Returns the write that records the owner of a target. It must precede the change of target.
     #[must_use]
-    pub fn ownership(topic: &TopicName, target: &TopicName, by: Option<&Owner>) -> SettingUpdate {
-        (key(topic), by.map(|owner| SettingValue::Bytes(wire::encode(&(target, owner)).into())))
+    pub fn ownership(
+        topic: &TopicName,
+        target: &TopicName,
+        by: Option<&Owner>,
+        level: u32,
+    ) -> SettingUpdate {
+        let stored = by.map(|owner| Ownership { target: target.clone(), owner: owner.clone() });
+        (key(topic), stored.map(|stored| SettingValue::encode_bare(level, &stored)))
     }
 
     /// Checks that the owner, if there is one, may copy the messages at present.

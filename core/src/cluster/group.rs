@@ -26,7 +26,7 @@ pub const GROUP_TOPICS_MAX: usize = 10_000;
 
 /// The settings that make a subscription a consumer group.
 ///
-/// This is a stored form: it cannot gain fields.
+/// This is a stored form.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct GroupConfig {
     /// The session timeout of members that do not set their own.

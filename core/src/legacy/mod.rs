@@ -6,5 +6,6 @@ mod control_message;
 mod peer_request;
 mod plan;
 mod session_request;
+mod setting;
 pub(crate) mod snapshot_digest;
 mod staleness;

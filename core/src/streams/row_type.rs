@@ -1,5 +1,4 @@
-//! The types of columns and of rows. These are stored forms: add no fields, and append new variants
-//! at the end.
+//! The types of columns and of rows. These are stored forms: append new variants at the end.
 
 use std::fmt;
 
@@ -259,15 +258,14 @@ impl RowType {
     /// The type that jobs have recorded for their output topic.
     #[must_use]
     pub fn of_topic(view: &View, topic: &TopicName) -> Option<Self> {
-        let SettingValue::Bytes(bytes) = &**view.settings.get(&key(topic))? else { return None };
-        wire::decode(bytes).ok()
+        view.settings.get(&key(topic))?.decode_bare()
     }
 
     /// The update that records the type of a job's output topic, or makes the topic untyped.
     #[must_use]
-    pub fn setting(topic: &TopicName, row_type: Option<&Self>) -> SettingUpdate {
+    pub fn setting(topic: &TopicName, row_type: Option<&Self>, level: u32) -> SettingUpdate {
         let stored = row_type.filter(|one| wire::length(one) <= STORED_BYTES_MAX);
-        (key(topic), stored.map(|one| SettingValue::Bytes(wire::encode(one).into())))
+        (key(topic), stored.map(|one| SettingValue::encode_bare(level, one)))
     }
 }
 

@@ -7,6 +7,10 @@
 //! MessagePack has only one null, so it would read `Some(None)` as `None`. A field with nested
 //! options therefore needs [`compact`].
 
+use std::io::Read as _;
+
+use flate2::Compression;
+use flate2::bufread::{DeflateDecoder, DeflateEncoder};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -60,6 +64,22 @@ pub fn decode<T: DeserializeOwned>(frame: &[u8]) -> Result<T, BadFrame> {
         Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(value),
         Ok(_) | Err(_) => Err(BadFrame::Malformed("trailing bytes".to_owned())),
     }
+}
+
+/// Compresses a frame. The result may differ between builds, so applying a change must not use it.
+pub(crate) fn deflate(frame: &[u8]) -> Vec<u8> {
+    let mut deflated = Vec::new();
+    let mut encoder = DeflateEncoder::new(frame, Compression::best());
+    encoder.read_to_end(&mut deflated).expect("reading from memory cannot fail");
+    deflated
+}
+
+/// Decodes the value in a result of [`deflate`].
+pub(crate) fn decode_deflated<T: DeserializeOwned>(deflated: &[u8]) -> Result<T, BadFrame> {
+    let mut frame = Vec::new();
+    let mut inflated = DeflateDecoder::new(deflated).take(FRAME_BYTES_MAX as u64);
+    inflated.read_to_end(&mut frame).map_err(|error| BadFrame::Malformed(error.to_string()))?;
+    decode(&frame)
 }
 
 /// For a new field of a type that older data also holds in positional frames:

@@ -52,7 +52,8 @@ fn commit(node: &mut Node, change: impl FnOnce(&View) -> Change) {
 }
 
 fn record_owner(node: &mut Node, target: &str) {
-    let updates = vec![DeadLetterRoute::ownership(&topic(), &name(target), Some(&owner()))];
+    let level = node.view.level;
+    let updates = vec![DeadLetterRoute::ownership(&topic(), &name(target), Some(&owner()), level)];
     commit(node, |_| Change::Set { updates });
 }
 

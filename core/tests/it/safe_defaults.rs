@@ -106,7 +106,7 @@ fn old_cluster() -> View {
     };
     let updates = vec![
         (policy, Some(SettingValue::Text("compact,delete".to_owned()))),
-        SourceTable::default().to_update(&name("source")),
+        SourceTable::default().to_update(&name("source"), OLD_LEVEL),
     ];
     apply(&mut view, Change::Set { updates });
 

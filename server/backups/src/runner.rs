@@ -134,13 +134,13 @@ impl Backups {
             if !operation.is_current(view) {
                 return Ok((change(Vec::new()), ()));
             }
-            let mut updates = vec![ended.to_update()];
+            let mut updates = vec![ended.to_update(view.level)];
             if let OperationKind::Backup { schedule: Some(name), .. } = &operation.kind
                 && is_made
                 && let Some(mut schedule) = Schedule::find(view, name)
             {
                 schedule.completed = schedule.tried;
-                updates.push(schedule.to_update());
+                updates.push(schedule.to_update(view.level));
             }
             Ok::<_, ServiceError>((change(updates), ()))
         };
@@ -232,7 +232,7 @@ impl OperationRunner {
             let progress = *self.progress();
             if std::mem::replace(&mut record.progress, progress) != progress {
                 let plan = |view: &View| {
-                    let update = record.is_current(view).then(|| record.to_update());
+                    let update = record.is_current(view).then(|| record.to_update(view.level));
                     Ok::<_, ServiceError>((change(update.into_iter().collect()), ()))
                 };
                 // The next change is another attempt.

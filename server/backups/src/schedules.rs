@@ -75,7 +75,7 @@ impl Backups {
                 }
                 Some(_) | None => {}
             }
-            Ok((change(vec![schedule.to_update()]), schedule))
+            Ok((change(vec![schedule.to_update(view.level)]), schedule))
         };
         self.service.edit_catalog(plan).await
     }
@@ -89,7 +89,7 @@ impl Backups {
         self.service.access().authorize(caller, Need::ADMIN)?;
         let plan = |view: &View| {
             let missing = || ServiceError::NotFound(format!("there is no schedule '{name}'"));
-            let (key, _) = Schedule::find(view, name).ok_or_else(missing)?.to_update();
+            let (key, _) = Schedule::find(view, name).ok_or_else(missing)?.to_update(view.level);
             Ok((change(vec![(key, None)]), ()))
         };
         self.service.edit_catalog(plan).await
@@ -119,7 +119,7 @@ impl Backups {
         let record_attempt = |view: &View| {
             let Some(mut current) = Schedule::find(view, &schedule.name) else { return Vec::new() };
             current.tried = Some(self.service.now());
-            vec![current.to_update()]
+            vec![current.to_update(view.level)]
         };
         self.begin(kind, backup, None, record_attempt).await.map(drop)
     }

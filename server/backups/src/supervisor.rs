@@ -57,7 +57,7 @@ impl Backups {
                 let plan = |view: &View| {
                     let is_due = operation.is_current(view)
                         || Duty::of(view, me, now) == Some(Duty::Resume(operation.clone()));
-                    let update = is_due.then(|| operation.to_update());
+                    let update = is_due.then(|| operation.to_update(view.level));
                     Ok::<_, ServiceError>((change(update.into_iter().collect()), is_due))
                 };
                 if self.service.edit_catalog(plan).await? {

@@ -79,7 +79,7 @@ impl Mirrors {
             Ok(_) => {
                 Err(ServiceError::Conflict(format!("mirror '{}' already exists", mirror.name)))
             }
-            Err(_) => check_room(view).map(|()| (storing(&mirror), mirror.clone())),
+            Err(_) => check_room(view).map(|()| (storing(view, &mirror), mirror.clone())),
         });
         Ok(self.mirror_info(stored.await?).await)
     }
@@ -117,7 +117,7 @@ impl Mirrors {
     /// Returns the writes that pause all mirrors of a backup, whose sources have moved on.
     pub fn pause_all(backup: &View) -> Vec<SettingUpdate> {
         let following = Mirror::all(backup).filter(Mirror::follows);
-        following.map(|old| Mirror { is_paused: true, ..old }.store()).collect()
+        following.map(|old| Mirror { is_paused: true, ..old }.store(backup.level)).collect()
     }
 
     /// Pauses a mirror, or resumes it and its failed topics.
@@ -143,7 +143,7 @@ impl Mirrors {
             self.edit_following(&mirror, |view, change| {
                 let current = links.iter().filter_map(|link| mirror.link(view, &link.topic));
                 let resumed = current.map(|link| TopicLink { failure: None, skips_until, ..link });
-                change.updates.extend(resumed.map(|link| mirror.store_link(&link)));
+                change.updates.extend(resumed.map(|link| mirror.store_link(&link, view.level)));
             })
             .await?;
         }
@@ -260,15 +260,17 @@ impl Mirrors {
                     )));
                 }
                 change(&mut mirror)?;
-                Ok((storing(&mirror), mirror))
+                Ok((storing(view, &mirror), mirror))
             })
             .await
     }
 }
 
-pub(crate) fn storing(mirror: &Mirror) -> CatalogChange {
-    let mut updates = vec![mirror.store()];
-    updates.extend(mirror.owner.as_ref().map(|owner| mirror.owner_key().set_owner(Some(owner))));
+pub(crate) fn storing(view: &View, mirror: &Mirror) -> CatalogChange {
+    let mut updates = vec![mirror.store(view.level)];
+    updates.extend(
+        mirror.owner.as_ref().map(|owner| mirror.owner_key().set_owner(Some(owner), view.level)),
+    );
     CatalogChange { updates, topics: Vec::new() }
 }
 

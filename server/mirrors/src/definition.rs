@@ -1,4 +1,4 @@
-//! The entries of a mirror in the catalog. These are stored forms: add no fields.
+//! The entries of a mirror in the catalog. These are stored forms.
 //!
 //! | Setting | Value |
 //! |---|---|
@@ -8,7 +8,6 @@
 //! | `mirrors.promotion.TOKEN` | [`Attempt`] |
 //! | `mirrors.failback.NAME` | [`FailbackRecord`] |
 
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::access::{Actor, Owner};
 use sprawl_core::cluster::metadata::{
@@ -20,7 +19,6 @@ use sprawl_core::ids::{
 };
 use sprawl_core::mirror::PromotionStage;
 use sprawl_core::time::WallTime;
-use sprawl_core::wire;
 use sprawl_server_service::ServiceError;
 
 use crate::failback::DivergedPolicy;
@@ -120,7 +118,7 @@ pub(crate) struct FailbackRecord {
 impl FailbackRecord {
     pub(crate) fn all(view: &View) -> impl Iterator<Item = Self> {
         let stored = view.settings.with_prefix(&SettingScope::Cluster, FAILBACK_PREFIX);
-        stored.filter_map(|(_, value)| decode(value))
+        stored.filter_map(|(_, value)| value.decode())
     }
 
     pub(crate) fn find(view: &View, name: &str) -> Option<Self> {
@@ -136,8 +134,8 @@ impl FailbackRecord {
         key(&format!("{FAILBACK_PREFIX}{}", self.mirror.name)).expect("the name was checked")
     }
 
-    pub(crate) fn store(&self) -> SettingUpdate {
-        (self.key(), Some(encode(self)))
+    pub(crate) fn store(&self, level: u32) -> SettingUpdate {
+        (self.key(), Some(SettingValue::encode(level, self)))
     }
 }
 
@@ -181,12 +179,6 @@ pub struct PartitionReport {
     pub is_source_end_final: bool,
 }
 
-/// The envelope of a stored value.
-#[derive(Serialize, Deserialize)]
-enum Stored<T> {
-    V1(T),
-}
-
 impl Mirror {
     pub(crate) fn all(view: &View) -> impl Iterator<Item = Self> {
         let stored = view.settings.with_prefix(&SettingScope::Cluster, DEFINITION_PREFIX);
@@ -215,12 +207,12 @@ impl Mirror {
     }
 
     pub(crate) fn attempt(&self, view: &View) -> Option<Attempt> {
-        decode(view.settings.get(&self.store_attempt(None).0)?)
+        view.settings.get(&self.store_attempt(None, view.level).0)?.decode()
     }
 
-    pub(crate) fn store_attempt(&self, attempt: Option<&Attempt>) -> SettingUpdate {
+    pub(crate) fn store_attempt(&self, attempt: Option<&Attempt>, level: u32) -> SettingUpdate {
         let key = key(&format!("mirrors.promotion.{:x}", self.token));
-        (key.expect("a valid setting name"), attempt.map(encode))
+        (key.expect("a valid setting name"), attempt.map(|it| SettingValue::encode(level, it)))
     }
 
     /// Returns the stage of an unfinished promotion.
@@ -263,8 +255,8 @@ impl Mirror {
         view.settings.write_mode(topic) == WriteMode::Mirror(self.token)
     }
 
-    pub(crate) fn store(&self) -> SettingUpdate {
-        (self.key(), Some(encode(self)))
+    pub(crate) fn store(&self, level: u32) -> SettingUpdate {
+        (self.key(), Some(SettingValue::encode(level, self)))
     }
 
     pub(crate) fn key(&self) -> SettingKey {
@@ -274,17 +266,17 @@ impl Mirror {
     /// Returns the links, sorted by topic.
     pub(crate) fn links(&self, view: &View) -> Vec<TopicLink> {
         let stored = view.settings.with_prefix(&SettingScope::Cluster, &self.link_prefix());
-        let mut links: Vec<TopicLink> = stored.filter_map(|(_, value)| decode(value)).collect();
+        let mut links: Vec<TopicLink> = stored.filter_map(|(_, value)| value.decode()).collect();
         links.sort_by(|one, other| one.topic.cmp(&other.topic));
         links
     }
 
     pub(crate) fn link(&self, view: &View, topic: &TopicName) -> Option<TopicLink> {
-        decode(view.settings.get(&self.link_key(topic))?)
+        view.settings.get(&self.link_key(topic))?.decode()
     }
 
-    pub(crate) fn store_link(&self, link: &TopicLink) -> SettingUpdate {
-        (self.link_key(&link.topic), Some(encode(link)))
+    pub(crate) fn store_link(&self, link: &TopicLink, level: u32) -> SettingUpdate {
+        (self.link_key(&link.topic), Some(SettingValue::encode(level, link)))
     }
 
     pub(crate) fn link_key(&self, topic: &TopicName) -> SettingKey {
@@ -302,7 +294,7 @@ impl Mirror {
     }
 
     fn load(view: &View, value: &SettingValue) -> Option<Self> {
-        let mirror: Self = decode(value)?;
+        let mirror: Self = value.decode()?;
         Some(Self { owner: view.settings.owner_at(&mirror.owner_key()), ..mirror })
     }
 
@@ -340,17 +332,9 @@ fn key(name: &str) -> Option<SettingKey> {
     Some(SettingKey { scope: SettingScope::Cluster, name: name.parse().ok()? })
 }
 
-fn encode(value: &impl Serialize) -> SettingValue {
-    SettingValue::Bytes(wire::encode(&Stored::V1(value)).into())
-}
-
-fn decode<T: DeserializeOwned>(value: &SettingValue) -> Option<T> {
-    let SettingValue::Bytes(bytes) = value else { return None };
-    wire::decode(bytes).ok().map(|Stored::V1(value)| value)
-}
-
 #[cfg(test)]
 mod tests {
+    use sprawl_core::cluster::metadata::FEATURE_LEVEL;
 
     use super::*;
 
@@ -416,14 +400,19 @@ mod tests {
     fn later_mirror_with_the_same_name_is_not_taken_for_the_old_one() {
         let old = mirror(Phase::Following);
         let new = Mirror { token: 2, ..old.clone() };
-        assert!(old.reread(&view_with(old.store())).is_ok());
-        assert!(matches!(old.reread(&view_with(new.store())), Err(ServiceError::Conflict(_))));
+        assert!(old.reread(&view_with(old.store(FEATURE_LEVEL))).is_ok());
+        assert!(matches!(
+            old.reread(&view_with(new.store(FEATURE_LEVEL))),
+            Err(ServiceError::Conflict(_))
+        ));
     }
 
     #[test]
     fn switchover_takes_its_terms_only_from_its_own_attempt() {
         let mirror = mirror(Phase::SwitchingOver(7));
-        let stage = |id| mirror.stage(&view_with(mirror.store_attempt(Some(&attempt(id, None)))));
+        let stage = |id| {
+            mirror.stage(&view_with(mirror.store_attempt(Some(&attempt(id, None)), FEATURE_LEVEL)))
+        };
         let own =
             PromotionStage::SwitchingOver { deadline: WallTime(500), allows_differences: true };
         assert_eq!(stage(7), Some(own));
@@ -437,7 +426,8 @@ mod tests {
         let mirror = mirror(Phase::Following);
         let stage = |is_done| {
             let rollback = Rollback { reason: "late".to_owned(), is_refusal: false, is_done };
-            mirror.stage(&view_with(mirror.store_attempt(Some(&attempt(7, Some(rollback))))))
+            let attempt = attempt(7, Some(rollback));
+            mirror.stage(&view_with(mirror.store_attempt(Some(&attempt), FEATURE_LEVEL)))
         };
         assert_eq!(stage(false), Some(PromotionStage::RollingBack));
         assert_eq!(stage(true), None);

@@ -111,7 +111,7 @@ impl Mirrors {
         let own = FailbackRecord { id, driver, started, mirror, owner, policy, failure: None };
         // One change does both, so no topic is read-only without a record that says why.
         let begun = self.service.edit_catalog(|view| {
-            let mut updates = vec![own.store()];
+            let mut updates = vec![own.store(view.level)];
             for TopicLink { topic, .. } in former_sources(view, &record) {
                 updates
                     .extend([WriteMode::ReadOnly.to_update(&topic), (sealed_by_key(&topic), None)]);
@@ -160,7 +160,9 @@ impl Mirrors {
         failure: Option<String>,
     ) -> Result<(), ServiceError> {
         let update = match failure {
-            Some(_) => FailbackRecord { failure, ..record.clone() }.store(),
+            Some(_) => {
+                FailbackRecord { failure, ..record.clone() }.store(self.service.view().level)
+            }
             None => (record.key(), None),
         };
         self.service
@@ -299,7 +301,7 @@ impl FailbackRun {
             if !self.record.is_current(view) {
                 return Err(superseded());
             }
-            let mut change = storing(&mirror);
+            let mut change = storing(view, &mirror);
             match old {
                 Some(old) if old.token == mirror.token => change = CatalogChange::default(),
                 Some(old) if old.follows() => {
@@ -320,7 +322,7 @@ impl FailbackRun {
                 for link in links {
                     if view.settings.write_mode(&link.topic) == WriteMode::ReadOnly {
                         let mode = WriteMode::Mirror(mirror.token).to_update(&link.topic);
-                        change.updates.extend([mirror.store_link(link), mode]);
+                        change.updates.extend([mirror.store_link(link, view.level), mode]);
                     }
                 }
             });

@@ -199,7 +199,7 @@ impl Worker {
             let mut edit = CatalogChange::default();
             if mirror.follows() && mirror.connection == self.mirror.connection {
                 change(&mut mirror);
-                edit.updates.push(mirror.store());
+                edit.updates.push(mirror.store(view.level));
             }
             Ok::<_, ServiceError>((edit, ()))
         });

@@ -158,7 +158,10 @@ impl Mirrors {
                 if mirror.phase == Phase::Following {
                     let attempt = Attempt { due, allows_differences, ..self.new_attempt(view) };
                     mirror.phase = Phase::SwitchingOver(attempt.id);
-                    change.updates = vec![mirror.store(), mirror.store_attempt(Some(&attempt))];
+                    change.updates = vec![
+                        mirror.store(view.level),
+                        mirror.store_attempt(Some(&attempt), view.level),
+                    ];
                 }
                 Ok((change, ()))
             })
@@ -212,7 +215,8 @@ impl Mirrors {
                 let mut change = CatalogChange::default();
                 if let Phase::Promoting { is_forced } = mirror.phase {
                     mirror.phase = Phase::Promoted { is_forced, at: self.service.now() };
-                    change.updates = vec![mirror.store(), mirror.store_attempt(None)];
+                    change.updates =
+                        vec![mirror.store(view.level), mirror.store_attempt(None, view.level)];
                 }
                 Ok((change, ()))
             })
@@ -251,7 +255,7 @@ impl Mirrors {
                         });
                     }
                     change.updates.extend([
-                        mirror.store_link(&link),
+                        mirror.store_link(&link, view.level),
                         WriteMode::Writable.to_update(&link.topic),
                     ]);
                 }
@@ -289,10 +293,10 @@ pub(crate) fn end_copying(
     attempt: &Attempt,
 ) -> CatalogChange {
     mirror.phase = Phase::Promoting { is_forced };
-    let mut change = storing(&mirror);
+    let mut change = storing(view, &mirror);
     let owned = mirror.owned_links(view);
     change.updates.extend(owned.iter().map(|link| WriteMode::ReadOnly.to_update(&link.topic)));
-    change.updates.push(mirror.store_attempt(Some(attempt)));
+    change.updates.push(mirror.store_attempt(Some(attempt), view.level));
     change
 }
 

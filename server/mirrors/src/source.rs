@@ -450,11 +450,16 @@ fn offered_settings(
     topic: &TopicName,
     request: &SourceRequest,
 ) -> Vec<(SettingName, SettingValue)> {
-    let mut settings = crate::topics::copied_settings(view, topic);
-    for (_, value) in &mut settings {
-        if matches!(value, SettingValue::Layout(Layout::Grown(_))) && !request.growths {
-            *value = SettingValue::Layout(Layout::Modulo);
-        }
+    let settings = crate::topics::copied_settings(view, topic);
+    // A mirror knows growths exactly if its cluster has feature level 11.
+    if request.growths {
+        return settings;
     }
-    settings
+    let at_old_level = |(name, value): (SettingName, SettingValue)| {
+        if matches!(value, SettingValue::Layout(Layout::Grown(_))) {
+            return Some((name, SettingValue::Layout(Layout::Modulo)));
+        }
+        value.to_positional(&name).map(|value| (name, value))
+    };
+    settings.into_iter().filter_map(at_old_level).collect()
 }

@@ -236,7 +236,10 @@ impl Switchover {
                 let is_later = mirror.attempt(view).is_some_and(|it| it.id > attempt.id);
                 if mirror.phase == own.phase && (mirror.phase != Phase::Following || !is_later) {
                     mirror.phase = Phase::Following;
-                    change.updates = vec![mirror.store(), mirror.store_attempt(Some(&attempt))];
+                    change.updates = vec![
+                        mirror.store(view.level),
+                        mirror.store_attempt(Some(&attempt), view.level),
+                    ];
                 }
                 Ok((change, ()))
             })

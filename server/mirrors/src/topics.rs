@@ -76,7 +76,7 @@ impl Mirrors {
         self.edit_following(mirror, |view, change| {
             let link = mirror.link(view, topic).filter(|link| link.failure.is_none());
             let failed = link.map(|link| TopicLink { failure: Some(reason.clone()), ..link });
-            change.updates.extend(failed.map(|link| mirror.store_link(&link)));
+            change.updates.extend(failed.map(|link| mirror.store_link(&link, view.level)));
         })
         .await
     }
@@ -161,7 +161,7 @@ pub(crate) fn plan_topic(
     }
     if !source.partitions.starts_with(&link.source_partitions) {
         link.failure = Some(TopicFailure::Resumable(RECREATED.to_owned()));
-        change.updates.push(mirror.store_link(&link));
+        change.updates.push(mirror.store_link(&link, view.level));
         return change;
     }
     let wanted = &source.settings;
@@ -182,7 +182,9 @@ pub(crate) fn plan_topic(
     change.updates.push(WriteMode::Mirror(mirror.token).to_update(name));
     let source_partitions = source.partitions.clone();
     let seen = version;
-    change.updates.push(mirror.store_link(&TopicLink { source_partitions, seen, ..link }));
+    change
+        .updates
+        .push(mirror.store_link(&TopicLink { source_partitions, seen, ..link }, view.level));
     change.topics.push((name.clone(), source.config.clone()));
     change
 }

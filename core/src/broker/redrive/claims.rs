@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use crate::broker::log::Period;
 use crate::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
 use crate::ids::{ChangeIndex, Offset, TopicName};
-use crate::wire;
 
 /// The most claims of a partition. Beyond it, the two oldest become one that covers both.
 const CLAIMS_MAX: usize = 8;
@@ -22,20 +21,19 @@ struct Claim {
 }
 
 /// The claims on one partition of a dead-letter topic, oldest first.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Claims(Vec<Claim>);
 
 impl Claims {
     /// Reads the claims on a partition.
     pub fn of(view: &View, topic: &TopicName, partition: u32) -> Self {
-        let value = view.settings.get(&key(topic, partition)).map(|value| &**value);
-        let Some(SettingValue::Bytes(bytes)) = value else { return Self::default() };
-        Self(wire::decode(bytes).unwrap_or_default())
+        let value = view.settings.get(&key(topic, partition));
+        value.and_then(|value| value.decode_bare()).unwrap_or_default()
     }
 
     /// Returns the write that stores the claims.
-    pub fn to_update(&self, topic: &TopicName, partition: u32) -> SettingUpdate {
-        let value = SettingValue::Bytes(wire::encode(&self.0).into());
+    pub fn to_update(&self, topic: &TopicName, partition: u32, level: u32) -> SettingUpdate {
+        let value = SettingValue::encode_bare(level, self);
         (key(topic, partition), (!self.0.is_empty()).then_some(value))
     }
 

@@ -202,7 +202,8 @@ mod tests {
     fn stored_form_of_claims_is_stable() {
         let mut claims = Claims::default();
         claims.add(ChangeIndex(7), LETTERS, period(2, 3));
-        let (_, value) = claims.to_update(&"t".parse().expect("a valid name"), 0);
+        let topic = "t".parse().expect("a valid name");
+        let (_, value) = claims.to_update(&topic, 0, crate::level::OLDEST_LEVEL);
         assert_eq!(value, Some(SettingValue::Bytes(vec![1, 1, 1, 7, 0, 9, 2, 3].into())));
     }
 

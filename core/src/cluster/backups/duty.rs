@@ -92,12 +92,21 @@ mod tests {
     }
 
     #[test]
+    fn restore_that_keeps_messages_forever_is_stored_so() {
+        let mut view = single_node_view();
+        set(&mut view, Vec::new());
+        let plan = RestorePlan { retention: Some(None), ..RestorePlan::default() };
+        let operation = begin(&mut view, OperationKind::Restore(plan)).expect("none is running");
+        assert_eq!(Operation::running(&view), Some(operation));
+    }
+
+    #[test]
     fn records_are_bounded_in_number_and_size() {
         let mut view = single_node_view();
         for _ in 0..20 {
             let running = begin(&mut view, OperationKind::Verify).expect("the last one has ended");
             let ended = running.ended(WallTime(2), None, vec!["é".repeat(2_000); 100]);
-            set(&mut view, vec![ended.to_update()]);
+            set(&mut view, vec![ended.to_update(FEATURE_LEVEL)]);
             assert!(!running.is_current(&view));
         }
         let all: Vec<_> = Operation::all(&view).collect();
@@ -110,7 +119,7 @@ mod tests {
         let mut view = single_node_view();
         let mut daily = Schedule::new(name("daily"), Duration::from_secs(86_400), 2, None);
         daily.tried = Some(WallTime(1_000));
-        set(&mut view, vec![daily.to_update()]);
+        set(&mut view, vec![daily.to_update(FEATURE_LEVEL)]);
         assert_eq!(Duty::of(&view, FIRST, WallTime(300_999)), None);
         assert_eq!(Duty::of(&view, FIRST, WallTime(301_000)), Some(Duty::BackUp(daily.clone())));
         daily.completed = daily.tried;

@@ -15,19 +15,13 @@ pub use operation::{
 };
 pub use schedule::{SCHEDULES_MAX, Schedule};
 
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::metadata::{SettingKey, SettingScope, SettingValue, View};
-use crate::wire;
+use super::metadata::{SettingKey, SettingScope, View};
 
 fn key(prefix: &str, name: impl std::fmt::Display) -> SettingKey {
     let name = format!("{prefix}{name}").parse().expect("a valid setting name");
     SettingKey { scope: SettingScope::Cluster, name }
-}
-
-fn encode(record: &impl Serialize) -> Option<SettingValue> {
-    Some(SettingValue::Bytes(wire::encode(record).into()))
 }
 
 /// Returns the records whose settings start with `prefix`, sorted by name.
@@ -35,16 +29,13 @@ fn records<'a, T: DeserializeOwned>(
     view: &'a View,
     prefix: &str,
 ) -> impl Iterator<Item = T> + use<'a, T> {
-    view.settings.with_prefix(&SettingScope::Cluster, prefix).filter_map(|(_, value)| decode(value))
+    view.settings
+        .with_prefix(&SettingScope::Cluster, prefix)
+        .filter_map(|(_, value)| value.decode_bare())
 }
 
 /// Returns the last of [`records`].
 fn last_record<T: DeserializeOwned>(view: &View, prefix: &str) -> Option<T> {
     let settings: Vec<_> = view.settings.with_prefix(&SettingScope::Cluster, prefix).collect();
-    settings.into_iter().rev().find_map(|(_, value)| decode(value))
-}
-
-fn decode<T: DeserializeOwned>(value: &SettingValue) -> Option<T> {
-    let SettingValue::Bytes(bytes) = value else { return None };
-    wire::decode(bytes).ok()
+    settings.into_iter().rev().find_map(|(_, value)| value.decode_bare())
 }

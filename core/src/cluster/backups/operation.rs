@@ -1,15 +1,14 @@
 //! The records of backups, verifications, deletions and restores, in the catalog.
 //!
-//! One operation runs at a time (rule BK4). These are stored forms: append variants, and add no
-//! fields.
+//! One operation runs at a time (rule BK4). These are stored forms.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::name::BackupName;
-use super::{encode, key, last_record, records};
-use crate::cluster::metadata::{SettingUpdate, View};
+use super::{key, last_record, records};
+use crate::cluster::metadata::{SettingUpdate, SettingValue, View};
 use crate::ids::{Boot, ClusterId, DiskId, TopicName};
 use crate::time::WallTime;
 
@@ -47,6 +46,7 @@ pub struct RestorePlan {
     /// The topics to restore, each with its new name. Without any, the whole cluster is restored.
     pub topics: Vec<(TopicName, TopicName)>,
     /// Overrides the retention of the topics; `Some(None)` is forever.
+    #[serde(with = "crate::wire::tagged::compact")]
     pub retention: Option<Option<Duration>>,
     /// Whether the restore of a whole cluster includes its users, roles, tokens, ACLs and quotas.
     pub has_access: bool,
@@ -172,8 +172,8 @@ impl Operation {
         let progress = Progress::default();
         let operation = Self { number, kind, backup, runner, started, progress, outcome: None };
         let oldest = earlier.iter().rev().skip(OPERATIONS_MAX - 1);
-        let removals = oldest.map(|old| (old.to_update().0, None));
-        let updates = removals.chain([operation.to_update()]).collect();
+        let removals = oldest.map(|old| (old.to_update(view.level).0, None));
+        let updates = removals.chain([operation.to_update(view.level)]).collect();
         Ok((operation, updates))
     }
 
@@ -203,8 +203,9 @@ impl Operation {
 
     /// Returns the write that stores this record.
     #[must_use]
-    pub fn to_update(&self) -> SettingUpdate {
-        (key(PREFIX, format_args!("{:016x}", self.number)), encode(self))
+    pub fn to_update(&self, level: u32) -> SettingUpdate {
+        let value = SettingValue::encode_bare(level, self);
+        (key(PREFIX, format_args!("{:016x}", self.number)), Some(value))
     }
 }
 

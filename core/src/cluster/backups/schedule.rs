@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::name::BackupName;
-use super::{encode, key, records};
-use crate::cluster::metadata::{SettingUpdate, View};
+use super::{key, records};
+use crate::cluster::metadata::{SettingUpdate, SettingValue, View};
 use crate::time::WallTime;
 
 /// The maximum number of schedules.
@@ -16,7 +16,7 @@ const PREFIX: &str = "backup.schedule.";
 /// The longest wait before a failed backup of a schedule is tried again.
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(300);
 
-/// A series of backups. This is a stored form: add no fields.
+/// A series of backups. This is a stored form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Schedule {
@@ -71,7 +71,7 @@ impl Schedule {
 
     /// Returns the write that stores this schedule.
     #[must_use]
-    pub fn to_update(&self) -> SettingUpdate {
-        (key(PREFIX, &self.name), encode(self))
+    pub fn to_update(&self, level: u32) -> SettingUpdate {
+        (key(PREFIX, &self.name), Some(SettingValue::encode_bare(level, self)))
     }
 }

@@ -16,7 +16,7 @@ use crate::cluster::metadata::{
 use crate::cluster::topic::{ConfigPatch, KeyRange};
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, RequestId, SubscriptionId, TopicName};
-use crate::level::Versioned as _;
+use crate::level::{SAFE_DEFAULTS_LEVEL, Versioned as _};
 use crate::small_limits::Limit;
 use crate::state_machine::DiskSpace;
 use crate::time::{Now, Time};
@@ -354,9 +354,16 @@ impl Control {
     fn restoration(
         &self,
         topic: RestoredTopic,
-        settings: Vec<(SettingKey, SettingValue)>,
+        mut settings: Vec<(SettingKey, SettingValue)>,
         now: Now,
     ) -> Result<Change, Refused> {
+        if self.view.level < SAFE_DEFAULTS_LEVEL {
+            for (key, value) in &mut settings {
+                if let Some(positional) = value.to_positional(&key.name) {
+                    *value = positional;
+                }
+            }
+        }
         if let Some(refused) = self.restore_conflict(&topic)
             && !self.is_restored_empty(&topic, &settings)
         {

@@ -1,6 +1,6 @@
 //! The feature level that each metadata change needs.
 
-use super::{Change, LoggedChange, RestoredSubscription};
+use super::{Change, LoggedChange, RestoredSubscription, SettingUpdate, SettingValue};
 use crate::ids::TopicName;
 use crate::level::{
     BACKUPS_LEVEL, BASE_LEVEL, GROUPS_LEVEL, KAFKA_4_LEVEL, KAFKA_LEVEL, MIRROR_CURSORS_LEVEL,
@@ -71,9 +71,10 @@ impl Versioned for Change {
             Self::Access(change) => change.edit.level(),
             Self::ExtendGroup { .. } => KAFKA_LEVEL,
             Self::Catalog { change, .. } => {
-                change.topics.iter().map(|(name, _)| name.level()).fold(STREAMS_LEVEL, u32::max)
+                let of_names = change.topics.iter().map(|(name, _)| name.level());
+                of_names.fold(STREAMS_LEVEL.max(frames_level(&change.updates)), u32::max)
             }
-            Self::RestoreCluster(_) => BACKUPS_LEVEL,
+            Self::RestoreCluster(restore) => BACKUPS_LEVEL.max(frames_level(&restore.updates)),
             Self::ReserveOffsets { .. } => KAFKA_4_LEVEL,
             Self::Mirrored(mirrored) => {
                 let of_form =
@@ -82,6 +83,13 @@ impl Versioned for Change {
             }
         }
     }
+}
+
+/// Returns the level of the frames among the values. Older releases did not check the level of the
+/// other values in these changes, and their logs must replay alike.
+fn frames_level(updates: &[SettingUpdate]) -> u32 {
+    let is_tagged = updates.iter().any(|(_, value)| matches!(value, Some(SettingValue::Tagged(_))));
+    if is_tagged { SAFE_DEFAULTS_LEVEL } else { BASE_LEVEL }
 }
 
 fn subscription_level(is_group: bool, limits_creation: bool) -> u32 {

@@ -42,7 +42,7 @@ pub struct ClusterRestore {
     #[serde(with = "crate::wire::tagged::compact")]
     retention: Option<Option<Duration>>,
     /// Writes that follow the restore, in the same change.
-    updates: Vec<SettingUpdate>,
+    pub(super) updates: Vec<SettingUpdate>,
     at: WallTime,
 }
 

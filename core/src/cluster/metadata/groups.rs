@@ -7,7 +7,7 @@ use crate::cluster::pattern::TopicPattern;
 use crate::cluster::subscription::{Delivery, DeliveryPatch, StartFrom};
 use crate::error::SettingsError;
 use crate::ids::{ChangeIndex, SubscriptionId, TopicName};
-use crate::level::GROUPS_LEVEL;
+use crate::level::{GROUPS_LEVEL, SAFE_DEFAULTS_LEVEL};
 use crate::time::WallTime;
 use crate::wire;
 
@@ -26,7 +26,7 @@ impl View {
     /// Checks that the settings map has room for a group's settings.
     pub(crate) fn validate_group(&self, config: &GroupConfig) -> Result<(), SettingsError> {
         // The group may not exist yet, and the cluster scope always does.
-        self.validate_settings(&[config_update(SettingScope::Cluster, config)])
+        self.validate_settings(&[config_update(SettingScope::Cluster, config, self.level)])
     }
 
     /// Returns the change that configures this group, but not a later one with the same id.
@@ -64,7 +64,7 @@ impl View {
     ) {
         if !self.subscriptions.contains_key(id) && self.validate_group(config).is_ok() {
             self.subscribe(id, topics, from, delivery, at);
-            self.settings.put_group_config(id, config);
+            self.settings.put_group_config(id, config, self.level);
         }
     }
 
@@ -81,7 +81,7 @@ impl View {
         if is_target && self.settings.is_group(id) && self.validate_group(config).is_ok() {
             self.subscriptions.update(id, created, delivery, at);
             self.replace_topics(id, topics);
-            self.settings.put_group_config(id, config);
+            self.settings.put_group_config(id, config, self.level);
         }
     }
 
@@ -98,8 +98,7 @@ impl Settings {
     #[must_use]
     pub fn group(&self, id: &SubscriptionId) -> Option<GroupConfig> {
         let key = config_key(SettingScope::Subscription(id.clone()));
-        let SettingValue::Bytes(bytes) = &**self.get(&key)? else { return None };
-        wire::decode(bytes).ok()
+        self.get(&key)?.decode_bare()
     }
 
     /// Returns whether `id` names a consumer group. It does not allocate.
@@ -113,8 +112,8 @@ impl Settings {
         self.groups.iter()
     }
 
-    fn put_group_config(&mut self, id: &SubscriptionId, config: &GroupConfig) {
-        let (key, value) = config_update(SettingScope::Subscription(id.clone()), config);
+    fn put_group_config(&mut self, id: &SubscriptionId, config: &GroupConfig, level: u32) {
+        let (key, value) = config_update(SettingScope::Subscription(id.clone()), config, level);
         self.put(key, value);
     }
 
@@ -136,6 +135,8 @@ fn config_key(scope: SettingScope) -> SettingKey {
     SettingKey { scope, name: GROUP_SETTING.parse().expect("a valid name") }
 }
 
-fn config_update(scope: SettingScope, config: &GroupConfig) -> SettingUpdate {
-    (config_key(scope), Some(SettingValue::Bytes(wire::encode(config).into())))
+/// Every node encodes this value when it applies a change, so it is never deflated.
+fn config_update(scope: SettingScope, config: &GroupConfig, level: u32) -> SettingUpdate {
+    let form = if level < SAFE_DEFAULTS_LEVEL { SettingValue::Bytes } else { SettingValue::Tagged };
+    (config_key(scope), Some(form(wire::encode_at(level, config).into())))
 }

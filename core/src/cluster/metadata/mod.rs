@@ -37,6 +37,7 @@ mod resize;
 mod restore_cut;
 mod restored;
 mod retention;
+mod setting_frames;
 mod settings;
 mod snapshot;
 mod subscription_table;

@@ -41,7 +41,8 @@ impl Pins {
                     | SettingValue::Number(_)
                     | SettingValue::Bytes(_)
                     | SettingValue::Layout(_)
-                    | SettingValue::Access(_),
+                    | SettingValue::Access(_)
+                    | SettingValue::Tagged(_),
                 )
                 | None => "",
             };

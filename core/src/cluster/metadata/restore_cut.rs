@@ -5,24 +5,18 @@ use serde::{Deserialize, Serialize};
 use super::{SettingKey, SettingScope, SettingValue, Settings};
 use crate::cluster::remote::RemotePartition;
 use crate::ids::{Offset, TopicName};
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::time::WallTime;
-use crate::wire;
 
 const SETTING: &str = "restore.cut";
 
-/// The end of a topic that is restored to a point in time. This is a stored form: add no fields.
+/// The end of a topic that is restored to a point in time. This is a stored form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreCut {
     /// The time of the last message to restore.
     pub until: WallTime,
     /// For each archived partition, the offset of its first message after that time.
     pub ends: Vec<(RemotePartition, Offset)>,
-}
-
-/// A stored cut with its version. Append new variants at the end.
-#[derive(Serialize, Deserialize)]
-enum StoredCut {
-    V1(RestoreCut),
 }
 
 impl RestoreCut {
@@ -32,10 +26,10 @@ impl RestoreCut {
         self.ends.iter().find(|(known, _)| *known == home).map(|(_, end)| *end)
     }
 
-    /// Returns the setting that stores the cut.
+    /// Returns the setting that stores the cut. A restore at level 10 converts it.
     #[must_use]
     pub fn to_setting(&self, topic: &TopicName) -> (SettingKey, SettingValue) {
-        (key(topic), SettingValue::Bytes(wire::encode(&StoredCut::V1(self.clone())).into()))
+        (key(topic), SettingValue::encode(SAFE_DEFAULTS_LEVEL, self))
     }
 }
 
@@ -43,8 +37,7 @@ impl Settings {
     /// Returns the cut with which a topic was restored.
     #[must_use]
     pub fn restore_cut(&self, topic: &TopicName) -> Option<RestoreCut> {
-        let SettingValue::Bytes(bytes) = &**self.get(&key(topic))? else { return None };
-        wire::decode(bytes).ok().map(|StoredCut::V1(cut)| cut)
+        self.get(&key(topic))?.decode()
     }
 }
 

@@ -16,24 +16,17 @@ use crate::cluster::remote::RemotePartition;
 use crate::ids::{Offset, TopicName};
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::time::WallTime;
-use crate::wire;
 use crate::zoo::is_planted;
 
 const TIME: &str = "restore.time";
 const ABORTS: &str = "restore.aborts";
 
 /// The messages that the restore of a topic aborts, because it has only a part of their
-/// transactions. This is a stored form: add no fields.
+/// transactions. This is a stored form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreAborts {
     /// The archived partitions that have such messages, each with half-open ranges of offsets.
     pub partitions: Vec<(RemotePartition, Vec<(Offset, Offset)>)>,
-}
-
-/// Stored aborts with their version. Append new variants at the end.
-#[derive(Serialize, Deserialize)]
-enum StoredAborts {
-    V1(RestoreAborts),
 }
 
 impl RestoreAborts {
@@ -56,8 +49,7 @@ impl RestoreAborts {
         if self.partitions.is_empty() {
             return None;
         }
-        let bytes = wire::encode_state(&StoredAborts::V1(self.clone()));
-        Some((key(topic, ABORTS), SettingValue::Bytes(bytes.into())))
+        Some((key(topic, ABORTS), SettingValue::encode(SAFE_DEFAULTS_LEVEL, self)))
     }
 }
 
@@ -84,9 +76,7 @@ impl Settings {
     /// Returns the messages that the restore of a topic aborts.
     #[must_use]
     pub fn restore_aborts(&self, topic: &TopicName) -> RestoreAborts {
-        let value = self.get(&key(topic, ABORTS)).map(|value| &**value);
-        let Some(SettingValue::Bytes(bytes)) = value else { return RestoreAborts::default() };
-        wire::decode_state(bytes).map(|StoredAborts::V1(aborts)| aborts).unwrap_or_default()
+        self.get(&key(topic, ABORTS)).and_then(|value| value.decode()).unwrap_or_default()
     }
 }
 

@@ -1,7 +1,4 @@
 //! The settings map: replicated values that have no field of their own in the metadata.
-//!
-//! Stored structs cannot gain fields, because bincode is positional. New options of the cluster, of
-//! a topic or of a subscription are entries of this map instead.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -61,6 +58,8 @@ pub enum SettingValue {
     Layout(Layout),
     /// A role, user, token or quota.
     Access(Box<AccessRecord>),
+    /// A frame with tagged fields; see [`Self::encode`].
+    Tagged(Bytes),
 }
 
 /// A write to the settings map. A value of `None` removes the key.
@@ -71,7 +70,7 @@ impl Versioned for SettingValue {
         match self {
             Self::Flag(_) | Self::Number(_) | Self::Text(_) | Self::Bytes(_) => SETTINGS_LEVEL,
             Self::Layout(Layout::Modulo | Layout::Ranges(_)) => GROUPS_LEVEL,
-            Self::Layout(Layout::Grown(_)) => SAFE_DEFAULTS_LEVEL,
+            Self::Layout(Layout::Grown(_)) | Self::Tagged(_) => SAFE_DEFAULTS_LEVEL,
             Self::Access(record) => record.level(),
         }
     }

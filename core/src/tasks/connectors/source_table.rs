@@ -10,7 +10,7 @@ use crate::wire;
 /// The maximum size of a description, which leaves room for the setting's key.
 const DESCRIPTION_BYTES_MAX: usize = SETTING_BYTES_MAX - 1_024;
 
-/// The table behind a change stream. This is a stored form: add no fields.
+/// The table behind a change stream. This is a stored form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SourceTable {
@@ -22,7 +22,7 @@ pub struct SourceTable {
     pub is_loading: bool,
 }
 
-/// A column of a [`SourceTable`]. This is a stored form: add no fields.
+/// A column of a [`SourceTable`]. This is a stored form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SourceColumn {
@@ -31,11 +31,6 @@ pub struct SourceColumn {
     /// The type as PostgreSQL writes it, such as `numeric(10,2)`. A domain has its base type.
     /// An enum is `enum`, a space and the JSON array of its labels, unless those are too long.
     pub sql_type: String,
-}
-
-#[derive(Serialize, Deserialize)]
-enum StoredTable {
-    V1(SourceTable),
 }
 
 impl SourceTable {
@@ -54,17 +49,12 @@ impl SourceTable {
     /// Returns the description of a topic, if a source writes or wrote it.
     #[must_use]
     pub fn find(view: &View, topic: &TopicName) -> Option<Self> {
-        let SettingValue::Bytes(bytes) = &**view.settings.get(&source_table_key(topic))? else {
-            return None;
-        };
-        let StoredTable::V1(table) = wire::decode(bytes).ok()?;
-        Some(table)
+        view.settings.get(&source_table_key(topic))?.decode()
     }
 
     /// Returns the write that stores this description for a topic.
     #[must_use]
-    pub fn to_update(&self, topic: &TopicName) -> SettingUpdate {
-        let bytes = wire::encode(&StoredTable::V1(self.clone()));
-        (source_table_key(topic), Some(SettingValue::Bytes(bytes.into())))
+    pub fn to_update(&self, topic: &TopicName, level: u32) -> SettingUpdate {
+        (source_table_key(topic), Some(SettingValue::encode(level, self)))
     }
 }

@@ -1,12 +1,9 @@
 //! A job's entries in the metadata. They are settings of its topic, `_sys.jobs.NAME`.
 
 use std::collections::BTreeSet;
-use std::io::Read as _;
 use std::time::Duration;
 
 use bytes::Bytes;
-use flate2::Compression;
-use flate2::bufread::{DeflateDecoder, DeflateEncoder};
 use serde::{Deserialize, Serialize};
 
 use super::statement::stated_option;
@@ -17,7 +14,7 @@ use crate::ids::{Offset, PartitionId, TopicName};
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::streams::Plan;
 use crate::time::WallTime;
-use crate::wire::{self, FRAME_BYTES_MAX};
+use crate::wire::{self, tagged};
 use crate::zoo::is_planted;
 
 /// The prefix of the topics of jobs.
@@ -37,7 +34,6 @@ const DEFINITION: &str = "job.definition";
 const CONTROL: &str = "job.control";
 const REVISION: &str = "job.revision";
 const ACCEPTANCE: &str = "job.acceptance";
-const KEPT_SINCE: &str = "job.kept_since";
 
 /// The part of a job that only CREATE OR REPLACE changes. This is a stored form, with tagged fields
 /// from feature level 11.
@@ -65,7 +61,7 @@ pub struct JobDefinition {
     pub created: WallTime,
 }
 
-/// The part of a job that users change. This is a stored form: add no fields.
+/// The part of a job that users change. This is a stored form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobControl {
     /// Whether the job is paused.
@@ -76,7 +72,7 @@ pub struct JobControl {
     pub state_bytes_max: u64,
 }
 
-/// The part of a definition that needs feature level 9. This is a stored form: add no fields.
+/// The part of a definition that needs feature level 9. This is a stored form.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct JobRevision {
@@ -84,12 +80,10 @@ pub struct JobRevision {
     pub number: u64,
     /// The id of the schema with which results are encoded; `None` for plain JSON.
     pub schema: Option<u32>,
-}
-
-/// A stored value with its version. Append new variants at the end.
-#[derive(Serialize, Deserialize)]
-enum Stored<T> {
-    V1(T),
+    /// The oldest revision whose state this one keeps (rule F5c); `None` if it builds its own. Any
+    /// other value needs feature level 11.
+    #[serde(default, with = "tagged::only")]
+    pub kept_since: Option<u64>,
 }
 
 /// A stored definition. Append new variants at the end.
@@ -118,12 +112,7 @@ impl JobDefinition {
     pub fn of(view: &View, topic: &TopicName) -> Option<Self> {
         let definition = match wire::decode(stored_bytes(view, topic, DEFINITION)?).ok()? {
             StoredDefinition::Positional(definition) => *definition,
-            StoredDefinition::Tagged(deflated) => {
-                let mut frame = Vec::new();
-                let mut inflated = DeflateDecoder::new(&deflated[..]).take(FRAME_BYTES_MAX as u64);
-                inflated.read_to_end(&mut frame).ok()?;
-                wire::tagged::decode(&frame).ok()?
-            }
+            StoredDefinition::Tagged(deflated) => tagged::decode_deflated(&deflated).ok()?,
         };
         Some(definition.without_default_retention())
     }
@@ -163,11 +152,7 @@ impl JobDefinition {
     #[must_use]
     pub fn to_update(&self, topic: &TopicName, level: u32) -> SettingUpdate {
         let stored = if level >= SAFE_DEFAULTS_LEVEL {
-            let frame = wire::tagged::encode(self);
-            let mut deflated = Vec::new();
-            let mut encoder = DeflateEncoder::new(&frame[..], Compression::best());
-            encoder.read_to_end(&mut deflated).expect("reading from memory cannot fail");
-            StoredDefinition::Tagged(deflated.into())
+            StoredDefinition::Tagged(tagged::deflate(&tagged::encode(self)).into())
         } else {
             StoredDefinition::Positional(Box::new(self.clone()))
         };
@@ -223,14 +208,14 @@ impl JobControl {
 
     /// Returns the write that stores the controls.
     #[must_use]
-    pub fn to_update(&self, topic: &TopicName) -> SettingUpdate {
-        update(topic, CONTROL, self)
+    pub fn to_update(&self, topic: &TopicName, level: u32) -> SettingUpdate {
+        (key(topic, CONTROL), Some(SettingValue::encode(level, self)))
     }
 
     /// Returns the write that accepts the rows left out before the latest resume (rule F2d).
     #[must_use]
-    pub fn to_acceptance(&self, topic: &TopicName) -> SettingUpdate {
-        update(topic, ACCEPTANCE, &self.resumes)
+    pub fn to_acceptance(&self, topic: &TopicName, level: u32) -> SettingUpdate {
+        (key(topic, ACCEPTANCE), Some(SettingValue::encode(level, &self.resumes)))
     }
 
     /// Reads the number of the last resume that accepted missing rows, or zero.
@@ -248,21 +233,8 @@ impl JobRevision {
 
     /// Returns the write that stores the revision.
     #[must_use]
-    pub fn to_update(&self, topic: &TopicName) -> SettingUpdate {
-        update(topic, REVISION, self)
-    }
-
-    /// Reads the oldest revision whose state the current one keeps (rule F5c). `None` if the
-    /// current one has built its own. The setting needs feature level 11.
-    pub(super) fn kept_since(view: &View, topic: &TopicName) -> Option<u64> {
-        read(view, topic, KEPT_SINCE)
-    }
-
-    pub(super) fn set_kept_since(topic: &TopicName, number: Option<u64>) -> SettingUpdate {
-        match number {
-            Some(number) => update(topic, KEPT_SINCE, &number),
-            None => (key(topic, KEPT_SINCE), None),
-        }
+    pub fn to_update(&self, topic: &TopicName, level: u32) -> SettingUpdate {
+        (key(topic, REVISION), Some(SettingValue::encode(level, self)))
     }
 }
 
@@ -283,9 +255,5 @@ fn stored_bytes<'a>(view: &'a View, topic: &TopicName, name: &str) -> Option<&'a
 }
 
 fn read<T: serde::de::DeserializeOwned>(view: &View, topic: &TopicName, name: &str) -> Option<T> {
-    wire::decode(stored_bytes(view, topic, name)?).ok().map(|Stored::V1(value)| value)
-}
-
-fn update(topic: &TopicName, name: &str, value: &impl Serialize) -> SettingUpdate {
-    (key(topic, name), Some(SettingValue::Bytes(wire::encode(&Stored::V1(value)).into())))
+    view.settings.get(&key(topic, name))?.decode()
 }

@@ -142,7 +142,7 @@ impl Replacement {
 impl Job {
     /// Whether the successor continues from this task's state. The task may have missed revisions.
     pub(super) fn keeps_state(&self, ctx: &TaskContext<'_>) -> bool {
-        let kept = JobRevision::kept_since(ctx.view, &self.own.topic);
+        let kept = JobRevision::of(ctx.view, &self.own.topic).kept_since;
         kept.is_some_and(|number| number <= self.revision.number)
             && !is_planted("replaced-job-forgets-state")
     }

@@ -18,7 +18,6 @@
 
 use super::definition::{JobDefinition, JobRevision};
 use super::protocol::JobProgress;
-use crate::cluster::metadata::{SettingUpdate, View};
 use crate::ids::{Offset, PartitionId, TopicName};
 use crate::streams::{Division, JoinKind, Plan, Window};
 use crate::time::WallTime;
@@ -96,17 +95,13 @@ impl Succession {
         }
     }
 
-    /// Returns the write that tells a job's tasks of this succession. It belongs to the change that
-    /// stores the new revision, which is planned from `view`.
+    /// Returns the [`JobRevision::kept_since`] of the revision that succeeds `old`.
     #[must_use]
-    pub fn to_update(self, view: &View, topic: &TopicName) -> Option<SettingUpdate> {
-        let kept = JobRevision::kept_since(view, topic);
+    pub fn kept_since(self, old: JobRevision) -> Option<u64> {
         match self {
-            Self::KeepsState if kept.is_none() => {
-                Some(JobRevision::set_kept_since(topic, Some(JobRevision::of(view, topic).number)))
-            }
-            Self::Rebuilds if kept.is_some() => Some(JobRevision::set_kept_since(topic, None)),
-            Self::Unchanged | Self::KeepsState | Self::Rebuilds => None,
+            Self::Unchanged => old.kept_since,
+            Self::KeepsState => old.kept_since.or(Some(old.number)),
+            Self::Rebuilds => None,
         }
     }
 }

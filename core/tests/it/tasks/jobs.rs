@@ -61,7 +61,7 @@ fn create_paused_job(cluster: &mut BrokerCluster) {
     };
     let control = JobControl { is_paused: true, ..JobControl::default() };
     let definition = definition.to_update(&name(JOB), cluster.view(1).level);
-    let updates = vec![definition, control.to_update(&name(JOB))];
+    let updates = vec![definition, control.to_update(&name(JOB), cluster.view(1).level)];
     commit(cluster, CatalogChange { updates, topics: vec![(name(JOB), job_topic_config(1))] });
 }
 
@@ -91,7 +91,8 @@ fn status(cluster: &mut BrokerCluster) -> JobProgress {
 
 fn resume(cluster: &mut BrokerCluster) -> JobProgress {
     let resumes = JobControl::of(cluster.view(1), &name(JOB)).expect("the job exists").resumes + 1;
-    let updates = vec![JobControl { resumes, ..JobControl::default() }.to_update(&name(JOB))];
+    let control = JobControl { resumes, ..JobControl::default() };
+    let updates = vec![control.to_update(&name(JOB), cluster.view(1).level)];
     commit(cluster, CatalogChange { updates, topics: Vec::new() });
     status(cluster)
 }

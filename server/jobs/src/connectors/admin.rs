@@ -293,7 +293,7 @@ impl Connectors {
                 let old = Definition::find(view, &log).ok_or_else(|| no_connector(name))?;
                 let mut new = old.clone();
                 edit(&mut new);
-                let updates = if new == old { Vec::new() } else { new.to_updates() };
+                let updates = if new == old { Vec::new() } else { new.to_updates(view.level) };
                 Ok((CatalogChange { updates, topics: Vec::new() }, new))
             })
             .await

@@ -57,7 +57,7 @@ pub(super) fn plan_definition(
         .map_err(|why| ServiceError::invalid("dead_letter_topic", why))?;
     let topics =
         vec![(new.log.clone(), connector_topic_config()), (dead.clone(), TopicConfig::default())];
-    let mut change = CatalogChange { updates: new.to_updates(), topics };
+    let mut change = CatalogChange { updates: new.to_updates(view.level), topics };
     source_topics::plan(view, old, new, tables, &mut change)?;
     Ok((change, new.clone()))
 }

@@ -7,14 +7,13 @@ use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, Se
 use sprawl_core::ids::TopicName;
 use sprawl_core::tasks::connectors::{CONNECTOR_PREFIX, ConnectorFailure, ConnectorState};
 use sprawl_core::time::WallTime;
-use sprawl_core::wire;
 
 use super::positions::SinkPositions;
 
 /// The name of the setting that holds the definition, in the scope of the connector's topic.
 const SETTING: &str = "connector.definition";
 
-/// A connector. This is a stored form: add no fields.
+/// A connector. This is a stored form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Definition {
     /// The topic of the connector's task.
@@ -35,7 +34,7 @@ pub(super) struct Definition {
     pub(super) owner: Option<Owner>,
 }
 
-/// The choices of a connector's creator. This is a stored form: add no fields.
+/// The choices of a connector's creator. This is a stored form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ConnectorSettings {
     /// The name of the connector's type.
@@ -48,18 +47,10 @@ pub(super) struct ConnectorSettings {
     pub(super) starts_at_latest: bool,
 }
 
-#[derive(Serialize, Deserialize)]
-enum StoredDefinition {
-    V1(Definition),
-}
-
 impl Definition {
     /// Returns the connector whose task is on the topic `log`.
     pub(super) fn find(view: &View, log: &TopicName) -> Option<Self> {
-        let SettingValue::Bytes(bytes) = &**view.settings.get(&setting_key(log))? else {
-            return None;
-        };
-        let StoredDefinition::V1(definition) = wire::decode(bytes).ok()?;
+        let definition: Self = view.settings.get(&setting_key(log))?.decode()?;
         Some(Self { owner: view.settings.owner_at(&SettingKey::task_owner(log)), ..definition })
     }
 
@@ -69,10 +60,9 @@ impl Definition {
     }
 
     /// Returns the writes that store this definition.
-    pub(super) fn to_updates(&self) -> Vec<SettingUpdate> {
-        let bytes = wire::encode(&StoredDefinition::V1(self.clone()));
-        let owner = SettingKey::task_owner(&self.log).set_owner(self.owner.as_ref());
-        vec![(setting_key(&self.log), Some(SettingValue::Bytes(bytes.into()))), owner]
+    pub(super) fn to_updates(&self, level: u32) -> Vec<SettingUpdate> {
+        let owner = SettingKey::task_owner(&self.log).set_owner(self.owner.as_ref(), level);
+        vec![(setting_key(&self.log), Some(SettingValue::encode(level, self))), owner]
     }
 
     /// Describes the connector as an actor. Its use of the node's secrets needs a cluster admin.

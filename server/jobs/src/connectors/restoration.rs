@@ -21,7 +21,7 @@ impl Connectors {
     /// Returns the writes that pause all connectors of a backup, whose peers have moved on.
     pub fn pause_all(backup: &View) -> Vec<SettingUpdate> {
         let paused = Definition::all(backup).map(|old| Definition { is_paused: true, ..old });
-        paused.flat_map(|one| one.to_updates()).collect()
+        paused.flat_map(|one| one.to_updates(backup.level)).collect()
     }
 
     pub(crate) async fn restore_connectors(

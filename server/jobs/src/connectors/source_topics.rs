@@ -87,7 +87,7 @@ pub(super) fn plan(
             Some(_) | None => SourceTable::default(),
         };
         table.is_loading = true;
-        change.updates.push(table.to_update(&topic));
+        change.updates.push(table.to_update(&topic, view.level));
         let config = TopicConfig { retention: None, compaction: true, ..TopicConfig::default() };
         change.topics.push((topic, config));
     }
@@ -114,11 +114,11 @@ pub(super) fn described(
     // A deposed worker must not make jobs wait for a snapshot that is complete.
     table.is_loading &= stored.as_ref().is_none_or(|stored| stored.is_loading);
     let is_new = view.topics.contains_key(topic) && stored.as_ref() != Some(&table);
-    is_new.then(|| table.to_update(topic))
+    is_new.then(|| table.to_update(topic, view.level))
 }
 
 /// Returns the write that ends the loading of a topic, if it is loading.
 fn loaded(view: &View, topic: &TopicName) -> Option<SettingUpdate> {
     let mut table = SourceTable::find(view, topic)?;
-    std::mem::take(&mut table.is_loading).then(|| table.to_update(topic))
+    std::mem::take(&mut table.is_loading).then(|| table.to_update(topic, view.level))
 }

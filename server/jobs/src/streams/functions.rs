@@ -105,7 +105,7 @@ impl Jobs {
                 updates = old.to_removals(name);
             }
             check_room(view, name, bytes)?;
-            updates.extend(function.to_updates(name, &module));
+            updates.extend(function.to_updates(name, &module, view.level));
             Ok((CatalogChange { updates, topics: Vec::new() }, (name.to_owned(), function.clone())))
         };
         self.service.edit_catalog(plan).await

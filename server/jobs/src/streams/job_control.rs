@@ -55,7 +55,7 @@ impl Jobs {
             job.control.resumes += 1;
             job.control.state_bytes_max = state_bytes_max.unwrap_or(job.control.state_bytes_max);
             if accepts_rows && is_unchanged {
-                updates.push(job.control.to_acceptance(&job.topic));
+                updates.push(job.control.to_acceptance(&job.topic, self.service.view().level));
             }
         };
         let mut info =
@@ -142,9 +142,11 @@ impl Jobs {
             let previous = job.owner.clone();
             let mut updates = Vec::new();
             change(&mut job, &mut updates);
-            updates.push(job.control.to_update(&job.topic));
+            updates.push(job.control.to_update(&job.topic, view.level));
             if job.owner != previous {
-                updates.push(SettingKey::task_owner(&job.topic).set_owner(job.owner.as_ref()));
+                updates.push(
+                    SettingKey::task_owner(&job.topic).set_owner(job.owner.as_ref(), view.level),
+                );
             }
             Ok((CatalogChange { updates, topics: Vec::new() }, job))
         };

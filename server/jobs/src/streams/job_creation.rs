@@ -183,13 +183,15 @@ pub(super) fn creation(view: &View, job: &JobEntry, partitions: Option<u32>) -> 
         let retentions = output.retention.zip(input.config.retention);
         output.retention = retentions.map(|(usual, of_input)| usual.max(of_input));
     }
-    let mut updates =
-        vec![definition.to_update(&job.topic, view.level), job.control.to_update(&job.topic)];
+    let mut updates = vec![
+        definition.to_update(&job.topic, view.level),
+        job.control.to_update(&job.topic, view.level),
+    ];
     if job.revision != JobRevision::default() {
-        updates.push(job.revision.to_update(&job.topic));
+        updates.push(job.revision.to_update(&job.topic, view.level));
     }
     if job.owner.is_some() {
-        updates.push(SettingKey::task_owner(&job.topic).set_owner(job.owner.as_ref()));
+        updates.push(SettingKey::task_owner(&job.topic).set_owner(job.owner.as_ref(), view.level));
     }
     CatalogChange {
         updates,
@@ -211,9 +213,10 @@ pub(super) fn output_type(
     let topic = &job.output;
     let own = job.plan.row_type.as_ref()?;
     if replaces || !view.topics.contains_key(topic) {
-        return Some(RowType::setting(topic, Some(own)));
+        return Some(RowType::setting(topic, Some(own), view.level));
     }
-    RowType::of_topic(view, topic).map(|old| RowType::setting(topic, Some(&old.union(own))))
+    RowType::of_topic(view, topic)
+        .map(|old| RowType::setting(topic, Some(&old.union(own)), view.level))
 }
 
 /// Checks that a client's share has room for a job. Without permissions, it holds all of them.

@@ -60,6 +60,7 @@ impl Jobs {
         let is_changed = succession != Succession::Unchanged;
         new.definition = Arc::new(definition);
         new.revision.number = old.revision.number + u64::from(is_changed);
+        new.revision.kept_since = succession.kept_since(old.revision);
         new.revision.schema = self.schema_of_results(caller, &new).await?;
         let outputs = vec![new.definition.output.clone(), new.definition.errors.clone()];
         let replace = self.service.edit_catalog(|view| {
@@ -73,7 +74,6 @@ impl Jobs {
             check_definition(view, basis, &job)?;
             let mut change = creation(view, &job, partitions);
             change.updates.extend(output_type(view, &job.definition, true));
-            change.updates.extend(succession.to_update(view, &job.topic));
             Ok((change, job))
         });
         let job = self.service.quotas().within_topic_quota(caller, outputs, replace).await?;

@@ -69,6 +69,7 @@ impl Jobs {
         let mut new = JobEntry { definition: Arc::new(definition), control, ..old.clone() };
         // Its tasks start without state, so they have nothing to replace.
         new.revision.number = 0;
+        new.revision.kept_since = None;
         let job = self.service.edit_catalog(|view| plan_job(view, backup, &new)).await?;
         let start = |cursor: PartitionCursor| {
             let fixed = job.definition.starts.iter().find(|(id, _)| *id == cursor.id);
@@ -105,7 +106,7 @@ fn plan_function(
             let module = function.module(backup, name).ok_or_else(|| {
                 ServiceError::NotFound(format!("the archive lacks the module of function '{name}'"))
             })?;
-            function.to_updates(name, &module)
+            function.to_updates(name, &module, view.level)
         }
     };
     let outcome = EntryOutcome::Restored { starts: Vec::new(), note: None };

@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, SettingValue, View};
 use sprawl_core::time::WallTime;
-use sprawl_core::wire;
 use utoipa::ToSchema;
 
 const DEFINITION_PREFIX: &str = "function.definition.";
@@ -25,7 +24,7 @@ pub enum FunctionType {
     Bool,
 }
 
-/// A custom function without its module. This is a stored form: add no fields.
+/// A custom function without its module. This is a stored form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FunctionDefinition {
     /// The type of each parameter.
@@ -42,23 +41,17 @@ pub struct FunctionDefinition {
     pub created: WallTime,
 }
 
-/// A stored definition with its version. Append new variants at the end.
-#[derive(Serialize, Deserialize)]
-enum StoredFunction {
-    V1(FunctionDefinition),
-}
-
 impl FunctionDefinition {
     /// Reads the definition of a function.
     pub fn of(view: &View, name: &str) -> Option<Self> {
-        decode(view.settings.get(&definition_key(name)?)?)
+        view.settings.get(&definition_key(name)?)?.decode()
     }
 
     /// Returns all functions, sorted by name.
     pub fn all(view: &View) -> impl Iterator<Item = (&str, Self)> {
         let settings = view.settings.with_prefix(&SettingScope::Cluster, DEFINITION_PREFIX);
         settings.filter_map(|(name, value)| {
-            Some((name.as_str().strip_prefix(DEFINITION_PREFIX)?, decode(value)?))
+            Some((name.as_str().strip_prefix(DEFINITION_PREFIX)?, value.decode()?))
         })
     }
 
@@ -73,11 +66,11 @@ impl FunctionDefinition {
     }
 
     /// Returns the writes that store the function.
-    pub fn to_updates(&self, name: &str, module: &[u8]) -> Vec<SettingUpdate> {
-        let value = |bytes: Vec<u8>| Some(SettingValue::Bytes(bytes.into()));
-        let chunks = module.chunks(CHUNK_BYTES).map(|chunk| value(chunk.to_vec()));
-        let stored = wire::encode(&StoredFunction::V1(self.clone()));
-        let definition = definition_key(name).map(|key| (key, value(stored)));
+    pub fn to_updates(&self, name: &str, module: &[u8], level: u32) -> Vec<SettingUpdate> {
+        let chunk = |bytes: &[u8]| Some(SettingValue::Bytes(bytes.to_vec().into()));
+        let chunks = module.chunks(CHUNK_BYTES).map(chunk);
+        let definition =
+            definition_key(name).map(|key| (key, Some(SettingValue::encode(level, self))));
         self.chunk_keys(name).zip(chunks).chain(definition).collect()
     }
 
@@ -103,9 +96,4 @@ fn definition_key(name: &str) -> Option<SettingKey> {
 
 fn key(setting: &str) -> Option<SettingKey> {
     Some(SettingKey { scope: SettingScope::Cluster, name: setting.parse().ok()? })
-}
-
-fn decode(value: &SettingValue) -> Option<FunctionDefinition> {
-    let SettingValue::Bytes(bytes) = value else { return None };
-    wire::decode(bytes).ok().map(|StoredFunction::V1(definition)| definition)
 }

@@ -89,7 +89,7 @@ impl<'a> ClaimDriver<'a> {
         let release = |view: &View| {
             let mut claims = self.claims(view)?;
             claims.release(id, start);
-            Ok::<_, ServiceError>((self.change(&claims), ()))
+            Ok::<_, ServiceError>((self.change(view, &claims), ()))
         };
         let _ = self.service.edit_catalog(release).await;
     }
@@ -129,7 +129,7 @@ impl<'a> ClaimDriver<'a> {
             let earlier = self.claims(view)?;
             let mut claims = earlier.clone();
             claims.add(id, letters.clone(), period);
-            Ok::<_, ServiceError>((self.change(&claims), RedriveInput::Claimed(id, earlier)))
+            Ok::<_, ServiceError>((self.change(view, &claims), RedriveInput::Claimed(id, earlier)))
         };
         self.service.edit_catalog(add).await
     }
@@ -156,8 +156,8 @@ impl<'a> ClaimDriver<'a> {
         Ok(Claims::of(view, self.topic, self.partition))
     }
 
-    fn change(&self, claims: &Claims) -> CatalogChange {
-        let updates = vec![claims.to_update(self.topic, self.partition)];
+    fn change(&self, view: &View, claims: &Claims) -> CatalogChange {
+        let updates = vec![claims.to_update(self.topic, self.partition, view.level)];
         CatalogChange { updates, topics: Vec::new() }
     }
 }

@@ -109,12 +109,6 @@ pub(super) struct State {
     pub(super) bytes: u64,
 }
 
-/// The envelope of a stored value.
-#[derive(Serialize, Deserialize)]
-enum Stored<T> {
-    V1(T),
-}
-
 /// The registry in one view of the metadata.
 #[derive(Clone, Copy)]
 pub(super) struct Registry<'a>(pub(super) &'a View);
@@ -182,6 +176,10 @@ impl<'a> Registry<'a> {
         self.read(&digest_key(digest))
     }
 
+    fn encode(self, value: &impl Serialize) -> SettingValue {
+        SettingValue::encode(self.0.level, value)
+    }
+
     fn read<T: DeserializeOwned>(self, key: &SettingKey) -> Result<Option<T>, RegistryError> {
         self.0.settings.get(key).map(|value| decode(value)).transpose()
     }
@@ -225,7 +223,7 @@ impl<'a> Edit<'a> {
                  unused versions permanently"
             )));
         }
-        let value = (!subject.is_empty()).then(|| encode(subject));
+        let value = (!subject.is_empty()).then(|| self.registry.encode(subject));
         self.updates.push((subject_key(&subject.name), value));
         Ok(())
     }
@@ -239,14 +237,14 @@ impl<'a> Edit<'a> {
         self.state.last_id = self.state.last_id.max(id);
         self.state.schemas += 1;
         self.state.bytes += schema.stored_bytes();
-        self.updates.push((schema_key(id), Some(encode(schema))));
+        self.updates.push((schema_key(id), Some(self.registry.encode(schema))));
         for (number, chunk) in text.as_bytes().chunks(CHUNK_BYTES).enumerate() {
             let chunk = SettingValue::Bytes(Bytes::copy_from_slice(chunk));
             self.updates.push((chunk_key(id, number), Some(chunk)));
         }
         // An import can give an existing schema a second id.
         if self.registry.id_of(schema.digest)?.is_none() {
-            self.updates.push((digest_key(schema.digest), Some(encode(&id))));
+            self.updates.push((digest_key(schema.digest), Some(self.registry.encode(&id))));
         }
         Ok(())
     }
@@ -299,7 +297,7 @@ impl<'a> Edit<'a> {
     pub(super) fn finish(mut self) -> Vec<SettingUpdate> {
         if !self.updates.is_empty() || self.state != self.before {
             self.state.revision += 1;
-            self.updates.push((key(STATE), Some(encode(&self.state))));
+            self.updates.push((key(STATE), Some(self.registry.encode(&self.state))));
         }
         self.updates
     }
@@ -309,13 +307,8 @@ fn corrupt() -> RegistryError {
     ServiceError::Corrupt("an entry of the schema registry is corrupt".to_owned()).into()
 }
 
-fn encode<T: Serialize>(value: &T) -> SettingValue {
-    SettingValue::Bytes(wire::encode(&Stored::V1(value)).into())
-}
-
 fn decode<T: DeserializeOwned>(value: &SettingValue) -> Result<T, RegistryError> {
-    let SettingValue::Bytes(bytes) = value else { return Err(corrupt()) };
-    wire::decode(bytes).map(|Stored::V1(value)| value).map_err(|_| corrupt())
+    value.decode().ok_or_else(corrupt)
 }
 
 fn key(name: &str) -> SettingKey {

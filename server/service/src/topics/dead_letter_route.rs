@@ -54,7 +54,7 @@ impl Topics<'_> {
         }
         self.service.access().authorize_dead_letter_target(caller, topic, target)?;
         let owner = self.service.actors().owner_for(caller)?;
-        let update = DeadLetterRoute::ownership(topic, target, owner.as_ref());
+        let update = DeadLetterRoute::ownership(topic, target, owner.as_ref(), view.level);
         Ok(Some(update).filter(|(key, owner)| owner.is_some() || view.settings.contains_key(key)))
     }
 

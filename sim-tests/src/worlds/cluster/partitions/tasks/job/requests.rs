@@ -118,7 +118,7 @@ pub(super) async fn status(cluster: &Cluster, job: &str, task: u32) -> JobProgre
 
 /// Pauses or resumes a job.
 pub(super) async fn set_control(cluster: &Cluster, job: &str, control: JobControl) {
-    let updates = vec![control.to_update(&job_topic(job))];
+    let updates = vec![control.to_update(&job_topic(job), cluster.view().level)];
     let basis = cluster.view().settings.catalog_revision();
     let change = CatalogChange { updates, topics: Vec::new() };
     cluster.commit(Change::Catalog { basis, change, requester: None }).await;

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sprawl_core::ids::Offset;
-use sprawl_core::tasks::jobs::{JobDefinition, Rebuild, RetainedInput, Succession};
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
+use sprawl_core::tasks::jobs::{JobDefinition, JobRevision, Rebuild, RetainedInput, Succession};
 
 use super::query::Shape;
 use super::requests::{status, trim};
@@ -84,8 +85,13 @@ impl Restatement {
             cluster.count("refused rebuild");
             return Ok(0);
         }
+        // Level 10 cannot store that a revision keeps the state.
+        if succession == Succession::KeepsState && view.level < SAFE_DEFAULTS_LEVEL {
+            return Ok(0);
+        }
         cluster.count("replacement that keeps the state");
-        plan.install_with(statement, 1, succession.to_update(&view, &job), cluster).await?;
+        let kept_since = succession.kept_since(JobRevision::of(&view, &job));
+        plan.install_with(statement, 1, kept_since, cluster).await?;
         Ok(1)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use sprawl_core::cluster::metadata::{CatalogChange, Change, SettingUpdate};
+use sprawl_core::cluster::metadata::{CatalogChange, Change};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::TopicName;
 use sprawl_core::tasks::jobs::{JobControl, JobDefinition, JobRevision, job_topic_config};
@@ -78,12 +78,12 @@ impl JobPlan {
         self.install_with(sql, number, None, cluster).await
     }
 
-    /// Like [`Self::install`], with the write that tells the tasks to keep their state.
+    /// Like [`Self::install`], with the oldest revision whose state the tasks keep.
     pub(super) async fn install_with(
         &self,
         sql: String,
         number: u64,
-        succession: Option<SettingUpdate>,
+        kept_since: Option<u64>,
         cluster: &Cluster,
     ) -> Verdict {
         cluster.log(|| format!("runs {sql}"));
@@ -100,14 +100,15 @@ impl JobPlan {
         let definition = self.define(sql, cluster)?;
         let mut revision = JobRevision::default();
         revision.number = number;
+        revision.kept_since = kept_since;
         let is_paused = (topic == job_topic("copy") && self.copy_paused_ms > 0)
             || self.trim.is_some_and(|trim| trim.starts_paused);
-        let mut updates = vec![
-            definition.to_update(&topic, cluster.view().level),
-            JobControl { is_paused, ..JobControl::default() }.to_update(&topic),
-            revision.to_update(&topic),
+        let level = cluster.view().level;
+        let updates = vec![
+            definition.to_update(&topic, level),
+            JobControl { is_paused, ..JobControl::default() }.to_update(&topic, level),
+            revision.to_update(&topic, level),
         ];
-        updates.extend(succession);
         let basis = cluster.view().settings.catalog_revision();
         let change = CatalogChange { updates, topics };
         cluster.commit(Change::Catalog { basis, change, requester: None }).await;
