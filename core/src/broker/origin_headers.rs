@@ -1,11 +1,13 @@
 //! The headers that give the origin of a dead letter, and of its redriven copy.
 //!
-//! The headers of a redrive count only on a message whose id starts with [`REDRIVEN_ID_PREFIX`].
-//! A client may use such an id, as when it forwards a copy to another topic, but its message then
+//! The headers of a redrive count only on a message whose id has the exact form of [`copy_id`].
+//! A client may reuse such an id, as when it forwards a copy to another topic, but its message then
 //! loses those headers. Kafka messages have no id.
 
-use super::log::{Body, ExtendedMessage, Record, recipient_in};
-pub use super::log::{REDRIVEN_ID_PREFIX, REDRIVEN_TO, is_copy_id};
+use super::log::{
+    Body, ExtendedMessage, REDRIVEN_ID_PREFIX, Record, is_copy_id_text, recipient_in,
+};
+pub use super::log::{REDRIVEN_TO, copy_id, is_copy_id};
 use super::tombstone_copies::is_redundant_copy;
 use crate::ids::{MessageId, NUMBER_MAX, Offset, PartitionId, TopicName};
 use crate::zoo::is_planted;
@@ -72,7 +74,7 @@ pub fn header<'a>(message: &'a ExtendedMessage, name: &str) -> Option<&'a str> {
 #[must_use]
 pub fn first_position(letter: &ExtendedMessage, topic: &TopicName) -> Option<String> {
     // A connector's letter has no id of its original, and has the header only if that was a copy.
-    let was_copy = header(letter, ORIGIN_ID).is_some_and(|id| id.starts_with(REDRIVEN_ID_PREFIX))
+    let was_copy = header(letter, ORIGIN_ID).is_some_and(is_copy_id_text)
         || header(letter, ORIGIN_CONNECTOR).is_some();
     let earlier = if was_copy { parse_redriven_from(letter, topic) } else { None };
     let (partition, offset) = earlier.or_else(|| failed_at(letter))?;

@@ -1,6 +1,7 @@
 //! The layouts of older releases, and their conversion to the current types.
 
 pub(crate) mod acl_roles;
+mod append_options;
 mod change;
 mod control_message;
 mod peer_request;

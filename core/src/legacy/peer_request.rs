@@ -95,6 +95,12 @@ impl RequestFrame {
                 str::from_utf8(value.as_deref()?).ok()
             });
         }
+        if let Head::Command(request) = &mut request
+            && let Command::Append(batch) = &mut request.command
+            && batch.writer.as_ref().is_some_and(|writer| writer.id.is_task_writer())
+        {
+            batch.restore_mqtt_ttls();
+        }
         let request = request.upgrade();
         Ok(Self { hops_left, hops_taken, timeout, leader_epochs, request, redrives })
     }

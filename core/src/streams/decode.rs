@@ -12,7 +12,6 @@ use super::row_error::RowError;
 use super::row_type::DataType;
 use super::value::Value;
 use crate::broker::log::{ExtendedMessage, Record};
-use crate::broker::tombstone_copies::is_delivered_copy;
 use crate::ids::{Offset, TopicName};
 use crate::time::WallTime;
 
@@ -43,7 +42,7 @@ impl InputMessage {
     pub fn of(topic: &TopicName, partition: u32, record: &Record) -> Option<Self> {
         let header = record.header();
         let Ok(Some(message)) = record.message() else { return None };
-        if is_delivered_copy(&message) {
+        if message.tombstone_copy.is_some() {
             return None;
         }
         Some(Self {

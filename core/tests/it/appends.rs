@@ -1,5 +1,6 @@
 //! Atomic appends: conditions, limits, writers, and the readers of extended messages.
 
+mod options;
 mod readers;
 mod writers;
 
@@ -48,6 +49,7 @@ pub(crate) fn binary_message() -> ExtendedMessage {
         headers: vec![("h".to_owned(), binary), ("h".to_owned(), None)],
         created: Some(WallTime(9)),
         payload: None,
+        tombstone_copy: None,
     }
 }
 
@@ -56,14 +58,7 @@ fn sized(bytes: usize) -> ExtendedMessage {
 }
 
 pub(crate) fn batch(messages: Vec<ExtendedMessage>) -> AppendBatch {
-    AppendBatch {
-        source: Source(1),
-        messages,
-        writer: None,
-        expected_offset: None,
-        leader_epoch: None,
-        redrive: None,
-    }
+    AppendBatch::new(Source(1), messages)
 }
 
 pub(crate) fn writer(id: &str, epoch: u64, sequence: u64) -> WriterSequence {

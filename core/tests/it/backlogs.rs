@@ -25,7 +25,7 @@ fn publish(node: &mut Node, key: &str, count: usize, priority: u8) {
     let one = |number| {
         let mut draft = draft(&format!("{key}-{number}"));
         draft.envelope.key = Some(key.to_owned());
-        PublishRequest { source: Source(1), topic: topic(), draft, options }
+        PublishRequest { source: Source(1), topic: topic(), draft, options: options.clone() }
     };
     for first in (0..count).step_by(1_000) {
         let batch = (first..count.min(first + 1_000)).map(one).collect();

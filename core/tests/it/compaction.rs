@@ -49,14 +49,7 @@ pub(crate) fn value(key: &str, bytes: Option<usize>) -> Command {
     let key = Some(Bytes::from(key.to_owned())).filter(|key| !key.is_empty());
     let payload = bytes.map(|bytes| vec![7; bytes].into());
     let messages = vec![ExtendedMessage { key, payload, ..ExtendedMessage::default() }];
-    Command::Append(AppendBatch {
-        source: Source(1),
-        messages,
-        writer: None,
-        expected_offset: None,
-        leader_epoch: None,
-        redrive: None,
-    })
+    Command::Append(AppendBatch::new(Source(1), messages))
 }
 
 fn put(node: &mut Node, key: &str, bytes: Option<usize>) {

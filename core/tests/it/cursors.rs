@@ -124,7 +124,7 @@ impl Fixture {
             self.published += 1;
             let mut draft = draft(&self.published.to_string());
             draft.envelope.key = (key != '-').then(|| key.to_string());
-            PublishRequest { source: Source(1), topic: topic(), draft, options }
+            PublishRequest { source: Source(1), topic: topic(), draft, options: options.clone() }
         };
         let items = keys.chars().map(message).collect();
         self.node.request(Request::PublishBatch(items, Routed::default()));

@@ -245,7 +245,7 @@ fn pattern_subscription_includes_topics_created_later() {
         source: Source(1),
         topic,
         draft: draft("a"),
-        options,
+        options: options.clone(),
     }));
     node.request(Request::Publish(PublishRequest {
         source: Source(1),
@@ -329,9 +329,9 @@ fn batch_has_one_outcome_per_message() {
     let moved = PublishOptions { expected: Some(Offset(7)), ..PublishOptions::default() };
     let options = PublishOptions::default();
     let items = vec![
-        item("a", "1", options),
-        item("b", "2", options),
-        item("a", "1", options),
+        item("a", "1", options.clone()),
+        item("b", "2", options.clone()),
+        item("a", "1", options.clone()),
         item("a", "3", moved),
         item("c", "4", options),
     ];

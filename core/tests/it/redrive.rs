@@ -4,11 +4,11 @@ use sprawl_core::broker::command::CursorAction;
 use sprawl_core::broker::log::{
     CommitStamp, CommittedOffset, Isolation, Period, PublishOptions, RedriveConditions,
 };
-use sprawl_core::broker::origin_headers::{REDRIVEN_TO, remove_redrive_headers};
+use sprawl_core::broker::origin_headers::{REDRIVEN_TO, copy_id, remove_redrive_headers};
 use sprawl_core::broker::request::{LocalRequest, LogRead, Request, Response};
 use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::subscription::DeliveryPatch;
-use sprawl_core::ids::{MessageId, Offset};
+use sprawl_core::ids::{IdHash, Offset};
 use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 use sprawl_core::time::WallTime;
 
@@ -18,13 +18,16 @@ use crate::delivery::{offsets, subscribed};
 use crate::harness::{Node, Unsynced, draft, subscription, topic};
 
 /// Starts a node whose topic has a copy for another consumer, one for the test's subscription, and
-/// a client's message that only has the header of a copy.
+/// a client's message that has the header of a copy, and an id with its prefix.
 fn with_copies() -> Node {
     let mut node = subscribed(DeliveryPatch::default());
     node.unsynced.push_back(Unsynced::Change(Change::Raise { level: SAFE_DEFAULTS_LEVEL }));
     node.sync();
     let own = subscription();
-    for (id, to) in [("redriven-0", "other"), ("redriven-1", own.as_str()), ("result", "other")] {
+    let ids = [copy_id(IdHash(0)), copy_id(IdHash(1))];
+    for (id, to) in
+        [(ids[0].as_str(), "other"), (ids[1].as_str(), own.as_str()), ("redriven-2", "other")]
+    {
         publish(&mut node, id, (REDRIVEN_TO.to_owned(), to.to_owned()));
     }
     node
@@ -66,7 +69,7 @@ fn copy_is_stored_only_within_its_period() {
         ("redriven-due", 0, u64::MAX),
     ] {
         let period = Some(Period { from: WallTime(from), until: WallTime(until) });
-        let redrive = Some(RedriveConditions { period, searched_partition: None });
+        let redrive = Some(Box::new(RedriveConditions { period, searched_partition: None }));
         node.publish_draft(draft(id), PublishOptions { redrive, ..PublishOptions::default() });
         node.sync();
     }
@@ -82,10 +85,10 @@ fn leader_takes_no_header_for_a_condition() {
 }
 
 #[test]
-fn forwarded_copy_loses_its_recipient() {
+fn only_a_forwarded_copy_loses_its_recipient() {
     let headers = vec![(REDRIVEN_TO.to_owned(), "mail"), ("Region".to_owned(), "eu")];
-    for (id, kept) in [("redriven-0", &headers[1..]), ("result", &headers[..])] {
-        let id: MessageId = id.parse().expect("a valid id");
+    let similar = "redriven-0".parse().expect("a valid id");
+    for (id, kept) in [(copy_id(IdHash(0)), &headers[1..]), (similar, &headers[..])] {
         let mut sent = headers.clone();
         remove_redrive_headers(Some(&id), &mut sent);
         assert_eq!(sent, kept);

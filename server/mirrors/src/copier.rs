@@ -144,6 +144,7 @@ async fn fetch(
         packs: true,
         barriers: true,
         growths: level >= SAFE_DEFAULTS_LEVEL,
+        tombstone_copies: level >= SAFE_DEFAULTS_LEVEL,
         ..Default::default()
     };
     // The source sends at least one message, however small the grant is.

@@ -86,14 +86,7 @@ impl Mirrors {
         topic: &TopicName,
         messages: Vec<ExtendedMessage>,
     ) -> Result<(), ServiceError> {
-        let batch = AppendBatch {
-            source: Source::TASKS,
-            messages,
-            writer: None,
-            expected_offset: None,
-            leader_epoch: None,
-            redrive: None,
-        };
+        let batch = AppendBatch::new(Source::TASKS, messages);
         // Earlier releases store a message of this size only with a publish.
         let draft = match &batch.messages[..] {
             [message] if batch.validate_new().is_err() => {

@@ -59,6 +59,9 @@ pub struct SourceRequest {
     /// `fetch`.
     #[serde(default)]
     pub(crate) growths: bool,
+    /// Whether the mirror can tell the copy of a tombstone from its original, for `fetch`.
+    #[serde(default)]
+    pub(crate) tombstone_copies: bool,
 }
 
 /// The information that a mirror asks for.

@@ -55,6 +55,12 @@ pub(crate) type ReadPosition = (TopicName, u32, Offset);
 /// The kind of fetch: of single messages, or of packs.
 type FetchKind = fn(Offset) -> FetchFrom;
 
+impl SourceRequest {
+    fn form(&self) -> FetchKind {
+        if self.packs { FetchFrom::packs } else { FetchFrom::offset }
+    }
+}
+
 impl Mirrors {
     /// Answers a request of a mirror with an encoded reply.
     pub async fn answer_mirror(
@@ -239,8 +245,7 @@ impl Mirrors {
             self.service.quotas().fetch_allowance(caller, topic, 1)?;
         }
         let bytes_max = u64::from(request.number).clamp(1, FETCH_BYTES_MAX) as usize;
-        let form: FetchKind = if request.packs { FetchFrom::packs } else { FetchFrom::offset };
-        let pages = self.read_mirror_pages(caller, &positions, form, bytes_max).await;
+        let pages = self.read_mirror_pages(caller, &positions, request, bytes_max).await;
         let is_news = |(page, (.., from)): (&Option<SourcePage>, &ReadPosition)| {
             page.as_ref().is_some_and(|page| page.next != *from)
         };
@@ -248,14 +253,14 @@ impl Mirrors {
             return Ok(pages);
         }
         let wait = async |position| {
-            if self.read_at(position, form, 1, FETCH_WAIT).await.is_none() {
+            if self.read_at(position, request.form(), 1, FETCH_WAIT).await.is_none() {
                 tokio::time::sleep(FETCH_WAIT).await;
             }
         };
         drop(
             timeout(FETCH_WAIT, select_all(positions.iter().map(|one| Box::pin(wait(one))))).await,
         );
-        let pages = self.read_mirror_pages(caller, &positions, form, bytes_max).await;
+        let pages = self.read_mirror_pages(caller, &positions, request, bytes_max).await;
         // The grant may have been revoked during the wait (rule Z3).
         self.readable(caller, &request.positions, FETCH_PARTITIONS_MAX)?;
         Ok(pages)
@@ -265,7 +270,7 @@ impl Mirrors {
         &self,
         caller: &Caller,
         positions: &[ReadPosition],
-        form: FetchKind,
+        request: &SourceRequest,
         bytes_max: usize,
     ) -> Vec<Option<SourcePage>> {
         let grant = MIRRORS.grant(bytes_max);
@@ -277,7 +282,8 @@ impl Mirrors {
             }
             let share = room.div_ceil(group.len());
             let read =
-                join_all(group.iter().map(|one| self.read_share(caller, one, form, share))).await;
+                join_all(group.iter().map(|one| self.read_share(caller, one, request, share)))
+                    .await;
             let entries = read.iter().flatten().flat_map(|page| &page.entries);
             room = room.saturating_sub(entries.map(|entry| entry.len()).sum());
             pages.extend(read);
@@ -291,9 +297,10 @@ impl Mirrors {
         &self,
         caller: &Caller,
         position: &ReadPosition,
-        form: FetchKind,
+        request: &SourceRequest,
         bytes_max: usize,
     ) -> Option<SourcePage> {
+        let form = request.form();
         let mut page = self
             .read_at(position, form, Limit::MirrorPage.get(PAGE_MESSAGES_MAX), Duration::ZERO)
             .await?;
@@ -312,7 +319,10 @@ impl Mirrors {
             self.service
                 .quotas()
                 .charge_consumed(caller, taken.iter().map(|record| (&position.0, record)));
-            entries.extend(taken.iter().map(|record| record.bytes().clone()));
+            entries.extend(taken.iter().map(|record| match request.tombstone_copies {
+                true => record.bytes().clone(),
+                false => record.at_level_10(partition).bytes().clone(),
+            }));
             let next = rest.first().map_or(page.next, |record| record.header().offset);
             let more = (position.0.clone(), position.1, next);
             let is_done = bytes >= bytes_max || taken.is_empty() || next >= page.end;

@@ -22,7 +22,7 @@ pub(crate) fn check_attributes(
     findings: &Findings,
 ) {
     let timing = header.timing;
-    let options = published.options;
+    let options = &published.options;
     let (end, span) = timing.expires.zip(options.ttl).unwrap_or((timing.due, options.delay));
     let ahead_ms = (header.time.0 + span.as_millis() as u64).saturating_sub(end.0);
     let is_log_ahead = ahead_ms > LOG_AHEAD_MS_MAX && ahead_ms <= skew_ms;

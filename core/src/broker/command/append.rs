@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::broker::log::{
-    ExtendedMessage, PACK_MESSAGE_BYTES_MAX, PAYLOAD_BYTES_MAX, RedriveConditions, WriterSequence,
+    AppendOptions, ExtendedMessage, PACK_MESSAGE_BYTES_MAX, PAYLOAD_BYTES_MAX, RedriveConditions,
+    WriterSequence,
 };
 use crate::error::AppendError;
 use crate::ids::{Epoch, NUMBER_MAX, Offset, Source};
@@ -37,6 +38,9 @@ pub struct AppendBatch {
     /// Set if the only message is the copy of a dead letter. No client can set it.
     #[serde(default, with = "tagged::only")]
     pub redrive: Option<RedriveConditions>,
+    /// The options of each message, or an empty list if no message has any.
+    #[serde(default, with = "tagged::only")]
+    pub options: Vec<AppendOptions>,
 }
 
 /// The position of a stored batch.
@@ -49,6 +53,20 @@ pub struct Appended {
 }
 
 impl AppendBatch {
+    /// A batch without a writer, conditions or options.
+    #[must_use]
+    pub fn new(source: Source, messages: Vec<ExtendedMessage>) -> Self {
+        Self {
+            source,
+            messages,
+            writer: None,
+            expected_offset: None,
+            leader_epoch: None,
+            redrive: None,
+            options: Vec::new(),
+        }
+    }
+
     /// The size that counts towards [`APPEND_BATCH_BYTES_MAX`].
     #[must_use]
     pub fn bytes(&self) -> usize {

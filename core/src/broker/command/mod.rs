@@ -176,6 +176,9 @@ impl Versioned for Command {
             Self::Range(RangeCommand::ReadContents) | Self::Marker { peer: Some(_), .. } => {
                 SAFE_DEFAULTS_LEVEL
             }
+            Self::Append(batch) if batch.options.iter().any(|it| it.tombstone_copy.is_some()) => {
+                SAFE_DEFAULTS_LEVEL
+            }
             Self::Append(_)
             | Self::Cursor(_)
             | Self::Range(_)

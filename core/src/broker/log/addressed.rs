@@ -9,13 +9,13 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use super::entry::Body;
-use crate::ids::{MessageId, Offset, SubscriptionId};
+use crate::ids::{IdHash, MessageId, Offset, SubscriptionId};
 
 /// The header with the only consumer that receives a redriven message: the id of a subscription,
 /// or `connectors/NAME`.
 pub const REDRIVEN_TO: &str = "Sprawl-Redriven-To";
 /// The start of the id of every redriven message.
-pub const REDRIVEN_ID_PREFIX: &str = "redriven-";
+pub(crate) const REDRIVEN_ID_PREFIX: &str = "redriven-";
 /// The most runs that a partition tracks; the newest are kept.
 const RUNS_MAX: usize = 4_096;
 
@@ -31,10 +31,25 @@ struct CopyRun {
     recipient: String,
 }
 
-/// Whether a message with this id may be the copy of a dead letter.
+/// Returns the id of the copy of a dead letter, from the hash of the letter's position.
+#[must_use]
+pub fn copy_id(position: IdHash) -> MessageId {
+    let id = format!("{REDRIVEN_ID_PREFIX}{:032x}", position.0);
+    id.parse().expect("hexadecimal digits form a valid message id")
+}
+
+/// Whether an id has the exact form of [`copy_id`]. It is the only mark of a stored copy, as in
+/// release 0.3.0. Any other id is only data, even if it has the same prefix.
 #[must_use]
 pub fn is_copy_id(id: Option<&MessageId>) -> bool {
-    id.is_some_and(|id| id.as_str().starts_with(REDRIVEN_ID_PREFIX))
+    id.is_some_and(|id| is_copy_id_text(id.as_str()))
+}
+
+/// Like [`is_copy_id`], for an id in a header.
+pub(crate) fn is_copy_id_text(id: &str) -> bool {
+    id.strip_prefix(REDRIVEN_ID_PREFIX).is_some_and(|hash| {
+        hash.len() == 32 && hash.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
+    })
 }
 
 /// Returns the only consumer for which a message is meant, if it is such a copy.

@@ -18,7 +18,7 @@ use super::control::ControlRecord;
 use super::delta::{DeltaKind, StateDelta};
 use super::draft::{Draft, PublishOptions};
 use super::entry::{Body, Header, Record, Timing};
-use super::message::{BatchPosition, ExtendedMessage, WriterBatch};
+use super::message::{AppendOptions, BatchPosition, ExtendedMessage, WriterBatch};
 use super::producers::LatestSequence;
 use super::survivor_block::compress_block;
 use super::survivors::CompactionRecord;
@@ -154,7 +154,8 @@ impl Replica {
     }
 
     /// Appends an atomic batch in memory; it is not durable yet. Each message comes with the hash
-    /// of its id. The caller must write the returned entries together (rule A1).
+    /// of its id, and has the options at its position, if any. The caller must write the returned
+    /// entries together (rule A1).
     ///
     /// # Panics
     ///
@@ -162,6 +163,7 @@ impl Replica {
     pub fn append_batch(
         &mut self,
         messages: Vec<(ExtendedMessage, Option<IdHash>)>,
+        options: &[AppendOptions],
         mut writer: Option<WriterBatch>,
         topic_ttl: Option<Duration>,
         now: WallTime,
@@ -169,8 +171,10 @@ impl Replica {
         let count = messages.len();
         let mut buffer = BytesMut::new();
         let mut records = Vec::with_capacity(count);
-        for (message, id) in messages {
-            let ttl = message.ttl(writer.as_ref()).or(topic_ttl);
+        for (at, (mut message, id)) in messages.into_iter().enumerate() {
+            let own = options.get(at).copied().unwrap_or_default();
+            message.tombstone_copy = own.tombstone_copy;
+            let ttl = own.ttl.or(topic_ttl);
             let timing = self.timing(&PublishOptions::default(), ttl, now);
             let offset = self.log_end();
             let position = if records.len() + 1 < count {

@@ -38,12 +38,20 @@ impl From<Draft> for ExtendedMessage {
         let headers = headers.into_iter().map(|(name, value)| (name, Some(value.into()))).collect();
         let key = key.map(Bytes::from);
         let payload = Some(draft.payload);
-        Self { id: Some(id), key, content_type, headers, created: None, payload }
+        Self {
+            id: Some(id),
+            key,
+            content_type,
+            headers,
+            created: None,
+            payload,
+            tombstone_copy: None,
+        }
     }
 }
 
 /// Per-message options for storage and delivery.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct PublishOptions {
     /// Time to live; `None` uses the topic's default.
     pub ttl: Option<Duration>,
@@ -53,8 +61,9 @@ pub struct PublishOptions {
     pub priority: Priority,
     /// If set, the message is stored only if it would get this offset.
     pub expected: Option<Offset>,
-    /// Set if the message is the copy of a dead letter. No client can set it.
-    pub redrive: Option<RedriveConditions>,
+    /// Set if the message is the copy of a dead letter. No client can set it. It is boxed, because
+    /// it is rare and every publish carries these options.
+    pub redrive: Option<Box<RedriveConditions>>,
 }
 
 /// The conditions on which a leader stores the copy of a dead letter.

@@ -27,12 +27,14 @@ use bytes::{Bytes, BytesMut};
 use super::control::ControlRecord;
 use super::draft::{Draft, PublishOptions};
 use super::id_list::is_dedup_record;
-use super::message::{BatchPosition, ExtendedFrame, ExtendedMessage, MessageKey, WriterBatch};
+use super::message::{
+    BatchPosition, ExtendedFrame, ExtendedMessage, MessageKey, TombstoneCopy, WriterBatch,
+};
 use super::pack::PACK_MESSAGES_MAX;
 use super::survivor_block::is_compressed_block;
 use crate::checksum::{crc32c, crc32c_append};
 use crate::ids::{BadNumber, EntryIndex, Epoch, NUMBER_MAX, Offset, PartitionId, Priority};
-use crate::level::{BASE_LEVEL, Versioned};
+use crate::level::{BASE_LEVEL, SAFE_DEFAULTS_LEVEL, Versioned};
 use crate::time::WallTime;
 use crate::wire;
 use crate::wire::BadFrame;
@@ -208,8 +210,11 @@ pub struct Record {
 
 impl Versioned for Record {
     fn level(&self) -> u32 {
-        // Only control records can need a level. A list of ids or a block of survivors is slow to
-        // decode, and the node's one writer asks for every entry's level.
+        if self.tombstone_copy().is_some() {
+            return SAFE_DEFAULTS_LEVEL;
+        }
+        // No other message needs a level. A list of ids or a block of survivors is slow to decode,
+        // and the node's one writer asks for every entry's level.
         if self.header.is_message || is_dedup_record(self) || is_compressed_block(self) {
             return BASE_LEVEL;
         }
@@ -427,8 +432,21 @@ impl Record {
         frame.windows(prefix.len()).take(ID_POSITIONS).any(|bytes| bytes == prefix.as_bytes())
     }
 
+    /// The kind of a copied tombstone. It decodes only an extended message without payload bytes,
+    /// so it is cheap enough for every delivery.
+    pub(crate) fn tombstone_copy(&self) -> Option<TombstoneCopy> {
+        if !self.is_extended() || self.frame_bytes() != self.bytes.len() - HEADER_BYTES - 4 {
+            return None;
+        }
+        self.message().ok()??.tombstone_copy
+    }
+
+    fn frame_bytes(&self) -> usize {
+        u32::from_le_bytes(array(&self.bytes, HEADER_BYTES)) as usize
+    }
+
     pub(super) fn frame_and_payload(&self) -> Result<(&[u8], Bytes), BadEntry> {
-        let frame_bytes = u32::from_le_bytes(array(&self.bytes, HEADER_BYTES)) as usize;
+        let frame_bytes = self.frame_bytes();
         let frame_start = HEADER_BYTES + 4;
         let frame_end = frame_start.saturating_add(frame_bytes);
         let frame = self

@@ -1,11 +1,11 @@
 //! The extended message: binary keys and headers, a null payload and a create time.
 //!
 //! The frame of an extended message holds its optional id, key and content type, its headers, its
-//! create time, and whether it has a payload. In the last entry of a writer's batch, it also holds
-//! the writer's id, epoch and first sequence number, and the message count.
+//! create time, and whether it has a payload or is the copy of a tombstone. In the last entry of a
+//! writer's batch, it also holds the writer's id, epoch and first sequence number, and the message
+//! count.
 
 use std::borrow::Cow;
-
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,6 +30,31 @@ pub struct ExtendedMessage {
     pub created: Option<WallTime>,
     /// The payload. In a compacted topic, `None` deletes the key.
     pub payload: Option<Bytes>,
+    /// Set on a stored message that is the copy of a tombstone. An append ignores this field, and
+    /// takes the value from [`AppendOptions`].
+    #[serde(skip)]
+    pub tombstone_copy: Option<TombstoneCopy>,
+}
+
+/// The kind of a tombstone that a node has copied from another partition (rule V13). This is a
+/// stored form.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum TombstoneCopy {
+    /// Subscriptions and sinks need it. SQL skips it: it reads the original after the deleted
+    /// value (rule F4c), and the key's next value can be older than the copy.
+    Needed,
+    /// It would only endanger the key's next value, so every reader that obeys barriers skips it.
+    Redundant,
+}
+
+/// The options of one message in an append. No client can set them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AppendOptions {
+    /// Time to live; `None` uses the topic's default.
+    pub ttl: Option<Duration>,
+    /// Set if the message is the copy of a tombstone.
+    pub tombstone_copy: Option<TombstoneCopy>,
 }
 
 /// A writer's identity, and its sequence number for the first message of a batch.
@@ -79,8 +104,17 @@ pub(super) struct ExtendedFrame<'a> {
     content_type: Cow<'a, Option<String>>,
     headers: Cow<'a, [(String, Option<Bytes>)]>,
     created: Option<WallTime>,
-    has_payload: bool,
+    content: Content,
     batch: Option<Cow<'a, WriterBatch>>,
+}
+
+/// What follows the frame of an extended message. The order of the variants is the format.
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+enum Content {
+    Null,
+    Payload,
+    /// A null payload, from feature level 11.
+    TombstoneCopy(TombstoneCopy),
 }
 
 impl<'a> ExtendedFrame<'a> {
@@ -91,7 +125,11 @@ impl<'a> ExtendedFrame<'a> {
             content_type: Cow::Borrowed(&message.content_type),
             headers: Cow::Borrowed(&message.headers),
             created: message.created,
-            has_payload: message.payload.is_some(),
+            content: match (&message.payload, message.tombstone_copy) {
+                (Some(_), _) => Content::Payload,
+                (None, Some(copy)) => Content::TombstoneCopy(copy),
+                (None, None) => Content::Null,
+            },
             batch: match position {
                 BatchPosition::Last(batch) => batch.as_deref().map(Cow::Borrowed),
                 BatchPosition::Continued => None,
@@ -106,7 +144,8 @@ impl<'a> ExtendedFrame<'a> {
         is_continued: bool,
         offset: Offset,
     ) -> Result<(ExtendedMessage, BatchPosition), &'static str> {
-        if !self.has_payload && !payload.is_empty() {
+        let has_payload = self.content == Content::Payload;
+        if !has_payload && !payload.is_empty() {
             return Err("bytes follow a null payload");
         }
         let is_valid = |batch: &WriterBatch| {
@@ -123,7 +162,11 @@ impl<'a> ExtendedFrame<'a> {
             content_type: self.content_type.into_owned(),
             headers: self.headers.into_owned(),
             created: self.created,
-            payload: self.has_payload.then_some(payload),
+            payload: has_payload.then_some(payload),
+            tombstone_copy: match self.content {
+                Content::TombstoneCopy(copy) => Some(copy),
+                Content::Null | Content::Payload => None,
+            },
         };
         Ok((message, position))
     }
@@ -142,14 +185,6 @@ impl ExtendedMessage {
         let id = self.id.as_ref().map_or(0, |id| id.as_str().len());
         let content_type = self.content_type.as_ref().map_or(0, String::len);
         id + len(&self.key) + content_type + headers + len(&self.payload)
-    }
-
-    /// The message's own time to live. Appends have no field for one, so a task's outbox passes on
-    /// that of an MQTT message in its header.
-    pub(crate) fn ttl(&self, batch: Option<&WriterBatch>) -> Option<Duration> {
-        batch.filter(|batch| batch.writer.id.is_task_writer())?;
-        let (_, value) = self.headers.iter().find(|(name, _)| name == crate::mqtt_topic::EXPIRY)?;
-        std::str::from_utf8(value.as_ref()?).ok()?.parse().ok().map(Duration::from_secs)
     }
 }
 
@@ -174,6 +209,7 @@ impl Records {
                 headers,
                 created,
                 payload: share(record.value),
+                tombstone_copy: None,
             }
         })
     }

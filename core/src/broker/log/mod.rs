@@ -84,8 +84,8 @@ mod writers;
 use std::collections::{BTreeMap, VecDeque};
 
 pub use active_producers::ActiveProducer;
-pub(crate) use addressed::recipient_in;
-pub use addressed::{REDRIVEN_ID_PREFIX, REDRIVEN_TO, is_copy_id};
+pub(crate) use addressed::{REDRIVEN_ID_PREFIX, is_copy_id_text, recipient_in};
+pub use addressed::{REDRIVEN_TO, copy_id, is_copy_id};
 pub(crate) use append::DedupStatus;
 use backfill::BackfillState;
 pub use bounds::{Isolation, LogBounds};
@@ -118,7 +118,10 @@ pub use image::{BadImage, PartitionImage, TransactionId};
 pub(crate) use lag::Lag;
 pub use leases::{LeaseChange, LeaseState};
 pub use manifest::Manifest;
-pub use message::{BatchPosition, ExtendedMessage, MessageKey, WriterBatch, WriterSequence};
+pub use message::{
+    AppendOptions, BatchPosition, ExtendedMessage, MessageKey, TombstoneCopy, WriterBatch,
+    WriterSequence,
+};
 pub(crate) use ownership::Ownership;
 pub use ownership::{Assignment, CursorChange, CursorChangeKind};
 pub use pack::{KafkaBatch, KafkaTimes, PACK_MESSAGES_MAX, Pack};

@@ -69,8 +69,15 @@ impl Partition {
     ) -> Result<(), Refused> {
         let BatchOptions { awaits_commit, is_size_checked, resumes, rejection, pack } = options;
         self.log.check_leading()?;
-        let AppendBatch { source, messages, writer, mut expected_offset, leader_epoch, redrive } =
-            batch;
+        let AppendBatch {
+            source,
+            messages,
+            writer,
+            mut expected_offset,
+            leader_epoch,
+            redrive,
+            options,
+        } = batch;
         if leader_epoch.is_some_and(|epoch| epoch != self.log.replica.epoch()) {
             return Err(Refused::Append(AppendError::LeaderEpochChanged));
         }
@@ -115,18 +122,18 @@ impl Partition {
             pass_other_keys(partition, key, expected, &self.log)?;
         }
         let sizes = messages.iter().map(|one| one.payload.as_ref().map_or(0, Bytes::len));
-        let options = PublishOptions { expected: expected_offset, ..PublishOptions::default() };
+        let expectation = PublishOptions { expected: expected_offset, ..PublishOptions::default() };
         let largest = if is_size_checked { 0 } else { sizes.clone().max().unwrap_or(0) };
-        self.validate_publish(source, largest, &options, ctx)?;
+        self.validate_publish(source, largest, &expectation, ctx)?;
         let bytes = pack.as_ref().map_or_else(|| sizes.sum(), Pack::payload_bytes);
         if let Some(period) = conditions.period {
             check_period(period, ctx)?;
             ctx.resources.queue_counters.redriven += 1;
         }
 
-        // The messages of a pack expire together, and the state tracks a copy by its entry.
+        // The messages of a pack have no options, and the state tracks a copy by its entry.
         let is_copy = matches!(&messages[..], [message] if is_copy_id(message.id.as_ref()));
-        let may_pack = !is_copy && messages.iter().all(|one| one.ttl(writer.as_ref()).is_none());
+        let may_pack = !is_copy && options.is_empty();
         let mut messages = messages.into_iter().zip(ids).collect();
         let ttl = self.log.view.config.ttl;
         let pack = match pack {
@@ -137,7 +144,9 @@ impl Partition {
         };
         let records = match pack {
             Some(pack) => vec![self.log.replica.append_pack(pack, writer, ttl, ctx.cluster_time)],
-            None => self.log.replica.append_batch(messages, writer, ttl, ctx.cluster_time),
+            None => {
+                self.log.replica.append_batch(messages, &options, writer, ttl, ctx.cluster_time)
+            }
         };
         self.log.uncounted.push(&records, count.into(), bytes);
 

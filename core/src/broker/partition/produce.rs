@@ -164,14 +164,7 @@ impl Partition {
                 self.producer_records.check_transaction(it, is_transactional, &self.log)
             }),
         };
-        let batch = AppendBatch {
-            source,
-            messages,
-            writer,
-            expected_offset: None,
-            leader_epoch: None,
-            redrive: None,
-        };
+        let batch = AppendBatch { writer, ..AppendBatch::new(source, messages) };
         self.append_batch(reply, batch, options, ctx);
     }
 

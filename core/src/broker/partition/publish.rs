@@ -211,7 +211,7 @@ impl Partition {
             }
             DedupStatus::New => {
                 let Accepted { packing, run, records, replies, payload_bytes } = accepted;
-                let conditions = options.redrive.unwrap_or_default();
+                let conditions = options.redrive.as_deref().copied().unwrap_or_default();
                 // A redriven dead letter conflicts only with later messages of its own key, so its
                 // expected offset may pass over those of other keys.
                 if let Some(partition) = conditions.searched_partition

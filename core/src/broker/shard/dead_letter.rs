@@ -65,14 +65,7 @@ impl Shard {
             ctx.effects.push(ShardEffect::Report(Report::InternalTopicWanted(route.topic)));
             return self.reject(reply, Refused::NotReady, ctx);
         };
-        let command = Command::Append(AppendBatch {
-            source: route.source.client(),
-            messages: vec![message],
-            writer: None,
-            expected_offset: None,
-            leader_epoch: None,
-            redrive: None,
-        });
+        let command = Command::Append(AppendBatch::new(route.source.client(), vec![message]));
         let command = PartitionCommand { topic: route.topic, partition, command };
         self.serve(reply, Request::Command(command.into()), ctx);
     }

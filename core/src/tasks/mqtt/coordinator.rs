@@ -135,6 +135,10 @@ impl Task for SessionCoordinator {
         !self.sessions.is_fanning_out()
     }
 
+    fn emits_mqtt_messages(&self) -> bool {
+        true
+    }
+
     fn outbox_patience(&self) -> Option<Duration> {
         Some(OUTBOX_PATIENCE)
     }

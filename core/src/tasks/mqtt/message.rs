@@ -140,6 +140,7 @@ impl MqttMessage {
             headers: headers.collect(),
             created: None,
             payload: Some(self.payload.clone()),
+            tombstone_copy: None,
         }
     }
 

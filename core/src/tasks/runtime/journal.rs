@@ -22,11 +22,11 @@ use super::layout::Totals;
 use super::pages::Row;
 use super::port::{Outgoing, Purpose, Retry, TopicPartition};
 use super::table::{SEAL_KEY, Table, row_bytes};
-use crate::broker::command::CommandResponse;
+use crate::broker::command::{AppendBatch, CommandResponse};
 use crate::broker::log::{ExtendedMessage, WriterSequence};
 use crate::broker::request::{Request, Response};
 use crate::cluster::metadata::View;
-use crate::ids::{Epoch, Offset};
+use crate::ids::{Epoch, Offset, Source};
 use crate::level::LARGE_TABLES_LEVEL;
 use crate::small_limits::Limit;
 use crate::time::Time;
@@ -324,7 +324,8 @@ impl Journal {
         };
         let id = id.expect("a valid writer id");
         let writer = WriterSequence { id, epoch: self.epoch.0, sequence: self.sequence };
-        Some(self.log.append(messages, writer, leader_epoch))
+        let append = AppendBatch::new(Source::TASKS, messages);
+        Some(self.log.append(AppendBatch { writer: Some(writer), leader_epoch, ..append }))
     }
 
     /// Handles the response to an append. Every failure leads to a retry, because the task has

@@ -25,10 +25,11 @@ use serde::{Deserialize, Serialize};
 use super::journal::{BatchNumber, Journal, LimitExceeded};
 use super::port::{Outgoing, Purpose, Retry, TopicPartition};
 use super::table::Section;
+use crate::broker::command::AppendBatch;
 use crate::broker::log::{ExtendedMessage, WriterSequence};
 use crate::broker::request::Response;
 use crate::error::{AppendError, Refused};
-use crate::ids::ProducerId;
+use crate::ids::{ProducerId, Source};
 use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::wire;
@@ -43,6 +44,8 @@ const REJECTION_REPORT_DELAY: Duration = Duration::from_secs(5);
 pub(super) struct Outbox {
     /// The writer id for new destinations. It is unique to the task's log.
     writer: ProducerId,
+    /// Whether its messages are MQTT messages, which have their own time to live.
+    is_mqtt: bool,
     destinations: BTreeMap<TopicPartition, Destination>,
 }
 
@@ -75,10 +78,11 @@ struct WriterRow {
 }
 
 impl Outbox {
-    pub(super) fn load(writer: ProducerId, journal: &Journal) -> Self {
+    pub(super) fn load(writer: ProducerId, is_mqtt: bool, journal: &Journal) -> Self {
         let rows = journal.staged.scan(Section::Destination.key(&[]));
         let names = rows.filter_map(|(key, _)| TopicPartition::decode(&key[1..]));
-        Self { writer, destinations: names.map(|name| (name, Destination::default())).collect() }
+        let destinations = names.map(|name| (name, Destination::default())).collect();
+        Self { writer, is_mqtt, destinations }
     }
 
     /// Whether every stored destination, with its writer and its messages, can be decoded.
@@ -175,10 +179,15 @@ impl Outbox {
                     destination.retry.on_failure(now);
                     return true;
                 };
-                let messages = rows.into_iter().flatten().collect();
+                let mut batch =
+                    AppendBatch::new(Source::TASKS, rows.into_iter().flatten().collect());
+                if self.is_mqtt {
+                    batch.restore_mqtt_ttls();
+                }
                 let sequence = chunk.saturating_sub(writer.base);
-                let writer = WriterSequence { id: writer.id, epoch: writer.epoch, sequence };
-                outgoing.push((Purpose::Forward(to.clone()), to.append(messages, writer, None)));
+                batch.writer =
+                    Some(WriterSequence { id: writer.id, epoch: writer.epoch, sequence });
+                outgoing.push((Purpose::Forward(to.clone()), to.append(batch)));
             }
             true
         });

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use crate::backoff::Backoff;
 use crate::broker::command::{AppendBatch, Command, PartitionCommand};
-use crate::broker::log::{ExtendedMessage, WriterSequence};
 use crate::broker::request::{FetchFrom, Request};
-use crate::ids::{Epoch, RequestId, Source, TopicName};
+use crate::ids::{RequestId, TopicName};
 use crate::key_order::Question;
 use crate::time::Time;
 use crate::wire;
@@ -68,20 +67,7 @@ impl TopicPartition {
         Request::Fetch { topic: self.topic.clone(), partition: self.number, from, count_max, wait }
     }
 
-    pub(super) fn append(
-        &self,
-        messages: Vec<ExtendedMessage>,
-        writer: WriterSequence,
-        leader_epoch: Option<Epoch>,
-    ) -> Request {
-        let batch = AppendBatch {
-            source: Source::TASKS,
-            messages,
-            writer: Some(writer),
-            expected_offset: None,
-            leader_epoch,
-            redrive: None,
-        };
+    pub(super) fn append(&self, batch: AppendBatch) -> Request {
         let topic = self.topic.clone();
         let command = Command::Append(batch);
         Request::Command(Box::new(PartitionCommand { topic, partition: self.number, command }))

@@ -292,12 +292,13 @@ impl Runner {
         let mut journal = Journal::new(self.log.clone(), self.epoch, fold);
         journal.on_view(ctx.view);
         let cluster = ctx.view.cluster.map_or(0, |cluster| cluster.0);
-        let writer = format!("_task.{cluster:x}.{}", self.partition).parse();
+        let writer = format!("_task.{cluster:x}.{}", self.partition);
+        let writer = writer.parse().expect("a valid writer id");
         let has_failed = !Outbox::is_decodable(&journal) || !Inputs::is_decodable(&journal);
         self.state = Some(TaskState {
             partition: self.partition,
             epoch: self.epoch,
-            outbox: Outbox::load(writer.expect("a valid writer id"), &journal),
+            outbox: Outbox::load(writer, self.task.emits_mqtt_messages(), &journal),
             journal,
             calls: Calls::default(),
             inputs: Inputs::default(),

@@ -52,6 +52,12 @@ pub trait Task: fmt::Debug + Send {
         false
     }
 
+    /// Whether the task emits MQTT messages, whose expiry interval becomes their time to live. The
+    /// same header on the output of any other task is only data.
+    fn emits_mqtt_messages(&self) -> bool {
+        false
+    }
+
     /// The time after which the outbox abandons messages that their destination keeps rejecting
     /// (rule J8). With `None` it retries them forever.
     fn outbox_patience(&self) -> Option<Duration> {

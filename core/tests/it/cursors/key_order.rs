@@ -177,7 +177,7 @@ fn delayed_message_and_other_priorities_are_not_held() {
 fn replay_keeps_the_order_of_messages_whose_priority_was_dropped() {
     let urgent = PublishOptions { priority: Priority::MAX, ..PublishOptions::default() };
     let mut it = Fixture::group("b");
-    it.publish_with("a", urgent);
+    it.publish_with("a", urgent.clone());
     it.run(commit(2));
     it.publish_with("a", urgent);
     it.run(commit(0));

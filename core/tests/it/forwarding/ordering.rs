@@ -193,12 +193,12 @@ fn forwarding_keeps_every_attribute() {
         ..PublishOptions::default()
     };
     let items = [0, 1].map(|at| {
-        let mut item = PublishRequest { options, ..numbered("t", at) };
+        let mut item = PublishRequest { options: options.clone(), ..numbered("t", at) };
         item.draft.envelope.content_type = Some("text/plain".to_owned());
         item.draft.envelope.headers.push(("Region".to_owned(), "eu".to_owned()));
         item
     });
-    let last = PublishRequest { options, ..numbered("t", 2) };
+    let last = PublishRequest { options: options.clone(), ..numbered("t", 2) };
     nodes.send(via, Request::PublishBatch(items.to_vec(), Routed::default()));
     nodes.send(via, Request::Publish(last.clone()));
     let from = FetchFrom::offset(Offset(0));

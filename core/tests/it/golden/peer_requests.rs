@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use sprawl_core::broker::command::{AppendBatch, Command, PartitionCommand};
 use sprawl_core::broker::log::{
-    Body, Period, PublishOptions, PublishRequest, Record, RedriveConditions,
+    AppendOptions, Body, ExtendedMessage, Period, PublishOptions, PublishRequest, Record,
+    RedriveConditions, TombstoneCopy, copy_id,
 };
 use sprawl_core::broker::request::{
     AckToken, Delivered, FetchFrom, FetchOptions, PrefetchOptions, Request, Response, Routed,
@@ -17,11 +18,11 @@ use sprawl_core::broker::routing::wire;
 use sprawl_core::broker::rpc::{Hops, PeerRequest, PeerResponse};
 use sprawl_core::cluster::subscription::Filter;
 use sprawl_core::error::{ReadFailure, Refused};
-use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId, Priority, Source};
+use sprawl_core::ids::{EntryIndex, Epoch, IdHash, Offset, PartitionId, Priority, Source};
 use sprawl_core::time::WallTime;
 
 use super::{Encodings, draft, header, name};
-use crate::appends::batch;
+use crate::appends::{self, batch, writer};
 
 const DURATION: Duration = Duration::from_millis(1_500);
 
@@ -93,15 +94,16 @@ fn conditions_of_a_redrive_are_headers_only_at_level_10() {
     let period = Some(Period { from: WallTime(5), until: WallTime(6) });
     let conditions = RedriveConditions { period, searched_partition: Some(7) };
     let headers = [("Sprawl-Redriven-During", "5 6"), ("Sprawl-Redriven-Into", "7")];
-    let requests = |redrive, headers: &[(&str, &str)]| {
+    let requests = |redrive: Option<RedriveConditions>, headers: &[(&str, &str)]| {
         let mut draft = draft(b"body");
-        draft.envelope.id = name("redriven-1");
+        draft.envelope.id = copy_id(IdHash(1));
         draft.envelope.key = Some("key".to_owned());
         draft.envelope.headers.extend(headers.iter().map(|&(a, b)| (a.to_owned(), b.to_owned())));
         let expected = Some(Offset(3));
         let messages = vec![draft.clone().into()];
         let append = AppendBatch { expected_offset: expected, redrive, ..batch(messages) };
         let command = Command::Append(append);
+        let redrive = redrive.map(Box::new);
         let options = PublishOptions { expected, redrive, ..PublishOptions::default() };
         let copy = PublishRequest { source: Source(9), topic: name("t"), draft, options };
         let mut other = PublishRequest { options: PublishOptions::default(), ..copy.clone() };
@@ -117,6 +119,21 @@ fn conditions_of_a_redrive_are_headers_only_at_level_10() {
         assert_eq!(round_trip(10, with_fields), encode(10, with_headers));
         assert_ne!(round_trip(11, with_fields), round_trip(11, with_headers));
     }
+}
+
+#[test]
+fn options_of_an_append_arrive_at_both_levels() {
+    let headers = vec![("mqtt-message-expiry".to_owned(), Some("60".into()))];
+    let plain = batch(vec![ExtendedMessage { headers, ..ExtendedMessage::default() }]);
+    let ttl = AppendOptions { ttl: Some(Duration::from_secs(60)), tombstone_copy: None };
+    let by_task = AppendBatch { writer: Some(writer("_task.1.1", 0, 0)), ..plain.clone() };
+    let copy = AppendOptions { ttl: None, tombstone_copy: Some(TombstoneCopy::Redundant) };
+    for level in [10, 11] {
+        round_trip(level, &appends::request(plain.clone()));
+        round_trip(level, &appends::request(AppendBatch { options: vec![ttl], ..by_task.clone() }));
+        round_trip(level, &appends::request(AppendBatch { options: vec![copy], ..plain.clone() }));
+    }
+    round_trip(11, &appends::request(by_task));
 }
 
 #[test]

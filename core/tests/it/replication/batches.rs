@@ -34,7 +34,7 @@ impl ReplicaCluster {
             let writer = WriterSequence { id, epoch: ctx.replica.last().0, sequence: 0 };
             let messages = vec![(message, None); count as usize];
             let writer = WriterBatch { writer, count };
-            let records = ctx.replica.append_batch(messages, Some(writer), None, WallTime(0));
+            let records = ctx.replica.append_batch(messages, &[], Some(writer), None, WallTime(0));
             replication.appended(records, ctx);
         });
     }

@@ -28,14 +28,7 @@ fn start() -> BrokerCluster {
     cluster.create_topic("errors", 1);
     for partition in 0..2 {
         let message = ExtendedMessage { payload: Some("{}".into()), ..Default::default() };
-        let command = Command::Append(AppendBatch {
-            source: Source(u64::MAX),
-            messages: vec![message; 5],
-            writer: None,
-            expected_offset: None,
-            leader_epoch: None,
-            redrive: None,
-        });
+        let command = Command::Append(AppendBatch::new(Source(u64::MAX), vec![message; 5]));
         let append = PartitionCommand { topic: name("in"), partition, command };
         let stored = cluster.request(1, Request::Command(Box::new(append)));
         assert!(matches!(stored, Response::Command(_)), "{stored:?}");

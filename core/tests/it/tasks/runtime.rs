@@ -257,14 +257,7 @@ fn load_is_repeated_if_the_checksum_differs() {
         let messages =
             vec![ExtendedMessage { key: Some("tx".into()), payload, ..Default::default() }];
         let source = Source(u64::MAX);
-        command(Command::Append(AppendBatch {
-            source,
-            messages,
-            writer: None,
-            expected_offset: None,
-            leader_epoch: None,
-            redrive: None,
-        }))
+        command(Command::Append(AppendBatch::new(source, messages)))
     };
     let follower = leader(&cluster) % 3 + 1;
     let stored = cluster.request(follower, append(Some("deleted".into())));
@@ -295,14 +288,7 @@ fn undecodable_position_writer_or_outbox_row_fails_the_task() {
         let (key, _) = table.iter().find(|(key, _)| key.starts_with(section)).expect("a row");
         let payload = Some("damaged".into());
         let row = ExtendedMessage { key: Some(key.clone()), payload, ..Default::default() };
-        let batch = AppendBatch {
-            source: Source(u64::MAX),
-            messages: vec![row],
-            writer: None,
-            expected_offset: None,
-            leader_epoch: None,
-            redrive: None,
-        };
+        let batch = AppendBatch::new(Source(u64::MAX), vec![row]);
         let follower = leader(&cluster) % 3 + 1;
         let stored = cluster.request(follower, command(Command::Append(batch)));
         assert!(matches!(stored, Response::Command(_)), "{stored:?}");

@@ -59,14 +59,8 @@ impl Messages<'_> {
             expected_offset.map_err(|error| ServiceError::invalid("expected_offset", error))?;
 
         let source = caller.share_key();
-        let mut batch = AppendBatch {
-            source,
-            messages,
-            writer,
-            expected_offset,
-            leader_epoch: None,
-            redrive: None,
-        };
+        let mut batch =
+            AppendBatch { writer, expected_offset, ..AppendBatch::new(source, messages) };
         batch.validate_new().map_err(Refused::Append)?;
 
         let checks = self.service.schemas().schema_checks(Incoming::batch(&topic, &batch.messages));

@@ -10,8 +10,8 @@ use sprawl_core::broker::log::{
     RedriveConditions,
 };
 use sprawl_core::broker::origin_headers::{
-    ORIGIN_PARTITION, ORIGIN_TOPIC, ORIGIN_TTL, Origin, REDRIVEN_CONNECTOR, REDRIVEN_ID_PREFIX,
-    REDRIVEN_SUBSCRIPTION, REDRIVEN_TO, connector_recipient, first_position, header, redriven_from,
+    ORIGIN_PARTITION, ORIGIN_TOPIC, ORIGIN_TTL, Origin, REDRIVEN_CONNECTOR, REDRIVEN_SUBSCRIPTION,
+    REDRIVEN_TO, connector_recipient, copy_id, first_position, header, redriven_from,
     restore_headers,
 };
 use sprawl_core::broker::redrive::{Marks, RedriveInput};
@@ -656,7 +656,7 @@ impl RepublishRequest {
 
     fn conditions(&mut self) -> &mut RedriveConditions {
         match self {
-            Self::Published(request) => request.options.redrive.get_or_insert_default(),
+            Self::Published(request) => request.options.redrive.get_or_insert_default().as_mut(),
             Self::Appended(.., batch) => batch.redrive.get_or_insert_default(),
         }
     }
@@ -714,14 +714,7 @@ fn restore_original(
         let number = number.ok_or_else(not_dead)?;
         restore_headers(&mut message.headers, from.map(|text| Some(text.into())));
         let messages = vec![ExtendedMessage { id: Some(id), ..message }];
-        let batch = AppendBatch {
-            source,
-            messages,
-            writer: None,
-            expected_offset: None,
-            leader_epoch: None,
-            redrive: None,
-        };
+        let batch = AppendBatch::new(source, messages);
         return Ok(RepublishRequest::Appended(origin, number, batch));
     };
     let ttl = header(&message, ORIGIN_TTL).and_then(|ttl| duration::parse(ttl).ok());
@@ -739,8 +732,7 @@ fn restore_original(
 fn derived_id(topic: &TopicName, partition: u32, record: &Record) -> MessageId {
     let header = record.header();
     let position = format!("{topic} {partition} {} {}", header.offset, header.time.0);
-    let id = format!("{REDRIVEN_ID_PREFIX}{:032x}", IdHash::of(position.as_bytes()).0);
-    id.parse().expect("hexadecimal digits form a valid message id")
+    copy_id(IdHash::of(position.as_bytes()))
 }
 
 #[cfg(test)]

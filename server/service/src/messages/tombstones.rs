@@ -11,9 +11,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use sprawl_core::broker::command::{
     AppendBatch, CommandResponse, PartitionContents, RangeResponse,
 };
-use sprawl_core::broker::log::{ExtendedMessage, PublishRequest};
+use sprawl_core::broker::log::{AppendOptions, ExtendedMessage, PublishRequest, TombstoneCopy};
 use sprawl_core::broker::request::{FetchFrom, Request};
-use sprawl_core::broker::tombstone_copies::{copy_id, may_need_copies};
+use sprawl_core::broker::tombstone_copies::may_need_copies;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, PartitionId, Source, TopicName};
@@ -162,7 +162,7 @@ impl<'a> Tombstones<'a> {
         let newest_values = self.values_after_tombstones(topic, tombstones, &results).await?;
         for SearchResult { partition, values, .. } in results {
             for chunk in values.chunks(APPEND_COPIES_MAX) {
-                let mut messages = Vec::new();
+                let mut batch = AppendBatch::new(tombstones[0].0.source, Vec::new());
                 for &(index, offset) in chunk {
                     let (tombstone, stored) = &tombstones[index];
                     let mut copy = tombstone.copy.clone();
@@ -170,17 +170,13 @@ impl<'a> Tombstones<'a> {
                     let is_ordered = |at| stray_keys::is_ordered((partition, at), *stored, &order);
                     let is_redundant = newest.is_some_and(|offset| *offset > stored.1)
                         || offset.is_none_or(is_ordered);
-                    copy.id = Some(copy_id(&self.service.generate_id(), is_redundant));
-                    messages.push(copy);
+                    let kind =
+                        if is_redundant { TombstoneCopy::Redundant } else { TombstoneCopy::Needed };
+                    // The id makes a retry of the append a duplicate.
+                    copy.id = Some(self.service.generate_id().parse().expect("a valid id"));
+                    batch.messages.push(copy);
+                    batch.options.push(AppendOptions { ttl: None, tombstone_copy: Some(kind) });
                 }
-                let batch = AppendBatch {
-                    source: tombstones[0].0.source,
-                    messages,
-                    writer: None,
-                    expected_offset: None,
-                    leader_epoch: None,
-                    redrive: None,
-                };
                 self.service.messages().submit_append(topic.clone(), partition, batch).await?;
             }
         }

@@ -148,8 +148,10 @@ def test_dead_letter_of_a_sink_returns_only_to_it(node: Node, webhook: Webhook) 
 def test_forwarded_copy_reaches_every_consumer(node: Node) -> None:
     node.call("POST", "/subscribe", {"id": "forwarded", "topics": ["forwarded"]})
     headers = {"Sprawl-Redriven-To": "mail", "Region": "eu", "Sprawl-Redriven-During": "0 1"}
+    publish(node, "forwarded", id="redriven-" + "0" * 32, headers=headers)
     publish(node, "forwarded", id="redriven-1", headers=headers)
-    assert [message["headers"] for message in pull(node, "forwarded")] == [{"Region": "eu"}]
+    received = {message["id"]: message["headers"] for message in pull(node, "forwarded")}
+    assert received == {"redriven-" + "0" * 32: {"Region": "eu"}, "redriven-1": headers}
 
 
 def test_sink_writes_a_delayed_message_when_it_is_due(node: Node, webhook: Webhook) -> None:

@@ -300,14 +300,7 @@ pub(super) async fn await_outcome(
 fn append(topic: &TopicName, number: u64) -> Request {
     let message =
         ExtendedMessage { payload: Some(number.to_string().into()), ..Default::default() };
-    let batch = AppendBatch {
-        source: Source(WRITER_STREAM),
-        messages: vec![message],
-        writer: None,
-        expected_offset: None,
-        leader_epoch: None,
-        redrive: None,
-    };
+    let batch = AppendBatch::new(Source(WRITER_STREAM), vec![message]);
     let topic = topic.clone();
     let partition = number as u32 % CHAIN_PARTITIONS;
     Request::Command(Box::new(PartitionCommand {

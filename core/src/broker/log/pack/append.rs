@@ -197,9 +197,11 @@ impl Replica {
 }
 
 /// Whether messages can share an entry: the state tracks delays, priorities and the recipients of
-/// redriven copies by entry.
+/// redriven copies by entry, and a pack cannot mark the copy of a tombstone.
 fn is_plain(messages: &[(Body, Option<IdHash>)], timing: Timing) -> bool {
+    let is_marked =
+        |body: &Body| matches!(body, Body::Extended(it, _) if it.tombstone_copy.is_some());
     timing.due == WallTime(0)
         && timing.priority == Priority::NORMAL
-        && messages.iter().all(|(body, _)| recipient_in(body).is_none())
+        && messages.iter().all(|(body, _)| recipient_in(body).is_none() && !is_marked(body))
 }

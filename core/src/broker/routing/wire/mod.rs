@@ -422,12 +422,12 @@ fn split_message<'a>(
     redrives: &mut BTreeMap<usize, RedriveConditions>,
 ) -> WireMessage {
     let PublishRequest { source, topic, draft: Draft { envelope, payload }, options } = submission;
-    let PublishOptions { ttl, delay, priority, expected, redrive } = *options;
+    let PublishOptions { ttl, delay, priority, expected, ref redrive } = *options;
     let ttl = if is_planted("forward-drops-ttl") { None } else { ttl };
     let delay = if is_planted("forward-drops-delay") { Duration::ZERO } else { delay };
     let priority = if is_planted("forward-drops-priority") { Priority::NORMAL } else { priority };
     if let Some(conditions) = redrive {
-        redrives.insert(rest.len(), conditions);
+        redrives.insert(rest.len(), **conditions);
     }
     rest.push(payload);
     WireMessage {
@@ -456,6 +456,7 @@ impl WireMessage {
         let priority =
             Priority::new(priority).ok_or_else(|| malformed("the priority is out of range"))?;
         let source = Source(source);
+        let redrive = redrive.map(Box::new);
         Ok(PublishRequest {
             source,
             topic,

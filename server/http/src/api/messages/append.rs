@@ -221,6 +221,7 @@ fn parse_message(body: &Bytes, json: &[u8]) -> Result<ExtendedMessage, Problem> 
         headers,
         created: message.create_time.as_deref().map(parse_create_time).transpose()?,
         payload: either("payload", payload, "payload_base64", message.payload_base64)?,
+        tombstone_copy: None,
     })
 }
 

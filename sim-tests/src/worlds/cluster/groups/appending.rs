@@ -46,12 +46,9 @@ impl Batches {
         let id = format!("w{}", self.client).parse().expect("the writer id is valid");
         let writer = WriterSequence { id, epoch: tag.epoch, sequence: tag.sequence };
         AppendBatch {
-            source: Source(self.client),
-            messages: (0..tag.count).map(message).collect(),
             writer: (tag.epoch > 0).then_some(writer),
             expected_offset,
-            leader_epoch: None,
-            redrive: None,
+            ..AppendBatch::new(Source(self.client), (0..tag.count).map(message).collect())
         }
     }
 }

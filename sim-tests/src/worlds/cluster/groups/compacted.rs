@@ -61,14 +61,10 @@ impl Client {
             ..ExtendedMessage::default()
         };
         let count = self.rng.range(1, BATCH_MAX);
-        let batch = AppendBatch {
-            source: Source(self.number),
-            messages: (0..count).map(|_| message(self.sample_row())).collect(),
-            writer: None,
-            expected_offset: None,
-            leader_epoch: None,
-            redrive: None,
-        };
+        let batch = AppendBatch::new(
+            Source(self.number),
+            (0..count).map(|_| message(self.sample_row())).collect(),
+        );
         let (result, _) = self.command(partition, Command::Append(batch)).await;
         self.log(&format!("{count} rows: {result:?}"));
     }

@@ -115,14 +115,7 @@ impl Client {
             self.draft(side, key, fate).into()
         };
         let messages: Vec<_> = (0..count).map(message).collect();
-        let batch = AppendBatch {
-            source: Source(self.number),
-            messages: messages.clone(),
-            writer: None,
-            expected_offset: None,
-            leader_epoch: None,
-            redrive: None,
-        };
+        let batch = AppendBatch::new(Source(self.number), messages.clone());
         (messages, self.command(side, partition, Command::Append(batch)).await)
     }
 

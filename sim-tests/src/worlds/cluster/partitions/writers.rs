@@ -41,12 +41,8 @@ impl Append {
             ..ExtendedMessage::default()
         };
         let command = Command::Append(AppendBatch {
-            source: Source(1),
-            messages: vec![message],
             writer: Some(WriterSequence { id, epoch: 0, sequence: self.sequence }),
-            expected_offset: None,
-            leader_epoch: None,
-            redrive: None,
+            ..AppendBatch::new(Source(1), vec![message])
         });
         let topic = self.topic.clone();
         Request::Command(Box::new(PartitionCommand { topic, partition: 0, command }))

@@ -110,14 +110,7 @@ impl Client {
     ) -> bool {
         let source = Source(self.number);
         let topic = topic_name(topic);
-        let batch = AppendBatch {
-            source,
-            messages,
-            writer: None,
-            expected_offset,
-            leader_epoch: None,
-            redrive: None,
-        };
+        let batch = AppendBatch { expected_offset, ..AppendBatch::new(source, messages) };
         let command = PartitionCommand { topic, partition, command: Command::Append(batch) };
         let response = self.request(Request::Command(Box::new(command))).await;
         self.log(&format!("append: {response:?}"));

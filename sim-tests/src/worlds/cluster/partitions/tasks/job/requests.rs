@@ -37,12 +37,8 @@ pub(super) async fn append(
 ) -> Offset {
     let id = writer.parse().expect("a valid producer id");
     let command = Command::Append(AppendBatch {
-        source: Source(1),
-        messages: messages.iter().map(|message| message.encode()).collect(),
         writer: Some(WriterSequence { id, epoch: 0, sequence }),
-        expected_offset: None,
-        leader_epoch: None,
-        redrive: None,
+        ..AppendBatch::new(Source(1), messages.iter().map(|message| message.encode()).collect())
     });
     let command = PartitionCommand { topic: topic(lane.0.topic()), partition: lane.1, command };
     let first = |response| {
