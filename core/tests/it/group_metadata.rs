@@ -9,13 +9,13 @@ use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::creation::CreationPolicy;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::group::{GROUPS_PARTITIONS, GroupConfig, groups_topic};
-use sprawl_core::cluster::metadata::{Change, RestoredSubscription, RestoredTopic, View};
+use sprawl_core::cluster::metadata::{RestoredSubscription, RestoredTopic, View};
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, StartFrom};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::*;
-use sprawl_core::time::WallTime;
+use sprawl_core::level::{OLDEST_LEVEL, SAFE_DEFAULTS_LEVEL};
 
 use crate::creation_limits::errors;
 use crate::harness::{Disk, Node, subscription, topic};
@@ -186,6 +186,7 @@ fn coordinators_topic_does_not_count_towards_the_topic_limit() {
 #[test]
 fn restored_group_stays_a_group_and_gets_a_coordinator() {
     let mut source = upgraded();
+    source.hold_level(SAFE_DEFAULTS_LEVEL);
     assert_eq!(errors(&mut source, [create(&["a"], labelled("x"))]), [None]);
     let settings = source.view.settings.iter().map(|(key, value)| (key.clone(), (**value).clone()));
     let id = subscription();
@@ -198,9 +199,15 @@ fn restored_group_stays_a_group_and_gets_a_coordinator() {
         beyond: source.view.partitions.last_id(),
         subscribers: vec![RestoredSubscription { id, topics, from, delivery: Delivery::default() }],
     };
-    let mut view = upgraded().view;
-    let change = Change::RestoreTopic { topic, settings: settings.collect(), at: WallTime(1) };
-    view.apply(view.version.next(), &change);
-    assert_eq!((view.check(), view.settings.group(&subscription())), (Ok(()), Some(labelled("x"))));
-    assert!(view.topics.contains_key(&groups_topic()));
+    let request = ControlRequest::RestoreTopicWithSettings(topic, settings.collect());
+    // The old level cannot store the group's tagged frame, and takes the positional one.
+    for level in [OLDEST_LEVEL, SAFE_DEFAULTS_LEVEL] {
+        let mut node = upgraded();
+        node.hold_level(level);
+        assert_eq!(errors(&mut node, [request.clone()]), [None]);
+        let view = &node.view;
+        assert_eq!(view.check(), Ok(()));
+        assert_eq!(view.settings.group(&subscription()), Some(labelled("x")));
+        assert!(view.topics.contains_key(&groups_topic()));
+    }
 }
