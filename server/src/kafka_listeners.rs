@@ -9,6 +9,8 @@ use tokio::net::TcpListener;
 pub struct KafkaOptions {
     /// The named listeners.
     pub listeners: Vec<KafkaListener>,
+    /// The number of partitions of a topic that a client creates without giving one.
+    pub default_partitions: Option<u32>,
     /// The longest transaction timeout that a producer may request; `None` means 15 minutes.
     pub transaction_timeout_max: Option<std::time::Duration>,
     /// The maximum size of a request in bytes; `None` means 100 MiB.
@@ -29,19 +31,4 @@ pub struct KafkaListener {
     /// Its TLS; `None` for plain connections.
     #[cfg(not(madsim))]
     pub tls: Option<std::sync::Arc<sprawl_server_service::tls::ClientTls>>,
-}
-
-impl KafkaListener {
-    /// Creates a listener without TLS that accepts every kind of credential.
-    #[must_use]
-    pub fn new(name: String, socket: TcpListener, advertised: AdvertisedAddress) -> Self {
-        Self {
-            name,
-            socket,
-            advertised,
-            authentication: Authentication::default(),
-            #[cfg(not(madsim))]
-            tls: None,
-        }
-    }
 }

@@ -10,7 +10,7 @@ use sprawl_server_http::api;
 use sprawl_server_http::api::{ApiState, ClientListener, ListenerProtocol, StartOption};
 use sprawl_server_http::net::connection::{ConnectionContext, PING_INTERVAL, serve_connection};
 use sprawl_server_jobs::{Connectors, Jobs};
-use sprawl_server_kafka::Kafka;
+use sprawl_server_kafka::{Authentication, Kafka};
 use sprawl_server_mirrors::Mirrors;
 use sprawl_server_mqtt::{Mqtt, MqttSettings};
 use sprawl_server_service::Service;
@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use crate::accept::{AcceptLoop, ConnectionSlots};
 use crate::front_ends::{self, MqttFrontEnd};
 use crate::kafka_listeners::{KafkaListener, KafkaOptions};
-use crate::mqtt_listeners::{MqttListener, MqttOptions};
+use crate::mqtt_listeners::MqttListener;
 
 /// Maximum number of concurrent connections on the health port.
 const HEALTH_CONNECTIONS_MAX: usize = 64;
@@ -61,14 +61,12 @@ impl Listeners {
 pub struct ProtocolListeners {
     /// The Kafka listener, and the address at which clients reach it.
     pub kafka: Option<(TcpListener, AdvertisedAddress)>,
-    /// The number of partitions of a topic that a Kafka client creates without giving one.
-    pub kafka_default_partitions: Option<u32>,
     /// The named Kafka listeners, and the limits of all.
     pub kafka_options: KafkaOptions,
     /// The MQTT listener, and its settings.
     pub mqtt: Option<(TcpListener, MqttSettings)>,
-    /// The further MQTT listeners, and the limits of all.
-    pub mqtt_options: MqttOptions,
+    /// The further MQTT listeners. They are served only if the default one is on.
+    pub mqtt_listeners: Vec<MqttListener>,
     /// Maximum number of MQTT connections; `None` means [`MQTT_CONNECTIONS_DEFAULT`]. They have a
     /// limit of their own, so that many idle devices do not keep other clients out.
     pub mqtt_connections_max: Option<usize>,
@@ -127,14 +125,9 @@ pub async fn serve(
         api::ShortPath::new(state, origins.clone()),
         ClientProtocol::Http,
     );
-    let kafka = acceptor.kafka(
-        protocols.kafka,
-        protocols.kafka_default_partitions,
-        protocols.kafka_options,
-        &slots,
-    );
+    let kafka = acceptor.kafka(protocols.kafka, protocols.kafka_options, &slots);
     let mqtt = protocols.mqtt.map(|(socket, settings)| {
-        acceptor.mqtt(socket, settings, protocols.mqtt_options, origins, &mqtt_slots)
+        acceptor.mqtt(socket, settings, protocols.mqtt_listeners, origins, &mqtt_slots)
     });
     #[cfg(not(madsim))]
     let grpc = protocols.grpc.map(|listener| {
@@ -223,7 +216,7 @@ fn describe(
         let tls = listener.tls.is_some();
         Some(ClientListener::new(ListenerProtocol::Kafka, listener.socket.local_addr().ok()?, tls))
     });
-    let further = protocols.mqtt_options.listeners.iter().filter_map(|listener| {
+    let further = protocols.mqtt_listeners.iter().filter_map(|listener| {
         #[cfg(not(madsim))]
         let tls = listener.tls.is_some();
         Some(ClientListener::new(ListenerProtocol::Mqtt, listener.socket.local_addr().ok()?, tls))
@@ -261,14 +254,16 @@ impl Acceptor<'_> {
     fn kafka(
         self,
         default: Option<(TcpListener, AdvertisedAddress)>,
-        partitions: Option<u32>,
         options: KafkaOptions,
         slots: &ConnectionSlots,
     ) -> Option<impl Future<Output = Infallible>> {
-        let default = default.map(|(socket, address)| KafkaListener {
+        let default = default.map(|(socket, advertised)| KafkaListener {
+            name: DEFAULT_LISTENER.to_owned(),
+            socket,
+            advertised,
+            authentication: Authentication::default(),
             #[cfg(not(madsim))]
             tls: self.security.tls.clone(),
-            ..KafkaListener::new(DEFAULT_LISTENER.to_owned(), socket, address)
         });
         let all: Vec<_> = default.into_iter().chain(options.listeners).collect();
         self.service.cluster().advertise_kafka(
@@ -277,8 +272,12 @@ impl Acceptor<'_> {
         if all.is_empty() {
             return None;
         }
-        let kafka = Kafka::new(self.service.clone(), partitions, options.transaction_timeout_max);
-        let kafka = kafka.with_request_limit(options.request_bytes_max);
+        let kafka = Kafka::new(
+            self.service.clone(),
+            options.default_partitions,
+            options.transaction_timeout_max,
+            options.request_bytes_max,
+        );
         let mut loops = Vec::new();
         for listener in all {
             let kafka = kafka.on_listener(&listener.name, listener.authentication);
@@ -297,18 +296,18 @@ impl Acceptor<'_> {
         self,
         socket: TcpListener,
         settings: MqttSettings,
-        options: MqttOptions,
+        further: Vec<MqttListener>,
         origins: AllowedOrigins,
         slots: &ConnectionSlots,
     ) -> Infallible {
         let default = MqttListener {
+            socket,
             #[cfg(not(madsim))]
             tls: self.security.tls.clone(),
-            ..MqttListener::new(socket)
         };
-        let mqtt = Mqtt::new(self.service.clone(), settings, options.limits);
+        let mqtt = Mqtt::new(self.service.clone(), settings);
         let front_end = MqttFrontEnd { mqtt, origins };
-        let loops = [default].into_iter().chain(options.listeners).map(|listener| {
+        let loops = [default].into_iter().chain(further).map(|listener| {
             let security = SecuritySettings {
                 #[cfg(not(madsim))]
                 tls: listener.tls,

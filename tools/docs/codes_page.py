@@ -93,6 +93,6 @@ def audit_actions() -> str:
     source = (ROOT / "server/http/src/api/routes/table.rs").read_text()
     rows = []
     for path, routes in re.findall(r'"(/\S*)" \{([^}]*)\}', source):
-        for method, action in re.findall(r'(\w+) => [^;]*Some\("(.+)"\);', routes):
+        for method, action in re.findall(r'([A-Z]+)(?: \+ query)? => [^;]*Some\("(.+)"\);', routes):
             rows.append([code(action), code(f"{method} {path}")])
     return complete_table(["Action", "Route"], sorted(rows), source.count('Some("'), "routes!")

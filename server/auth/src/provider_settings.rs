@@ -10,9 +10,11 @@ use crate::sign_on::OidcClient;
 /// The issuer of Google, whose tokens may also name it without the scheme.
 const GOOGLE_ISSUER: &str = "https://accounts.google.com";
 
-/// The settings of an OpenID Connect provider.
+/// One of the OpenID Connect providers that a node trusts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OidcSettings {
+pub struct OidcProvider {
+    /// The name that qualifies its users and groups. At most one provider has none.
+    pub name: Option<String>,
     /// The issuer URL, exactly as tokens and the discovery document have it.
     pub issuer: String,
     /// The audiences, separated by commas. A token must name one of them.
@@ -25,15 +27,6 @@ pub struct OidcSettings {
     pub groups_claim: String,
     /// The claim that lists role names, if the provider may assign roles.
     pub roles_claim: Option<String>,
-}
-
-/// One of the OpenID Connect providers that a node trusts.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OidcProvider {
-    /// The name that qualifies its users and groups. At most one provider has none.
-    pub name: Option<String>,
-    /// The issuer, the audiences and the claims of the identity.
-    pub settings: OidcSettings,
     /// The claim that names the audience.
     pub audience_claim: String,
     /// The location of the signing keys.
@@ -44,20 +37,6 @@ pub struct OidcProvider {
     pub allows_group_overage: bool,
     /// The client for single sign-on, if that is on.
     pub client: Option<OidcClient>,
-}
-
-impl From<OidcSettings> for OidcProvider {
-    fn from(settings: OidcSettings) -> Self {
-        Self {
-            name: None,
-            settings,
-            audience_claim: "aud".to_owned(),
-            keys: KeySource::Discovery,
-            token_file: None,
-            allows_group_overage: false,
-            client: None,
-        }
-    }
 }
 
 impl OidcProvider {
@@ -73,8 +52,7 @@ impl OidcProvider {
     #[must_use]
     pub fn first_duplicate(providers: &[Self]) -> Option<&Self> {
         providers.iter().enumerate().find_map(|(at, one)| {
-            let is_same =
-                |other: &Self| other.name == one.name || other.has_issuer(&one.settings.issuer);
+            let is_same = |other: &Self| other.name == one.name || other.has_issuer(&one.issuer);
             providers[..at].iter().any(is_same).then_some(one)
         })
     }
@@ -82,7 +60,7 @@ impl OidcProvider {
     /// Returns whether a token's `iss` claim names this provider.
     #[must_use]
     pub fn has_issuer(&self, claim: &str) -> bool {
-        let issuer = &self.settings.issuer;
+        let issuer = &self.issuer;
         claim == issuer
             || (issuer == GOOGLE_ISSUER && issuer.strip_prefix("https://") == Some(claim))
     }
@@ -91,14 +69,13 @@ impl OidcProvider {
     #[must_use]
     pub fn has_audience(&self, claim: &str) -> bool {
         // The whole text counts too, because a single audience may contain commas.
-        let all = &self.settings.audience;
+        let all = &self.audience;
         !claim.is_empty() && (claim == all || all.split(',').any(|one| one.trim() == claim))
     }
 }
 
 /// The location of a provider's JSON Web Key Set.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum KeySource {
     /// The URL in the issuer's discovery document.
     Discovery,
@@ -106,22 +83,6 @@ pub enum KeySource {
     Url(String),
     /// A local file.
     File(PathBuf),
-}
-
-/// The way in which the node connects and binds to a directory's servers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct LdapOptions {
-    /// The time that one address has for a whole login, and a name for its resolution.
-    pub timeout: Duration,
-    /// The name, such as `{user}@example.org`, with which a user binds before the search.
-    pub logon_name: Option<String>,
-}
-
-impl Default for LdapOptions {
-    fn default() -> Self {
-        Self { timeout: Duration::from_secs(5), logon_name: None }
-    }
 }
 
 /// The address and layout of a directory.
@@ -142,6 +103,10 @@ pub struct LdapSettings {
     pub username_attribute: String,
     /// The search for a user's groups; `None` reads the entry's `memberOf` attribute.
     pub groups: Option<GroupSearch>,
+    /// The time that one address has for a whole login, and a name for its resolution.
+    pub timeout: Duration,
+    /// The name, such as `{user}@example.org`, with which a user binds before the search.
+    pub logon_name: Option<String>,
 }
 
 /// The account with which the node searches the directory.

@@ -19,17 +19,7 @@ pub struct OidcClient {
     pub scopes: Vec<String>,
 }
 
-impl OidcClient {
-    /// Creates a public client with the default scopes.
-    #[must_use]
-    pub fn new(id: String) -> Self {
-        Self { id, secret_file: None, scopes: vec!["profile".to_owned(), "email".to_owned()] }
-    }
-}
-
 /// An authorization code, with the values of the attempt that obtained it.
-#[derive(Default)]
-#[non_exhaustive]
 pub struct CodeGrant {
     /// The code that the provider issued.
     pub code: String,

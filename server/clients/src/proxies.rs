@@ -17,7 +17,6 @@ pub struct TrustedProxies {
 
 /// An invalid setting of [`TrustedProxies`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ProxyError {
     /// An entry is not an address or a network.
     #[error("{0:?} is not an IP address or a network such as 10.0.0.0/24")]

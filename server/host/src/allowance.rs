@@ -13,7 +13,6 @@ pub struct CpuAllowance {
 
 /// The reason why a text is not a [`CpuAllowance`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum BadCpuAllowance {
     /// The text is not a number.
     #[error("expected a number of cores, such as 4, 0.5 or 500m")]

@@ -12,7 +12,6 @@ const NAMED_MAX: usize = 10;
 
 /// Something that a switchover cannot carry over.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Difference {
     /// The name of a source topic is taken here.
     #[error("topic '{0}' exists here, but not as this mirror's copy; delete it here")]

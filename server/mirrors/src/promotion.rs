@@ -28,7 +28,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The options of a promotion.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct PromotionOptions {
     /// Whether it goes ahead without the source.
     pub is_forced: bool,

@@ -19,7 +19,7 @@ use sprawl_server_service::origins::AllowedOrigins;
 use sprawl_server_service::statistics::count;
 
 pub use crate::service::Mqtt;
-pub use crate::service::settings::{MqttLimits, MqttRule, MqttSettings};
+pub use crate::service::settings::{MqttRule, MqttSettings};
 use link::Socket;
 
 /// The protocols that a TLS client may ask for: MQTT itself, and HTTP for a WebSocket.

@@ -4,7 +4,6 @@ use serde_json::Value;
 
 /// The columns of a schema's messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Columns {
     /// The declared fields.
     pub columns: Vec<Column>,

@@ -49,21 +49,13 @@ pub enum Accepted<S> {
 }
 
 impl ClientTls {
-    /// Loads the files, and spawns the task that reloads them.
+    /// Loads the files, and spawns the task that reloads them. Metrics and health checks report the
+    /// certificate as `listener`.
     ///
     /// # Errors
     ///
     /// Fails if a file is unusable.
-    pub fn start(options: &ClientTlsOptions) -> Result<Arc<Self>, TlsError> {
-        Self::start_named("client", options)
-    }
-
-    /// Like [`Self::start`]. Metrics and health checks report the certificate as `listener`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a file is unusable.
-    pub fn start_named(
+    pub fn start(
         listener: &'static str,
         options: &ClientTlsOptions,
     ) -> Result<Arc<Self>, TlsError> {

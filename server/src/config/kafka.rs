@@ -96,7 +96,7 @@ mod tests {
         let list = "a://:1, B://[::1]:2?advertise=b.example,";
         let more = "--kafka-listeners=c-3://0.0.0.0:3?advertise=[fd00::1]:30";
         let describe = |one: &KafkaListenerConfig| {
-            format!("{} {} {}", one.name, one.address.bind, one.address.advertised_as("node", 9))
+            format!("{} {} {}", one.name, one.address.bind, one.address.advertised("node", 9))
         };
         let all = parse(list, &[more, "--http-addr=::"]).expect("valid options");
         assert_eq!(

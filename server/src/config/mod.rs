@@ -19,7 +19,6 @@ use sprawl_io::archive::s3_layout::S3Layout;
 use sprawl_io::scrubber::SCRUB_RATE;
 use sprawl_server_formats::{size, text};
 use sprawl_server_http::api::StartOption;
-use sprawl_server_mqtt::MqttLimits;
 use sprawl_server_service::clients::TrustedProxies;
 use sprawl_server_service::host::CpuAllowance;
 use sprawl_server_service::hosts::AllowedHosts;
@@ -154,8 +153,6 @@ pub struct Config {
     pub kafka_request_bytes_max: Option<usize>,
     /// The further MQTT listeners.
     pub mqtt_listeners: Vec<MqttListenerConfig>,
-    /// The limits on what MQTT clients store.
-    pub mqtt_limits: MqttLimits,
     /// The proxies that may report a client's address.
     pub proxies: TrustedProxies,
     /// The security options.
@@ -348,10 +345,9 @@ fn validate_all(
     warnings.extend(raw.padded_values());
     config.protocols = raw.protocols(config.http.ip())?;
     let listeners = raw.parsed(OptionId::KafkaListeners, |text| kafka::listeners(text, &config))?;
-    config.mqtt_listeners = raw.mqtt_listeners(&config)?;
-    config.proxies =
-        raw.proxies(&config, &config.protocols, listeners.as_deref(), &config.mqtt_listeners)?;
     config.kafka_listeners = listeners.unwrap_or_default();
+    config.mqtt_listeners = raw.mqtt_listeners(&config)?;
+    config.proxies = raw.proxies(&config)?;
     let fixed_bytes = config.fixed_bytes();
     config.memory_limit =
         raw.parsed(OptionId::MemoryLimit, |text| memory_limit(text, fixed_bytes))?;
@@ -477,7 +473,6 @@ impl RawOptions {
             kafka_transaction_timeout_max: self
                 .parsed(OptionId::KafkaMaxTransactionTimeout, kafka::transaction_timeout)?,
             kafka_request_bytes_max: kafka_request_bytes_max.map(|bytes| bytes as usize),
-            mqtt_limits: self.mqtt_limits()?,
             // These depend on the options above, so `validate_all` sets them.
             protocols: ProtocolConfig::default(),
             kafka_listeners: Vec::new(),

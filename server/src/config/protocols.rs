@@ -6,7 +6,7 @@ use std::time::Duration;
 use sprawl_core::cluster::topic::PARTITIONS_MAX;
 use sprawl_core::tasks::mqtt::{LARGE_RETAINED_BYTES_MAX, LARGE_SUBSCRIPTIONS_MAX};
 use sprawl_server_formats::duration;
-use sprawl_server_mqtt::{MqttLimits, MqttRule, MqttSettings};
+use sprawl_server_mqtt::{MqttRule, MqttSettings};
 use sprawl_server_service::settings::{AdvertisedAddress, MQTT_CONNECTIONS_DEFAULT};
 use sprawl_server_service::tls_options::ClientTlsOptions;
 
@@ -67,13 +67,7 @@ pub struct ListenerConfig {
 impl ListenerConfig {
     /// Returns the address for clients, using the defaults for the parts that are not configured.
     #[must_use]
-    pub fn advertised(&self, default_host: IpAddr, bound_port: u16) -> AdvertisedAddress {
-        self.advertised_as(&default_host.to_string(), bound_port)
-    }
-
-    /// Like [`Self::advertised`], with a default host that may be a name.
-    #[must_use]
-    pub fn advertised_as(&self, default_host: &str, bound_port: u16) -> AdvertisedAddress {
+    pub fn advertised(&self, default_host: &str, bound_port: u16) -> AdvertisedAddress {
         AdvertisedAddress {
             host: self.advertised_host.clone().unwrap_or_else(|| default_host.to_owned()),
             port: self.advertised_port.unwrap_or(bound_port),
@@ -142,24 +136,16 @@ impl RawOptions {
         Ok(all?.unwrap_or_default())
     }
 
-    pub(super) fn mqtt_limits(&self) -> Result<MqttLimits, ConfigError> {
-        let sessions = self.count(OptionId::MqttMaxSessions, MQTT_SESSIONS_MAX)?;
-        let filters = self.count(OptionId::MqttMaxSubscriptions, LARGE_SUBSCRIPTIONS_MAX as u32)?;
-        let bytes =
-            self.size(OptionId::MqttMaxRetainedSize, 1 << 20, LARGE_RETAINED_BYTES_MAX as u64)?;
-        let mut limits = MqttLimits::default();
-        limits.sessions_max = sessions.unwrap_or(limits.sessions_max);
-        limits.subscriptions_max = filters.unwrap_or(limits.subscriptions_max);
-        limits.retained_bytes_max = bytes.unwrap_or(limits.retained_bytes_max);
-        Ok(limits)
-    }
-
     fn mqtt_settings(&self) -> Result<MqttSettings, ConfigError> {
         let (least, most) = MqttSettings::PACKET_BYTES_RANGE.into_inner();
         let packet_bytes = self.size(OptionId::MqttMaxPacketSize, least as u64, most as u64)?;
         let topic = self.parsed(OptionId::MqttTopic, MqttSettings::parse_topic)?;
         let keep_alive = self.seconds(OptionId::MqttMaxKeepAlive, u16::MAX.into())?;
         let expiry = self.seconds(OptionId::MqttMaxSessionExpiry, u32::MAX.into())?;
+        let sessions = self.count(OptionId::MqttMaxSessions, MQTT_SESSIONS_MAX)?;
+        let filters = self.count(OptionId::MqttMaxSubscriptions, LARGE_SUBSCRIPTIONS_MAX as u32)?;
+        let retained =
+            self.size(OptionId::MqttMaxRetainedSize, 1 << 20, LARGE_RETAINED_BYTES_MAX as u64)?;
         let default = MqttSettings::default();
         Ok(MqttSettings {
             topic: topic.unwrap_or(default.topic),
@@ -167,6 +153,9 @@ impl RawOptions {
             packet_bytes_max: packet_bytes.map_or(default.packet_bytes_max, |bytes| bytes as usize),
             keep_alive_max: keep_alive.unwrap_or(default.keep_alive_max),
             session_expiry_max: expiry.unwrap_or(default.session_expiry_max),
+            subscriptions_max: filters.unwrap_or(default.subscriptions_max),
+            sessions_max: sessions.unwrap_or(default.sessions_max),
+            retained_bytes_max: retained.unwrap_or(default.retained_bytes_max),
         })
     }
 
@@ -212,7 +201,7 @@ mod tests {
 
     fn advertised(flags: &[&str]) -> String {
         let listener = kafka(flags).expect("valid options").expect("the listener is on");
-        listener.advertised(IpAddr::from([10, 0, 0, 1]), 4_000).to_string()
+        listener.advertised("10.0.0.1", 4_000).to_string()
     }
 
     #[test]

@@ -18,7 +18,6 @@ const PROBLEM_CHARS_MAX: usize = 400;
 
 /// The reason why the client of a provider cannot start.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum StartError {
     /// The trusted certificates cannot be loaded.
     #[error("{0}")]

@@ -14,7 +14,6 @@ const PER_KIND_MAX: usize = 1_000;
 
 /// The kinds of warning, the most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Kind {
     /// A disk will be full.
     DiskFilling,

@@ -10,7 +10,7 @@ use sprawl_server_service::clients::{
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use super::codec::query::{MESSAGES_DEFAULT, NoQuery, PathParam, Query};
+use super::codec::query::{MESSAGES_DEFAULT, PathParam, Query};
 use super::json;
 use crate::problem::{Kind, Problem};
 
@@ -138,7 +138,6 @@ pub(super) async fn close_client(
     State(service): State<Service>,
     caller: Caller,
     PathParam(id): PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let closed = service.close_client(&caller, &id).await?;
     Ok(json(StatusCode::OK, &ConnectedClient::from(closed)))

@@ -3,7 +3,7 @@
 use axum::http::HeaderMap;
 use axum::response::Response;
 
-use super::codec::query::{NoQuery, PathParam};
+use super::codec::query::PathParam;
 use crate::console;
 use crate::problem::{Kind, Problem};
 
@@ -24,7 +24,6 @@ use crate::problem::{Kind, Problem};
 )]
 pub(super) async fn console_file(
     PathParam(name): PathParam,
-    _: NoQuery,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let missing = || {

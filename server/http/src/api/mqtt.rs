@@ -12,7 +12,7 @@ use sprawl_server_service::mqtt::admin::{MqttSessionInfo, RetainedInfo};
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use super::codec::query::{MESSAGES_DEFAULT, NoQuery, PathParam, Query};
+use super::codec::query::{MESSAGES_DEFAULT, PathParam, Query};
 use super::codec::schema::Deleted;
 use super::json;
 use crate::problem::{Kind, Problem};
@@ -193,7 +193,6 @@ pub(super) async fn list_mqtt_sessions(
     get, path = "/mqtt/sessions/{client_id}", tag = "mqtt",
     responses(
         (status = 200, description = "The session", body = MqttSession),
-        (status = 404, description = "The session does not exist"),
         (status = 503),
         (status = 504, description = "The request timed out; retry"),
     )
@@ -202,7 +201,6 @@ pub(super) async fn get_mqtt_session(
     State(service): State<Service>,
     caller: Caller,
     PathParam(client_id): PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let info = service.mqtt().session(&caller, &client_id).await?;
     Ok(json(StatusCode::OK, &MqttSession::from(info)))
@@ -213,16 +211,13 @@ pub(super) async fn get_mqtt_session(
     delete, path = "/mqtt/sessions/{client_id}", tag = "mqtt",
     responses(
         (status = 200, description = "The session was deleted", body = Deleted),
-        (status = 404, description = "The session does not exist"),
         (status = 503, description = "The session was not deleted; retry"),
-        (status = 504),
     )
 )]
 pub(super) async fn delete_mqtt_session(
     State(service): State<Service>,
     caller: Caller,
     PathParam(client_id): PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     service.mqtt().delete_session(&caller, &client_id).await?;
     Ok(json(StatusCode::OK, &Deleted::named(client_id)))
@@ -297,7 +292,6 @@ pub(super) async fn get_mqtt_retained(
         (status = 200, description = "The message was deleted", body = Deleted),
         (status = 404, description = "No message is retained"),
         (status = 503, description = "The message was not deleted; retry"),
-        (status = 504),
     )
 )]
 pub(super) async fn delete_mqtt_retained(

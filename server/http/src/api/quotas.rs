@@ -16,7 +16,7 @@ use utoipa::ToSchema;
 
 use super::codec::bounded_list::BoundedList;
 use super::codec::byte_size::{ByteRate, size_or_null};
-use super::codec::query::{NoQuery, PathParam};
+use super::codec::query::PathParam;
 use super::codec::schema::Deleted;
 use super::codec::{body, decode, integer, schema};
 use super::{caller, connection, json};
@@ -171,7 +171,6 @@ impl From<QuotaInfo> for Quota {
 pub(super) async fn list_quotas(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let quotas: Vec<_> =
         service.quotas().list(&caller).await?.into_iter().map(Into::into).collect();
@@ -185,14 +184,11 @@ pub(super) async fn list_quotas(
     responses(
         (status = 201, description = "The new quota", body = Quota),
         (status = 409, description = "The name is in use, or a limit is reached"),
-        (status = 503),
-        (status = 504),
     )
 )]
 pub(super) async fn create_quota(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;
@@ -206,16 +202,12 @@ pub(super) async fn create_quota(
 /// Returns the limits and the usage of a quota.
 #[utoipa::path(
     get, path = "/quotas/{name}", tag = "quotas",
-    responses(
-        (status = 200, description = "The quota", body = Quota),
-        (status = 404, description = "The quota does not exist"),
-    )
+    responses((status = 200, description = "The quota", body = Quota))
 )]
 pub(super) async fn get_quota(
     State(service): State<Service>,
     caller: Caller,
     name: PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let info = service.quotas().describe(&caller, &name.parse()?).await?;
     Ok(json(StatusCode::OK, &Quota::from(info)))
@@ -225,18 +217,12 @@ pub(super) async fn get_quota(
 #[utoipa::path(
     put, path = "/quotas/{name}", tag = "quotas",
     request_body = QuotaSettings,
-    responses(
-        (status = 200, description = "The updated quota", body = Quota),
-        (status = 404, description = "The quota does not exist"),
-        (status = 503),
-        (status = 504),
-    )
+    responses((status = 200, description = "The updated quota", body = Quota))
 )]
 pub(super) async fn put_quota(
     State(service): State<Service>,
     caller: Caller,
     name: PathParam,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let name: AccessName = name.parse()?;
@@ -255,16 +241,13 @@ pub(super) async fn put_quota(
     delete, path = "/quotas/{name}", tag = "quotas",
     responses(
         (status = 200, description = "The quota was deleted", body = Deleted),
-        (status = 404, description = "The quota does not exist"),
         (status = 503, description = "The quota was not deleted; retry"),
-        (status = 504),
     )
 )]
 pub(super) async fn delete_quota(
     State(service): State<Service>,
     caller: Caller,
     name: PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let name: AccessName = name.parse()?;
     service.quotas().delete(&caller, &name).await?;

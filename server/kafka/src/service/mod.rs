@@ -59,6 +59,7 @@ impl Kafka {
         service: Service,
         default_partitions: Option<u32>,
         transaction_timeout_max: Option<Duration>,
+        request_limit: Option<usize>,
     ) -> Self {
         let state = Arc::new(KafkaState {
             default_partitions,
@@ -66,18 +67,12 @@ impl Kafka {
             ..KafkaState::default()
         });
         Self {
-            sizes: SizeLimits::new(service.limits(), None),
+            sizes: SizeLimits::new(service.limits(), request_limit),
             service,
             state,
             listener: DEFAULT_LISTENER.into(),
             authentication: Arc::default(),
         }
-    }
-
-    /// Replaces the default limit on the size of a request.
-    #[must_use]
-    pub fn with_request_limit(self, request_limit: Option<usize>) -> Self {
-        Self { sizes: SizeLimits::new(self.service.limits(), request_limit), ..self }
     }
 
     /// Returns the same operations for the clients of another listener.

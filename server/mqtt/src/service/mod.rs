@@ -25,7 +25,7 @@ use sprawl_server_service::Service;
 use hub::Hub;
 use pauses::Pauses;
 use pending::PendingSubscriptions;
-use settings::{MqttLimits, MqttSettings};
+use settings::MqttSettings;
 use system::SystemTopics;
 
 /// The MQTT sessions of one node. Clones share their state.
@@ -38,7 +38,6 @@ pub struct Mqtt {
 #[derive(Debug)]
 struct MqttState {
     settings: MqttSettings,
-    limits: MqttLimits,
     hub: Hub,
     pauses: Pauses,
     pending: PendingSubscriptions,
@@ -51,13 +50,12 @@ struct MqttState {
 
 impl Mqtt {
     /// Creates the state that all listeners of a node share.
-    pub fn new(service: Service, settings: MqttSettings, limits: MqttLimits) -> Self {
+    pub fn new(service: Service, settings: MqttSettings) -> Self {
         service.mqtt().map_topics(Box::new(settings.clone()));
         let lent_role = Arc::new(access::lent_role(&settings));
         let system = SystemTopics::new();
         let state = MqttState {
             settings,
-            limits,
             hub: Default::default(),
             pauses: Default::default(),
             pending: Default::default(),

@@ -48,7 +48,7 @@ impl Mqtt {
         {
             return Ok(admissions);
         }
-        let request = SessionRequest::AdmitRetained(self.state.limits.retained_bytes_max, writes);
+        let request = SessionRequest::AdmitRetained(self.settings().retained_bytes_max, writes);
         let reply = retry(|| self.service.mqtt().call_session_task(&request)).await?;
         let SessionReply::RetainedRoom(room) = reply else { return Err(unexpected_reply()) };
         let allowance_max = Limit::RetainedAllowanceBytes.get(ALLOWANCE_BYTES_MAX);

@@ -22,24 +22,6 @@ pub(super) static EVENTS_TOPIC: LazyLock<TopicName> =
 static BRIDGE_STATES: LazyLock<TopicFilter> =
     LazyLock::new(|| "$SYS/broker/connection/+/state".parse().expect("a valid filter"));
 
-/// The limits on what clients store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct MqttLimits {
-    /// The maximum number of subscriptions of a session.
-    pub subscriptions_max: u32,
-    /// The maximum number of sessions of one principal in the cluster.
-    pub sessions_max: u32,
-    /// The maximum size of all retained messages, in bytes.
-    pub retained_bytes_max: u64,
-}
-
-impl Default for MqttLimits {
-    fn default() -> Self {
-        Self { subscriptions_max: 10_000, sessions_max: 1_000_000, retained_bytes_max: 2 << 30 }
-    }
-}
-
 /// The settings of the MQTT listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MqttSettings {
@@ -54,6 +36,12 @@ pub struct MqttSettings {
     /// The maximum time for which a session outlives its connection. A persistent MQTT 3.1.1
     /// session has this expiry.
     pub session_expiry_max: Duration,
+    /// The maximum number of subscriptions of a session.
+    pub subscriptions_max: u32,
+    /// The maximum number of sessions of one principal in the cluster.
+    pub sessions_max: u32,
+    /// The maximum size of all retained messages, in bytes.
+    pub retained_bytes_max: u64,
 }
 
 /// A rule that stores the messages that match a filter in a topic. Its text is `FILTER=TOPIC`.
@@ -71,6 +59,9 @@ impl Default for MqttSettings {
             packet_bytes_max: 1 << 20,
             keep_alive_max: Duration::from_secs(20 * 60),
             session_expiry_max: Duration::from_secs(7 * 24 * 3_600),
+            subscriptions_max: 10_000,
+            sessions_max: 1_000_000,
+            retained_bytes_max: 2 << 30,
         }
     }
 }

@@ -18,7 +18,6 @@ const OVERLAP_DAYS_MAX: u64 = 365;
 
 /// The options of a rotation.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct RotationOptions {
     /// The time for which the replaced secret stays valid.
     pub overlap: Option<Duration>,

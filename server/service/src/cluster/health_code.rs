@@ -2,7 +2,6 @@
 
 /// The kind of problem that a health check found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum HealthCode {
     /// The node has stopped.
     NodeStopped,

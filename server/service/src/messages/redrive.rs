@@ -51,7 +51,6 @@ pub enum Recipients {
 
 /// The result of a redrive.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct RedriveOutcome {
     /// The number of messages that were moved.
     pub redriven: usize,

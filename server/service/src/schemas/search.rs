@@ -13,7 +13,6 @@ const LISTED_BYTES_MAX: usize = 16 << 20;
 
 /// Selects versions of all subjects.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct VersionFilter {
     /// The start of the subjects' names.
     pub prefix: String,

@@ -14,13 +14,12 @@ pub(super) fn start(
     settings: &mut SecuritySettings,
 ) -> anyhow::Result<()> {
     if !config.oidc_providers.is_empty() {
-        let verifier = OidcVerifier::start_all(config.oidc_providers.clone())
+        let verifier = OidcVerifier::start(config.oidc_providers.clone())
             .map_err(|why| anyhow!("--oidc-ca: {why}"))?;
         settings.oidc = Some(Arc::new(verifier));
     }
     if let Some(ldap) = config.ldap.clone() {
-        let verifier = LdapVerifier::start_with(ldap, config.ldap_options.clone())
-            .map_err(|why| anyhow!("--ldap-ca: {why}"))?;
+        let verifier = LdapVerifier::start(ldap).map_err(|why| anyhow!("--ldap-ca: {why}"))?;
         settings.ldap = Some(Arc::new(verifier));
     }
     Ok(())

@@ -21,6 +21,7 @@ pub(super) fn bind(
     }
     Ok(KafkaOptions {
         listeners,
+        default_partitions: config.protocols.kafka_default_partitions,
         transaction_timeout_max: config.kafka_transaction_timeout_max,
         request_bytes_max: config.kafka_request_bytes_max,
     })
@@ -35,9 +36,9 @@ pub(super) fn advertised(
     resolved: IpAddr,
 ) -> AdvertisedAddress {
     if bound.ip().is_unspecified() || bound.ip() == resolved {
-        return listener.advertised_as(&config.advertise.0, bound.port());
+        return listener.advertised(&config.advertise.0, bound.port());
     }
-    listener.advertised(bound.ip(), bound.port())
+    listener.advertised(&bound.ip().to_string(), bound.port())
 }
 
 /// Fails if a listener asks for credentials that the node cannot verify.
@@ -100,9 +101,6 @@ fn open(
             "a Kafka listener beyond loopback lacks TLS or authentication"
         );
     }
-    let mut listener = KafkaListener::new(name.to_owned(), socket, address);
-    listener.authentication = authentication;
-    listener.tls =
-        crate::tls::of_listener(format!("kafka:{name}"), own.tls.as_ref(), config, security)?;
-    Ok(listener)
+    let tls = crate::tls::of_listener(format!("kafka:{name}"), own.tls.as_ref(), config, security)?;
+    Ok(KafkaListener { name: name.to_owned(), socket, advertised: address, authentication, tls })
 }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context as _, anyhow};
 use sprawl_server::config::{Config, ListenerConfig, ProtocolConfig};
-use sprawl_server::mqtt_listeners::{MqttListener, MqttOptions};
+use sprawl_server::mqtt_listeners::MqttListener;
 use sprawl_server::serve::ProtocolListeners;
 use sprawl_server_service::settings::{AdvertisedAddress, Limits, SecuritySettings};
 use tokio::net::{TcpListener, TcpSocket};
@@ -59,9 +59,8 @@ impl BoundProtocols {
             .map(|(listener, config)| advertise_kafka(listener, config, node, resolved));
         Ok(ProtocolListeners {
             kafka: kafka.transpose()?,
-            kafka_default_partitions: config.kafka_default_partitions,
             kafka_options: crate::kafka::bind(node, resolved, security)?,
-            mqtt_options: bind_mqtt(node, security)?,
+            mqtt_listeners: bind_mqtt(node, security)?,
             mqtt: mqtt.zip(config.mqtt.map(|mqtt| mqtt.settings)),
             mqtt_connections_max: limits.mqtt,
             grpc,
@@ -99,8 +98,11 @@ impl ConnectionLimits {
 }
 
 /// Binds the further MQTT listeners.
-fn bind_mqtt(config: &Config, security: &mut SecuritySettings) -> anyhow::Result<MqttOptions> {
-    let mut options = MqttOptions { listeners: Vec::new(), limits: config.mqtt_limits };
+fn bind_mqtt(
+    config: &Config,
+    security: &mut SecuritySettings,
+) -> anyhow::Result<Vec<MqttListener>> {
+    let mut listeners = Vec::new();
     let warn_if_exposed = |address: SocketAddr, tls: bool, authenticates: bool| {
         if !(address.ip().to_canonical().is_loopback() || (tls && authenticates)) {
             tracing::warn!(
@@ -118,14 +120,14 @@ fn bind_mqtt(config: &Config, security: &mut SecuritySettings) -> anyhow::Result
     }
     for own in &config.mqtt_listeners {
         let context = || format!("listener {} of --mqtt-listeners", own.bind);
-        let mut listener = MqttListener::new(bind_socket(own.bind).with_context(context)?);
-        let label = format!("mqtt:{}", listener.socket.local_addr()?);
+        let socket = bind_socket(own.bind).with_context(context)?;
+        let label = format!("mqtt:{}", socket.local_addr()?);
         let tls = crate::tls::of_listener(label, own.tls.as_ref(), config, security);
-        listener.tls = tls.with_context(context)?;
-        warn_if_exposed(own.bind, listener.tls.is_some(), authenticates);
-        options.listeners.push(listener);
+        let tls = tls.with_context(context)?;
+        warn_if_exposed(own.bind, tls.is_some(), authenticates);
+        listeners.push(MqttListener { socket, tls });
     }
-    Ok(options)
+    Ok(listeners)
 }
 
 /// Binds a listener with `SO_REUSEADDR`, so that lingering connections of a previous process do not
@@ -160,14 +162,13 @@ pub(super) fn bind_hint(what: &str, port: u16, error: &io::Error) -> String {
 /// Returns the part of the startup line that names the listeners, such as `MQTT on ADDRESS, `.
 pub(super) fn describe(protocols: &ProtocolListeners) -> io::Result<String> {
     let named = &protocols.kafka_options;
-    let further = &protocols.mqtt_options;
     let kafka = protocols.kafka.as_ref().map(|(listener, _)| listener);
     let mqtt = protocols.mqtt.as_ref().map(|(listener, _)| listener);
     [("Kafka", kafka), ("MQTT", mqtt), ("gRPC", protocols.grpc.as_ref())]
         .into_iter()
         .filter_map(|(name, listener)| Some((name.to_owned(), listener?)))
         .chain(named.listeners.iter().map(|one| (format!("Kafka {}", one.name), &one.socket)))
-        .chain(further.listeners.iter().map(|one| ("MQTT".to_owned(), &one.socket)))
+        .chain(protocols.mqtt_listeners.iter().map(|one| ("MQTT".to_owned(), &one.socket)))
         .map(|(name, listener)| Ok(format!("{name} on {}, ", listener.local_addr()?)))
         .collect()
 }

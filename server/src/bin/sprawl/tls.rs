@@ -10,7 +10,7 @@ use sprawl_server_service::tls_options::ClientTlsOptions;
 /// Loads the certificate for clients, if one is configured.
 pub(super) fn start(config: &Config, settings: &mut SecuritySettings) -> anyhow::Result<()> {
     if let Some(options) = &config.security.tls.options {
-        let tls = ClientTls::start(options).context("TLS for clients")?;
+        let tls = ClientTls::start("client", options).context("TLS for clients")?;
         settings.certificates.push(tls.certificate());
         settings.tls = Some(tls);
     }
@@ -107,7 +107,7 @@ pub(super) fn of_listener(
         );
     }
     // The label lasts as long as the process.
-    let tls = ClientTls::start_named(label.leak(), options)?;
+    let tls = ClientTls::start(label.leak(), options)?;
     security.certificates.push(tls.clone());
     Ok(Some(tls))
 }

@@ -48,7 +48,6 @@ pub(super) struct Endpoint {
 /// A client of one directory.
 pub(super) struct Directory {
     settings: LdapSettings,
-    logon_name: Option<String>,
     connection: LdapConnSettings,
 }
 
@@ -62,13 +61,10 @@ struct Search<'a> {
 }
 
 impl Directory {
-    pub(super) fn new(
-        settings: LdapSettings,
-        logon_name: Option<String>,
-    ) -> Result<Self, StartError> {
+    pub(super) fn new(settings: LdapSettings) -> Result<Self, StartError> {
         let tls = Arc::new(tls_config(settings.ca.as_deref())?);
         let connection = LdapConnSettings::new().set_config(tls).set_starttls(settings.starttls);
-        Ok(Self { settings, logon_name, connection })
+        Ok(Self { settings, connection })
     }
 
     /// Checks that the directory responds, and accepts the service account.
@@ -134,7 +130,7 @@ impl Directory {
     ) -> Result<SearchEntry, DirectoryError> {
         // This bind only permits the search. The filter may find another user's entry, so the bind
         // with that entry's DN still decides.
-        if let Some(template) = &self.logon_name {
+        if let Some(template) = &self.settings.logon_name {
             bind_user(ldap, &template.replace("{user}", user), password).await?;
         }
         self.bind_account(ldap).await?;

@@ -11,7 +11,7 @@ use sprawl_core::cluster::access::ClientIdentity;
 use sprawl_server_service::auth::external::{
     PasswordVerifier, ProviderStatus, Verification, VerifyError,
 };
-use sprawl_server_service::auth::provider_settings::{LdapOptions, LdapSettings, UserLookup};
+use sprawl_server_service::auth::provider_settings::{LdapSettings, UserLookup};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
@@ -47,24 +47,16 @@ pub struct LdapVerifier {
 }
 
 impl LdapVerifier {
-    /// Creates a verifier with the default options; see [`start_with`](Self::start_with).
-    ///
-    /// # Errors
-    ///
-    /// Fails if a URL or the CA file is unusable.
-    pub fn start(settings: LdapSettings) -> Result<Self, String> {
-        Self::start_with(settings, LdapOptions::default()).map_err(|error| error.to_string())
-    }
-
     /// Creates a verifier, and starts to probe the directory on the current runtime. The directory
     /// may be down.
     ///
     /// # Errors
     ///
     /// Fails if a URL or the CA file is unusable.
-    pub fn start_with(settings: LdapSettings, options: LdapOptions) -> Result<Self, StartError> {
-        let servers = Servers::new(&settings.url, options.timeout)?;
-        let directory = Arc::new(Directory::new(settings, options.logon_name)?);
+    pub fn start(settings: LdapSettings) -> Result<Self, StartError> {
+        let servers = Servers::new(&settings.url, settings.timeout)?;
+        let queue_wait = settings.timeout.saturating_add(QUEUE_WAIT_MAX);
+        let directory = Arc::new(Directory::new(settings)?);
         let monitor = Arc::new(ProviderMonitor::new("ldap"));
         let probes = probe(servers.clone(), directory.clone(), monitor.clone());
         Ok(Self {
@@ -72,7 +64,7 @@ impl LdapVerifier {
             directory,
             monitor,
             connections: Semaphore::new(CONNECTIONS_MAX),
-            queue_wait: options.timeout.saturating_add(QUEUE_WAIT_MAX),
+            queue_wait,
             _prober: OwnedTask(tokio::spawn(probes)),
         })
     }

@@ -40,7 +40,6 @@ pub(super) fn identity(
     prefixes: &[String],
     now: WallTime,
 ) -> Result<ClientIdentity, &'static str> {
-    let settings = &provider.settings;
     if !strings(claims, &provider.audience_claim).iter().any(|one| provider.has_audience(one)) {
         return Err("the token is for another audience");
     }
@@ -58,9 +57,9 @@ pub(super) fn identity(
     };
     let groups = groups(claims, provider)?.into_iter();
     let groups = groups.map(|group| qualify(group).map(|group| format!("oidc-group:{group}")));
-    let name = qualify(user_name(claims, &settings.username_claim)?)?;
+    let name = qualify(user_name(claims, &provider.username_claim)?)?;
     let principal = Principal::new(PrincipalKind::Oidc, &name).map_err(|_| BAD_NAME)?;
-    let roles = settings.roles_claim.as_deref().map(|claim| roles(claims, claim));
+    let roles = provider.roles_claim.as_deref().map(|claim| roles(claims, claim));
     Ok(ClientIdentity {
         groups: groups.collect::<Result<_, _>>()?,
         roles: roles.unwrap_or_default(),
@@ -71,16 +70,15 @@ pub(super) fn identity(
 
 /// Returns whether a token has every claim from which the provider's identities are made.
 pub(super) fn are_complete(claims: &Claims<'_>, provider: &OidcProvider) -> bool {
-    let settings = &provider.settings;
     let has = |path: &str| find(claims, path).is_some();
-    has(&settings.username_claim)
-        && has(&settings.groups_claim)
-        && settings.roles_claim.as_deref().is_none_or(has)
+    has(&provider.username_claim)
+        && has(&provider.groups_claim)
+        && provider.roles_claim.as_deref().is_none_or(has)
 }
 
 /// Returns whether a token lacks the groups, without which its user must not sign in.
 pub(super) fn needs_groups(claims: &Claims<'_>, provider: &OidcProvider) -> bool {
-    find(claims, &provider.settings.groups_claim).is_none() && !provider.allows_group_overage
+    find(claims, &provider.groups_claim).is_none() && !provider.allows_group_overage
 }
 
 /// Adds the claims of a UserInfo response that an ID token lacks.
@@ -109,7 +107,7 @@ pub(super) fn merge<'a>(
 }
 
 fn groups(claims: &Claims<'_>, provider: &OidcProvider) -> Result<Vec<String>, &'static str> {
-    let claim = &provider.settings.groups_claim;
+    let claim = &provider.groups_claim;
     let groups = strings(claims, claim);
     // Entra ID replaces a long list with a reference to it or, in the implicit flow, with a flag.
     let is_left_out = find(claims, &format!("_claim_names.{claim}")).is_some()

@@ -42,7 +42,7 @@ impl Discovery {
         let url = if let KeySource::Url(url) = &provider.keys {
             url.clone()
         } else {
-            let issuer = provider.settings.issuer.trim_end_matches('/');
+            let issuer = provider.issuer.trim_end_matches('/');
             format!("{issuer}/.well-known/openid-configuration")
         };
         let document = Url::parse(&url).map_err(|_| StartError::Url(url))?;
@@ -51,7 +51,7 @@ impl Discovery {
         // A provider may close an idle connection just as it is reused. That would fail a sign-in,
         // because a code cannot be sent twice.
         let client = client.pool_max_idle_per_host(0);
-        let client = client.tls_backend_preconfigured(tls_config(provider.settings.ca.as_deref())?);
+        let client = client.tls_backend_preconfigured(tls_config(provider.ca.as_deref())?);
         // Only loopback providers use plain HTTP, for which a proxy must not answer.
         let client = if is_loopback(document.host_str()) { client.no_proxy() } else { client };
         let client = client.build().map_err(|error| StartError::Tls(describe(error)))?;
@@ -69,7 +69,7 @@ impl Discovery {
         }
         let ProviderMetadata { issuer, jwks_uri } =
             decode::parse(&document).map_err(|_| FetchError::InvalidDocument)?;
-        if issuer != self.provider.settings.issuer {
+        if issuer != self.provider.issuer {
             return Err(FetchError::OtherIssuer(issuer));
         }
         let url = Url::parse(&jwks_uri).map_err(|_| FetchError::InvalidKeysUrl)?;
@@ -125,8 +125,7 @@ impl Discovery {
         let mut request = self.client.get(url.clone()).header(ACCEPT, "application/json");
         // A Kubernetes API server names its keys by another address, for which its own CA vouches.
         // Any other host could use the token against the issuer.
-        let is_trusted =
-            url.origin() == self.document.origin() || self.provider.settings.ca.is_some();
+        let is_trusted = url.origin() == self.document.origin() || self.provider.ca.is_some();
         let token_file = if is_trusted { self.provider.token_file.as_ref() } else { None };
         if let Some(path) = token_file {
             // Read each time, because the kubelet replaces the token before it expires.

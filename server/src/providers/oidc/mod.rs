@@ -23,7 +23,7 @@ use sprawl_server_formats::duration::wall_now;
 use sprawl_server_service::auth::external::{
     ProviderStatus, TokenVerifier, Verification, VerifyError,
 };
-use sprawl_server_service::auth::provider_settings::{KeySource, OidcProvider, OidcSettings};
+use sprawl_server_service::auth::provider_settings::{KeySource, OidcProvider};
 use sprawl_server_service::auth::sign_on::SignOnProvider;
 
 use super::client::{ProviderMonitor, StartError};
@@ -50,24 +50,15 @@ pub struct OidcVerifier {
 }
 
 impl OidcVerifier {
-    /// Creates a verifier for one provider; see [`start_all`](Self::start_all).
-    ///
-    /// # Errors
-    ///
-    /// Fails if the issuer is not a URL, or the CA file is unusable.
-    pub fn start(settings: OidcSettings) -> Result<Self, String> {
-        Self::start_all(vec![settings.into()]).map_err(|error| error.to_string())
-    }
-
     /// Creates a verifier, and starts to fetch keys on the current runtime. The providers may be
     /// down.
     ///
     /// # Errors
     ///
     /// Fails if a URL or a CA file is unusable, or if two providers share a name or an issuer.
-    pub fn start_all(providers: Vec<OidcProvider>) -> Result<Self, StartError> {
+    pub fn start(providers: Vec<OidcProvider>) -> Result<Self, StartError> {
         if let Some(duplicate) = OidcProvider::first_duplicate(&providers) {
-            return Err(StartError::Duplicate(duplicate.settings.issuer.clone()));
+            return Err(StartError::Duplicate(duplicate.issuer.clone()));
         }
         let prefixes: Vec<String> = providers.iter().filter_map(OidcProvider::prefix).collect();
         let mut issuers = Vec::new();
@@ -115,7 +106,7 @@ impl TokenVerifier for OidcVerifier {
         let mut failures = 0;
         for issuer in &self.issuers {
             let status = issuer.status();
-            let url = &issuer.provider.settings.issuer;
+            let url = &issuer.provider.issuer;
             problems.extend(status.problem.map(|problem| format!("{url}: {problem}")));
             failures += status.failures;
         }

@@ -80,7 +80,7 @@ impl SignOn {
     ) -> Result<Option<Self>, StartError> {
         let mut provider = issuer.provider.clone();
         let Some(client) = provider.client.take() else { return Ok(None) };
-        provider.settings.audience.clone_from(&client.id);
+        provider.audience.clone_from(&client.id);
         provider.audience_claim = "aud".to_owned();
         provider.keys = KeySource::Discovery;
         // That token may be meant for another host, which serves the keys.
@@ -114,7 +114,7 @@ impl SignOn {
         let metadata: SignOnMetadata = decode::parse(&document).map_err(|_| {
             self.failed("its discovery document lacks authorization_endpoint or token_endpoint")
         })?;
-        if metadata.issuer != self.provider.settings.issuer {
+        if metadata.issuer != self.provider.issuer {
             return Err(self.failed("its discovery document names another issuer"));
         }
         let endpoint = |text: &str| {
@@ -224,7 +224,7 @@ impl SignOn {
 
     /// Logs a cause, which may name files and hosts, and returns an error that anyone may see.
     fn failed(&self, cause: &str) -> VerifyError {
-        let issuer = self.provider.settings.issuer.as_str();
+        let issuer = self.provider.issuer.as_str();
         tracing::warn!(issuer, cause, "single sign-on failed");
         let detail = "the identity provider is not usable; the node's log has the cause";
         VerifyError::Unavailable(detail.to_owned())
@@ -237,7 +237,7 @@ impl SignOnProvider for SignOn {
     }
 
     fn issuer(&self) -> &str {
-        &self.provider.settings.issuer
+        &self.provider.issuer
     }
 
     fn authorization_url(&self) -> BoxFuture<'_, Result<String, VerifyError>> {

@@ -8,7 +8,6 @@ use sprawl_core::cluster::access::{Acl, Operation, PatternType, ResourceType};
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use crate::api::codec::query::NoQuery;
 use crate::api::json;
 use crate::problem::Problem;
 
@@ -69,7 +68,6 @@ struct AclList {
 pub(in crate::api) async fn list_acls(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let sets = service.authentication().list_acls(&caller).await?;
     let acls: Vec<_> = sets.iter().flat_map(|set| &set.acls).map(AclBinding::of).collect();

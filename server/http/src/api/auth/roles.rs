@@ -11,7 +11,7 @@ use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
 use super::fields::{invalid, parse, parse_all, texts};
-use crate::api::codec::query::{NoQuery, PathParam};
+use crate::api::codec::query::PathParam;
 use crate::api::codec::schema::Deleted;
 use crate::api::codec::{body, decode};
 use crate::api::json;
@@ -163,7 +163,6 @@ struct RoleList {
 pub(in crate::api) async fn list_roles(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let all = service.authentication().list_roles(&caller).await?;
     let roles = all.iter().map(|role| RoleDefinition::of(role)).collect();
@@ -177,13 +176,11 @@ pub(in crate::api) async fn list_roles(
     responses(
         (status = 201, description = "The new role", body = RoleDefinition),
         (status = 409, description = "The role exists"),
-        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn create_role(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
     let definition: RoleDefinition = decode::parse(&body::read(&service, request).await?.bytes)?;
@@ -197,16 +194,12 @@ pub(in crate::api) async fn create_role(
 /// Returns a role.
 #[utoipa::path(
     get, path = "/auth/roles/{name}", tag = "auth",
-    responses(
-        (status = 200, description = "The role", body = RoleDefinition),
-        (status = 404, description = "The role does not exist"),
-    )
+    responses((status = 200, description = "The role", body = RoleDefinition))
 )]
 pub(in crate::api) async fn get_role(
     State(service): State<Service>,
     caller: Caller,
     name: PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let role = service.authentication().describe_role(&caller, &name.parse()?).await?;
     Ok(json(StatusCode::OK, &RoleDefinition::of(&role)))
@@ -223,14 +216,12 @@ pub(in crate::api) async fn get_role(
         (status = 201, description = "The new role", body = RoleDefinition),
         (status = 404, description = "The role of `version` is gone"),
         (status = 409, description = "It is built in, or has changed"),
-        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn put_role(
     State(service): State<Service>,
     caller: Caller,
     name: PathParam,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
     let name: AccessName = name.parse()?;
@@ -246,16 +237,13 @@ pub(in crate::api) async fn put_role(
     delete, path = "/auth/roles/{name}", tag = "auth",
     responses(
         (status = 200, description = "The role was deleted", body = Deleted),
-        (status = 404, description = "The role does not exist"),
         (status = 409, description = "The role is built in"),
-        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn delete_role(
     State(service): State<Service>,
     caller: Caller,
     name: PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     service.authentication().delete_role(&caller, &name.parse()?).await?;
     Ok(json(StatusCode::OK, &Deleted::named(name.0)))

@@ -14,7 +14,6 @@ use utoipa::ToSchema;
 use super::fields::{PasswordField, secret_json, texts};
 use super::roles::RoleGrant;
 use crate::api::codec::decode;
-use crate::api::codec::query::NoQuery;
 use crate::api::json;
 use crate::problem::{Kind, Problem};
 
@@ -80,7 +79,6 @@ impl CallerIdentity {
 pub(in crate::api) async fn whoami(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let identity = match service.access().permissions(&caller)? {
         Some(permissions) => CallerIdentity::of(&caller, &permissions),
@@ -121,13 +119,11 @@ pub(super) struct LoginSession {
         (status = 200, description = "The session", body = LoginSession),
         (status = 401, description = "The name or the password is wrong"),
         (status = 429, description = "Too many attempts"),
-        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn login(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
     let body = read_login(&service, request).await?;
@@ -158,13 +154,11 @@ pub(super) fn session_response(IssuedToken { token, text }: IssuedToken) -> Resp
     responses(
         (status = 204, description = "The session has ended"),
         (status = 409, description = "The credential is not a session"),
-        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn logout(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<StatusCode, Problem> {
     service.authentication().logout(&caller).await?;
     Ok(StatusCode::NO_CONTENT)

@@ -12,7 +12,6 @@ use utoipa::ToSchema;
 use super::fields::invalid;
 use super::session::{LoginSession, read_login, session_response};
 use crate::api::codec::decode;
-use crate::api::codec::query::NoQuery;
 use crate::api::json;
 use crate::problem::Problem;
 
@@ -57,7 +56,7 @@ struct SignOnRequest {
     security(()),
     responses((status = 200, description = "The providers, possibly none", body = SignOnOptions))
 )]
-pub(in crate::api) async fn list_sign_on(State(service): State<Service>, _: NoQuery) -> Response {
+pub(in crate::api) async fn list_sign_on(State(service): State<Service>) -> Response {
     let all = service.authentication().sign_on_providers();
     let lookups: Vec<_> = all.iter().map(|one| one.authorization_url()).collect();
     let urls = join_all(lookups).await;
@@ -79,13 +78,11 @@ pub(in crate::api) async fn list_sign_on(State(service): State<Service>, _: NoQu
         (status = 401, description = "The code or its ID token is invalid"),
         (status = 404, description = "The issuer offers no single sign-on"),
         (status = 429, description = "Too many attempts"),
-        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn sign_on(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
     let body = read_login(&service, request).await?;
@@ -94,10 +91,7 @@ pub(in crate::api) async fn sign_on(
     if !(43..=128).contains(&given.code_verifier.len()) {
         return Err(invalid("code_verifier", "must have 43 to 128 characters"));
     }
-    let mut grant = CodeGrant::default();
-    grant.code = given.code;
-    grant.code_verifier = given.code_verifier;
-    grant.redirect_uri = given.redirect_uri;
-    grant.nonce = given.nonce;
-    Ok(session_response(service.authentication().sign_on(&caller, &given.issuer, &grant).await?))
+    let SignOnRequest { issuer, code, code_verifier, redirect_uri, nonce } = given;
+    let grant = CodeGrant { code, code_verifier, redirect_uri, nonce };
+    Ok(session_response(service.authentication().sign_on(&caller, &issuer, &grant).await?))
 }

@@ -13,7 +13,7 @@ use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
 use super::fields::{invalid, parse, parse_all, secret_json, texts};
-use crate::api::codec::query::{NoQuery, PathParam};
+use crate::api::codec::query::PathParam;
 use crate::api::codec::schema::Deleted;
 use crate::api::codec::{body, decode, integer, schema};
 use crate::api::json;
@@ -186,7 +186,6 @@ fn expiry(lifetime: Option<Span>, time: Option<String>) -> Result<Expiry, Proble
 pub(in crate::api) async fn list_tokens(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let all = service.authentication().list_tokens(&caller).await?;
     let tokens = all.iter().map(|token| TokenInfo::of(token, &service)).collect();
@@ -202,13 +201,11 @@ pub(in crate::api) async fn list_tokens(
     responses(
         (status = 201, description = "The new token", body = TokenInfo),
         (status = 409, description = "The name is taken"),
-        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn create_token(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
     let new: NewToken = decode::parse(&body::read(&service, request).await?.bytes)?;
@@ -227,16 +224,12 @@ pub(in crate::api) async fn create_token(
 /// Returns a token, without its secret.
 #[utoipa::path(
     get, path = "/auth/tokens/{id}", tag = "auth",
-    responses(
-        (status = 200, description = "The token", body = TokenInfo),
-        (status = 404, description = "The token does not exist"),
-    )
+    responses((status = 200, description = "The token", body = TokenInfo))
 )]
 pub(in crate::api) async fn get_token(
     State(service): State<Service>,
     caller: Caller,
     id: PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let token = service.authentication().describe_token(&caller, &id.parse()?).await?;
     Ok(json(StatusCode::OK, &TokenInfo::of(&token, &service)))
@@ -248,16 +241,13 @@ pub(in crate::api) async fn get_token(
     request_body = TokenPatch,
     responses(
         (status = 200, description = "The updated token", body = TokenInfo),
-        (status = 404, description = "The token does not exist"),
         (status = 409, description = "It is a session, or has changed"),
-        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn update_token(
     State(service): State<Service>,
     caller: Caller,
     id: PathParam,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
     let id = id.parse()?;
@@ -278,26 +268,24 @@ pub(in crate::api) async fn update_token(
     request_body = TokenRotation,
     responses(
         (status = 200, description = "The token with its new secret", body = TokenInfo),
-        (status = 404, description = "The token does not exist"),
         (status = 409, description = "The token cannot be rotated now"),
-        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn rotate_token(
     State(service): State<Service>,
     caller: Caller,
     id: PathParam,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
     let id = id.parse()?;
     let body = body::read(&service, request).await?;
     let given: TokenRotation =
         if body.bytes.is_empty() { TokenRotation::default() } else { decode::parse(&body.bytes)? };
-    let mut options = RotationOptions::default();
-    options.overlap = given.overlap.map(|Span(overlap)| overlap);
-    options.expiry = changed_expiry(given.expires_in, given.expires_at)?;
-    options.if_rotations = given.if_rotations;
+    let options = RotationOptions {
+        overlap: given.overlap.map(|Span(overlap)| overlap),
+        expiry: changed_expiry(given.expires_in, given.expires_at)?,
+        if_rotations: given.if_rotations,
+    };
     let (issued, rotations) = service.authentication().rotate_token(&caller, &id, options).await?;
     let info = TokenInfo::new(&issued.token, Some(&rotations), service.now());
     Ok(secret_json(StatusCode::OK, &TokenInfo { token: Some(issued.text), ..info }))
@@ -308,16 +296,13 @@ pub(in crate::api) async fn rotate_token(
     delete, path = "/auth/tokens/{id}/previous-secrets", tag = "auth",
     responses(
         (status = 200, description = "The token", body = TokenInfo),
-        (status = 404, description = "The token does not exist"),
         (status = 409, description = "The token was rotated meanwhile"),
-        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn end_token_overlap(
     State(service): State<Service>,
     caller: Caller,
     id: PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let token = service.authentication().end_token_overlap(&caller, &id.parse()?).await?;
     Ok(json(StatusCode::OK, &TokenInfo::of(&token, &service)))
@@ -326,17 +311,12 @@ pub(in crate::api) async fn end_token_overlap(
 /// Revokes an API token or a session.
 #[utoipa::path(
     delete, path = "/auth/tokens/{id}", tag = "auth",
-    responses(
-        (status = 200, description = "The token was revoked", body = Deleted),
-        (status = 404, description = "The token does not exist"),
-        (status = "5XX"),
-    )
+    responses((status = 200, description = "The token was revoked", body = Deleted))
 )]
 pub(in crate::api) async fn revoke_token(
     State(service): State<Service>,
     caller: Caller,
     id: PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let id = service.authentication().revoke_token(&caller, &id.parse()?).await?;
     Ok(json(StatusCode::OK, &Deleted::named(id)))

@@ -11,7 +11,7 @@ use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
 use super::fields::{PasswordField, parse, parse_all, texts};
-use crate::api::codec::query::{NoQuery, PathParam};
+use crate::api::codec::query::PathParam;
 use crate::api::codec::schema::Deleted;
 use crate::api::codec::{body, decode};
 use crate::api::json;
@@ -89,7 +89,6 @@ struct UserPatch {
 pub(in crate::api) async fn list_users(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let all = service.authentication().list_users(&caller).await?;
     let users = all.iter().map(|user| UserInfo::of(user)).collect();
@@ -103,13 +102,11 @@ pub(in crate::api) async fn list_users(
     responses(
         (status = 201, description = "The new user", body = UserInfo),
         (status = 409, description = "The user exists"),
-        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn create_user(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
     let new: NewUser = decode::parse(&body::read(&service, request).await?.bytes)?;
@@ -122,16 +119,12 @@ pub(in crate::api) async fn create_user(
 /// Returns a user.
 #[utoipa::path(
     get, path = "/auth/users/{name}", tag = "auth",
-    responses(
-        (status = 200, description = "The user", body = UserInfo),
-        (status = 404, description = "The user does not exist"),
-    )
+    responses((status = 200, description = "The user", body = UserInfo))
 )]
 pub(in crate::api) async fn get_user(
     State(service): State<Service>,
     caller: Caller,
     name: PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let user = service.authentication().describe_user(&caller, &name.parse()?).await?;
     Ok(json(StatusCode::OK, &UserInfo::of(&user)))
@@ -145,16 +138,13 @@ pub(in crate::api) async fn get_user(
     request_body = UserPatch,
     responses(
         (status = 200, description = "The updated user", body = UserInfo),
-        (status = 404, description = "The user does not exist"),
         (status = 409, description = "The user has another version"),
-        (status = "5XX"),
     )
 )]
 pub(in crate::api) async fn update_user(
     State(service): State<Service>,
     caller: Caller,
     name: PathParam,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
     let name = name.parse()?;
@@ -171,17 +161,12 @@ pub(in crate::api) async fn update_user(
 /// Deletes a user, and ends the user's sessions.
 #[utoipa::path(
     delete, path = "/auth/users/{name}", tag = "auth",
-    responses(
-        (status = 200, description = "The user was deleted", body = Deleted),
-        (status = 404, description = "The user does not exist"),
-        (status = "5XX"),
-    )
+    responses((status = 200, description = "The user was deleted", body = Deleted))
 )]
 pub(in crate::api) async fn delete_user(
     State(service): State<Service>,
     caller: Caller,
     name: PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     service.authentication().delete_user(&caller, &name.parse()?).await?;
     Ok(json(StatusCode::OK, &Deleted::named(name.0)))

@@ -5,14 +5,13 @@ mod documents;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
-use serde::de::DeserializeOwned;
 use sprawl_core::cluster::backups::{Operation, RestorePlan};
 use sprawl_server_backups::{BackupAddress, Backups, NewBackup, NewSchedule};
 use sprawl_server_service::archive::restore::parse_until;
 use sprawl_server_service::{Caller, Service};
 use utoipa::IntoParams;
 
-use crate::api::codec::query::{NoQuery, PathParam, Query};
+use crate::api::codec::query::{PathParam, Query};
 use crate::api::codec::schema::nullable_duration;
 use crate::api::codec::{body, decode, schema};
 use crate::api::json;
@@ -43,19 +42,6 @@ fn address(name: PathParam, mut query: Query) -> Result<BackupAddress, Problem> 
     Ok(BackupAddress { name: name.parse()?, location: place.location, cluster })
 }
 
-/// Reads a body that may be empty.
-async fn options<T: Default + DeserializeOwned>(
-    service: &Service,
-    request: Request,
-) -> Result<T, Problem> {
-    let buffered = body::read(service, request).await?;
-    if buffered.bytes.trim_ascii().is_empty() {
-        Ok(T::default())
-    } else {
-        decode::parse(&buffered.bytes)
-    }
-}
-
 fn started(operation: Operation) -> Response {
     json(StatusCode::ACCEPTED, &BackupOperation::from(operation))
 }
@@ -76,7 +62,6 @@ fn started(operation: Operation) -> Response {
 pub(super) async fn back_up(
     State(backups): State<Backups>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let backup = Backup::from(backups.back_up(&caller).await?);
     Ok(json(StatusCode::OK, &backup))
@@ -123,17 +108,16 @@ pub(super) async fn list_backups(
         (status = 202, description = "The operation has started", body = BackupOperation),
         (status = 409,
             description = "The location cannot be used, or another operation is running"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn start_backup(
     State(service): State<Service>,
     State(backups): State<Backups>,
     caller: Caller,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
-    let BackupRequest { name, location, full, no_archive } = options(&service, request).await?;
+    let BackupRequest { name, location, full, no_archive } =
+        decode::parse_or_default(&body::read(&service, request).await?.bytes)?;
     let name = name.map(|name| PathParam(name).parse()).transpose()?;
     let new = NewBackup { name, location, is_full: full };
     Ok(started(backups.start_backup(&caller, new, no_archive).await?))
@@ -145,7 +129,6 @@ pub(super) async fn start_backup(
     params(BackupQuery),
     responses(
         (status = 200, description = "The backup", body = Backup),
-        (status = 404, description = "The backup does not exist"),
         (status = 409, description = "The location cannot be used"),
         (status = "5XX"),
     )
@@ -166,10 +149,8 @@ pub(super) async fn get_backup(
     params(BackupQuery),
     responses(
         (status = 202, description = "The operation has started", body = BackupOperation),
-        (status = 404, description = "The backup does not exist"),
         (status = 409,
             description = "The location cannot be used, or another operation is running"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn delete_backup(
@@ -187,10 +168,8 @@ pub(super) async fn delete_backup(
     params(BackupQuery),
     responses(
         (status = 202, description = "The operation has started", body = BackupOperation),
-        (status = 404, description = "The backup does not exist"),
         (status = 409,
             description = "The location cannot be used, or another operation is running"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn verify_backup(
@@ -212,10 +191,8 @@ pub(super) async fn verify_backup(
     request_body = RestoreRequest,
     responses(
         (status = 202, description = "The operation has started", body = BackupOperation),
-        (status = 404, description = "The backup does not exist"),
         (status = 409,
             description = "The location cannot be used, or another operation is running"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn restore_backup(
@@ -227,7 +204,8 @@ pub(super) async fn restore_backup(
     request: Request,
 ) -> Result<Response, Problem> {
     let from = address(name, query)?;
-    let RestoreRequest { topics, retention, access } = options(&service, request).await?;
+    let RestoreRequest { topics, retention, access } =
+        decode::parse_or_default(&body::read(&service, request).await?.bytes)?;
     let mut plan = RestorePlan::default();
     plan.retention = nullable_duration(retention);
     plan.has_access = access.unwrap_or(true);
@@ -252,10 +230,10 @@ pub(super) async fn plan_restore(
     State(service): State<Service>,
     State(backups): State<Backups>,
     caller: Caller,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
-    let RestoreQuestion { cluster_id, topics, until } = options(&service, request).await?;
+    let RestoreQuestion { cluster_id, topics, until } =
+        decode::parse_or_default(&body::read(&service, request).await?.bytes)?;
     let from = cluster_id.map(|id| PathParam(id).parse()).transpose()?;
     let topics: Result<Vec<_>, _> =
         topics.into_iter().map(|it| PathParam(it).stored_topic()).collect();
@@ -272,7 +250,6 @@ pub(super) async fn plan_restore(
 pub(super) async fn list_backup_operations(
     State(backups): State<Backups>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let all = backups.list_operations(&caller).await?;
     let operations = all.into_iter().map(Into::into).collect();
@@ -287,7 +264,6 @@ pub(super) async fn list_backup_operations(
 pub(super) async fn list_backup_schedules(
     State(backups): State<Backups>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let all = backups.list_schedules(&caller).await?;
     let failing = backups.failing_schedules();
@@ -302,7 +278,6 @@ pub(super) async fn list_backup_schedules(
     responses(
         (status = 200, description = "The schedule", body = BackupSchedule),
         (status = 409, description = "The location cannot be used"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn put_backup_schedule(
@@ -310,7 +285,6 @@ pub(super) async fn put_backup_schedule(
     State(backups): State<Backups>,
     caller: Caller,
     name: PathParam,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
     let name = name.parse()?;
@@ -327,14 +301,12 @@ pub(super) async fn put_backup_schedule(
     responses(
         (status = 204, description = "The schedule is deleted"),
         (status = 404, description = "The schedule does not exist"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn delete_backup_schedule(
     State(backups): State<Backups>,
     caller: Caller,
     name: PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     backups.delete_schedule(&caller, &name.parse()?).await?;
     Ok(StatusCode::NO_CONTENT.into_response())

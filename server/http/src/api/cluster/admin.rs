@@ -53,7 +53,6 @@ pub(crate) struct Balance {
         (status = 200, description = "The decommission has started", body = Leaves),
         (status = 409, description = "The last node of a cluster cannot leave"),
         (status = 503, description = "The change was not committed; retry"),
-        (status = 504),
     )
 )]
 pub(crate) async fn leave(
@@ -81,7 +80,6 @@ pub(crate) async fn leave(
         (status = 404, description = "The node does not exist"),
         (status = 409, description = "The last node of a cluster cannot leave"),
         (status = 503, description = "The change was not committed; retry"),
-        (status = 504),
     )
 )]
 pub(crate) async fn decommission(
@@ -102,7 +100,6 @@ pub(crate) async fn decommission(
     responses(
         (status = 200, description = "The controller has accepted the request", body = Balance),
         (status = 503, description = "There is no controller at the moment; retry"),
-        (status = 504),
     )
 )]
 pub(crate) async fn rebalance(

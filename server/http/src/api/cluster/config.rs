@@ -8,7 +8,6 @@ use sprawl_server_service::Caller;
 use sprawl_server_service::authorization::Need;
 use utoipa::ToSchema;
 
-use crate::api::codec::query::NoQuery;
 use crate::api::{ApiState, json};
 use crate::problem::Problem;
 
@@ -45,7 +44,6 @@ struct StartOptions {
 pub(crate) async fn start_options(
     State(state): State<ApiState>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     state.service.access().authorize(&caller, Need::MONITOR)?;
     Ok(json(StatusCode::OK, &StartOptions { options: state.options.clone() }))

@@ -11,7 +11,6 @@ use sprawl_server_service::cluster::defaults::DefaultEdit;
 use sprawl_server_service::{Caller, Service, ServiceError};
 use utoipa::ToSchema;
 
-use crate::api::codec::query::NoQuery;
 use crate::api::codec::schema::{given, nullable_duration};
 use crate::api::codec::{body, byte_size, decode, integer, schema};
 use crate::api::json;
@@ -83,7 +82,6 @@ pub(crate) struct DefaultsDocument {
 pub(crate) async fn get_defaults(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     Ok(respond(&service.cluster().defaults(&caller).await?))
 }
@@ -99,13 +97,11 @@ pub(crate) async fn get_defaults(
         (status = 200, description = "The new defaults", body = DefaultsDocument),
         (status = 422, description = "Out of range, or contradictory"),
         (status = 503, description = "Nothing was changed; retry"),
-        (status = 504),
     )
 )]
 pub(crate) async fn update_defaults(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     service.access().authorize(&caller, Need::ADMIN)?;

@@ -11,7 +11,6 @@ use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
 use super::nodes::{busy, incarnation, state};
-use crate::api::codec::query::NoQuery;
 use crate::api::json;
 use crate::problem::Problem;
 
@@ -102,7 +101,6 @@ struct EventShown {
 pub(crate) async fn membership(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let known = service.cluster().membership(&caller)?;
     let members = &known.members;

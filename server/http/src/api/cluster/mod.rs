@@ -23,7 +23,6 @@ use sprawl_server_service::cluster::{ClusterStatus, node_name};
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use super::codec::query::NoQuery;
 use super::json;
 use crate::problem::Problem;
 use nodes::NodeShown;
@@ -110,7 +109,6 @@ struct PartitionsShown {
 pub(super) async fn status(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let ClusterStatus { cluster, control } = service.cluster().status(&caller).await?;
     let view = &cluster.view;

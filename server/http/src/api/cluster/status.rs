@@ -12,7 +12,6 @@ use utoipa::ToSchema;
 
 use super::nodes;
 use super::nodes::NodeShown;
-use crate::api::codec::query::NoQuery;
 use crate::api::{ApiState, json};
 use crate::problem::Problem;
 
@@ -113,7 +112,6 @@ struct Partitions {
 pub(crate) async fn status(
     State(state): State<ApiState>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let service = &state.service;
     let NodeStatus { shards, cluster } = service.node_status(&caller).await?;

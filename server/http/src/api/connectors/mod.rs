@@ -8,7 +8,7 @@ use axum::response::Response;
 use sprawl_server_jobs::Connectors;
 use sprawl_server_service::{Caller, Service};
 
-use crate::api::codec::query::{NoQuery, PathParam, Query};
+use crate::api::codec::query::{PathParam, Query};
 use crate::api::codec::{body, decode};
 use crate::api::json;
 use crate::problem::Problem;
@@ -22,7 +22,6 @@ use documents::{Connector, ConnectorDefinition, ConnectorEdit, ConnectorList};
 pub(super) async fn list_connectors(
     State(connectors): State<Connectors>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let connectors =
         connectors.list_connectors(&caller).await?.into_iter().map(Into::into).collect();
@@ -39,14 +38,12 @@ pub(super) async fn list_connectors(
     responses(
         (status = 201, description = "The connector", body = Connector),
         (status = 409, description = "The name is taken, or there are too many connectors"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn create_connector(
     State(service): State<Service>,
     State(connectors): State<Connectors>,
     caller: Caller,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
     let definition: ConnectorDefinition =
@@ -58,16 +55,12 @@ pub(super) async fn create_connector(
 /// Returns the settings, the status and the lag of a connector.
 #[utoipa::path(
     get, path = "/connectors/{name}", tag = "connectors",
-    responses(
-        (status = 200, description = "The connector", body = Connector),
-        (status = 404, description = "The connector does not exist"),
-    )
+    responses((status = 200, description = "The connector", body = Connector))
 )]
 pub(super) async fn get_connector(
     State(connectors): State<Connectors>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let info = connectors.describe_connector(&caller, &name).await?;
     Ok(json(StatusCode::OK, &Connector::from(info)))
@@ -79,9 +72,7 @@ pub(super) async fn get_connector(
     request_body = ConnectorEdit,
     responses(
         (status = 200, description = "The connector", body = Connector),
-        (status = 404, description = "The connector does not exist"),
         (status = 409, description = "The connector changed meanwhile"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn edit_connector(
@@ -89,7 +80,6 @@ pub(super) async fn edit_connector(
     State(connectors): State<Connectors>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
     Connectors::check_name(&name)?;
@@ -109,9 +99,7 @@ pub(super) async fn edit_connector(
     ),
     responses(
         (status = 204, description = "The connector was deleted"),
-        (status = 404, description = "The connector does not exist"),
         (status = 409, description = "The connector changed meanwhile"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn delete_connector(
@@ -131,16 +119,13 @@ pub(super) async fn delete_connector(
     post, path = "/connectors/{name}/take-ownership", tag = "connectors",
     responses(
         (status = 200, description = "The connector", body = Connector),
-        (status = 404, description = "The connector does not exist"),
         (status = 409, description = "Authentication is off"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn take_connector(
     State(connectors): State<Connectors>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     Ok(json(StatusCode::OK, &Connector::from(connectors.take_connector(&caller, &name).await?)))
 }
@@ -148,17 +133,12 @@ pub(super) async fn take_connector(
 /// Pauses a connector. It keeps its position.
 #[utoipa::path(
     post, path = "/connectors/{name}/pause", tag = "connectors",
-    responses(
-        (status = 200, description = "The connector", body = Connector),
-        (status = 404, description = "The connector does not exist"),
-        (status = "5XX"),
-    )
+    responses((status = 200, description = "The connector", body = Connector))
 )]
 pub(super) async fn pause_connector(
     State(connectors): State<Connectors>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let info = connectors.pause_connector(&caller, &name).await?;
     Ok(json(StatusCode::OK, &Connector::from(info)))
@@ -169,17 +149,12 @@ pub(super) async fn pause_connector(
 /// A sink that failed because its input is gone continues with the messages that are left.
 #[utoipa::path(
     post, path = "/connectors/{name}/resume", tag = "connectors",
-    responses(
-        (status = 200, description = "The connector", body = Connector),
-        (status = 404, description = "The connector does not exist"),
-        (status = "5XX"),
-    )
+    responses((status = 200, description = "The connector", body = Connector))
 )]
 pub(super) async fn resume_connector(
     State(connectors): State<Connectors>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let info = connectors.resume_connector(&caller, &name).await?;
     Ok(json(StatusCode::OK, &Connector::from(info)))

@@ -16,7 +16,7 @@ use sprawl_server_service::groups::GroupInfo;
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use super::codec::query::{NoQuery, PathParam};
+use super::codec::query::PathParam;
 use super::codec::schema::Deleted;
 use super::codec::{body, decode};
 use super::json;
@@ -189,7 +189,6 @@ impl GroupMember {
 pub(super) async fn list_groups(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let groups: Vec<_> =
         service.groups().list(&caller).await?.into_iter().map(Into::into).collect();
@@ -205,14 +204,11 @@ pub(super) async fn list_groups(
             body = ConsumerGroup),
         (status = 409, description = "The id is in use, or a limit is reached"),
         (status = "4XX", description = "No group was created"),
-        (status = 503),
-        (status = 504),
     )
 )]
 pub(super) async fn create_group(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;
@@ -226,7 +222,6 @@ pub(super) async fn create_group(
     get, path = "/consumer-groups/{id}", tag = "groups",
     responses(
         (status = 200, description = "The group", body = ConsumerGroup),
-        (status = 404, description = "The group does not exist"),
         (status = 503),
     )
 )]
@@ -234,7 +229,6 @@ pub(super) async fn get_group(
     State(service): State<Service>,
     caller: Caller,
     id: PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let info = service.groups().describe(&caller, &id.parse()?).await?;
     let mut hosts = service.member_hosts(&info).await;
@@ -251,17 +245,13 @@ pub(super) async fn get_group(
     request_body = ConsumerGroupSettings,
     responses(
         (status = 200, description = "The updated group", body = ConsumerGroup),
-        (status = 404, description = "The group does not exist"),
         (status = "4XX", description = "The group was not changed"),
-        (status = 503),
-        (status = 504),
     )
 )]
 pub(super) async fn put_group(
     State(service): State<Service>,
     caller: Caller,
     id: PathParam,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let id: SubscriptionId = id.parse()?;
@@ -281,17 +271,14 @@ pub(super) async fn put_group(
     delete, path = "/consumer-groups/{id}", tag = "groups",
     responses(
         (status = 200, description = "The group was deleted", body = Deleted),
-        (status = 404, description = "The group does not exist"),
         (status = 409, description = "The group has Kafka members"),
         (status = 503, description = "The group was not deleted; retry"),
-        (status = 504),
     )
 )]
 pub(super) async fn delete_group(
     State(service): State<Service>,
     caller: Caller,
     id: PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let id: SubscriptionId = id.parse()?;
     service.groups().delete(&caller, &id).await?;

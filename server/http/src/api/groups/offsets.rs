@@ -18,7 +18,7 @@ use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
 use crate::api::codec::integer::JsonInteger;
-use crate::api::codec::query::{NoQuery, PathParam, Query};
+use crate::api::codec::query::{PathParam, Query};
 use crate::api::codec::{body, decode, integer, schema};
 use crate::api::subscriptions::start_position::StartText;
 use crate::api::{ApiState, json};
@@ -212,13 +212,11 @@ pub(crate) async fn list_offsets(
              partition, or the group has Kafka members"),
         (status = "4XX", description = "Nothing was committed"),
         (status = 503, description = "Nothing was committed; retry"),
-        (status = 504),
     )
 )]
 pub(crate) async fn commit_offset(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;
@@ -250,7 +248,6 @@ pub(crate) async fn commit_offset(
 pub(crate) async fn get_offsets(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
     path: TopicAndGroup,
 ) -> Result<Response, Problem> {
     let listing = service.groups().read_offsets(&caller, &path.filter()).await?;
@@ -275,7 +272,6 @@ pub(crate) async fn get_offsets(
 pub(crate) async fn reset_offsets(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
     path: TopicAndGroup,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
@@ -306,7 +302,6 @@ pub(crate) async fn seek(
     State(service): State<Service>,
     caller: Caller,
     id: PathParam,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let filter = CursorFilter { group: Some(id.parse()?), topic: None, partition: None };

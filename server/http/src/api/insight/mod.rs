@@ -16,7 +16,7 @@ use sprawl_server_service::insight::{PredictionQuery, Resource};
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use crate::api::codec::query::{NoQuery, PathParam, Query};
+use crate::api::codec::query::{PathParam, Query};
 use crate::api::codec::schema;
 use crate::api::json;
 use crate::problem::{Kind, Problem};
@@ -72,9 +72,8 @@ pub(crate) struct LoadPrediction {
 pub(crate) async fn insight_overview(
     service: State<Service>,
     caller: Caller,
-    query: NoQuery,
 ) -> Result<Response, Problem> {
-    insight_status(service, caller, query).await
+    insight_status(service, caller).await
 }
 
 /// Returns the forecasting models, their amount of data, and their recent error.
@@ -88,7 +87,6 @@ pub(crate) async fn insight_overview(
 pub(crate) async fn insight_status(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     Ok(json(StatusCode::OK, &service.insights().status(&caller).await?))
 }
@@ -118,7 +116,7 @@ pub(crate) async fn predictions(
     let query = parse_query(query)?;
     let resource = query.resource;
     let horizon = query.horizon;
-    let prediction = service.insights().predict(&caller, query).await?;
+    let prediction = service.insights().predict(&caller).await?;
     let estimate = prediction.estimate.as_ref();
     let body = LoadPrediction {
         status: ModelState::of(estimate.is_some()),
@@ -149,7 +147,6 @@ pub(crate) async fn predictions(
 pub(crate) async fn anomalies(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     Ok(json(StatusCode::OK, &service.insights().anomalies(&caller).await?))
 }
@@ -165,7 +162,6 @@ pub(crate) async fn anomalies(
 pub(crate) async fn recommendations(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     Ok(json(StatusCode::OK, &service.insights().recommendations(&caller).await?))
 }
@@ -181,7 +177,6 @@ pub(crate) async fn recommendations(
 pub(crate) async fn train(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     Ok(json(StatusCode::OK, &service.insights().train(&caller).await?))
 }

@@ -12,7 +12,6 @@ use sprawl_server_service::{Caller, Service};
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
-use crate::api::codec::query::NoQuery;
 use crate::api::codec::schema::given;
 use crate::api::codec::{body, decode};
 use crate::api::json;
@@ -116,7 +115,6 @@ pub(crate) struct ThresholdDocument {
 pub(crate) async fn get_thresholds(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     Ok(respond(service.insights().thresholds(&caller).await?))
 }
@@ -135,7 +133,6 @@ pub(crate) async fn get_thresholds(
 pub(crate) async fn put_thresholds(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;
@@ -154,7 +151,6 @@ pub(crate) async fn put_thresholds(
 pub(crate) async fn reload_thresholds(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     Ok(respond(service.insights().reload_thresholds(&caller).await?))
 }

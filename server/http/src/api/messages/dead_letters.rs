@@ -10,7 +10,7 @@ use sprawl_server_service::{Caller, Service, ServiceError};
 use utoipa::ToSchema;
 
 use crate::api::codec::bounded_list::BoundedList;
-use crate::api::codec::query::{NoQuery, PathParam};
+use crate::api::codec::query::PathParam;
 use crate::api::codec::{body, decode, integer, schema};
 use crate::api::json;
 use crate::problem::Problem;
@@ -73,22 +73,17 @@ pub(crate) struct Redriven {
         (status = 422, description = "The oldest or a chosen message is not a dead letter"),
         (status = "4XX", description = "Nothing was redriven"),
         (status = 503, description = "The redrive is incomplete; retry"),
-        (status = 504),
     )
 )]
 pub(crate) async fn redrive(
     State(service): State<Service>,
     caller: Caller,
     topic: PathParam,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let topic: TopicName = topic.topic(&service, &caller)?;
     let buffered = body::read(&service, request).await?;
-    let params = match buffered.bytes.iter().all(u8::is_ascii_whitespace) {
-        true => Redrive::default(),
-        false => decode::parse(&buffered.bytes)?,
-    };
+    let params: Redrive = decode::parse_or_default(&buffered.bytes)?;
     let to = match params.to.as_deref() {
         Some("all") => Recipients::All,
         None | Some("failed") => Recipients::Failed,

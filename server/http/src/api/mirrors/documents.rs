@@ -1,6 +1,6 @@
 //! The JSON documents of the mirror endpoints.
 
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use sprawl_core::ids::TopicName;
 use sprawl_server_formats::duration::{Span, rfc3339};
 use sprawl_server_mirrors::{
@@ -52,11 +52,11 @@ pub(super) struct MirrorChange {
     /// Names and patterns of the topics to copy.
     topics: Option<Vec<String>>,
     /// File in `--connector-secrets-dir` with the bearer token.
-    #[serde(default, deserialize_with = "present")]
+    #[serde(default, deserialize_with = "schema::given")]
     #[schema(value_type = Option<String>)]
     token_secret: Option<Option<String>>,
     /// PEM certificates of the CAs to trust.
-    #[serde(default, deserialize_with = "present")]
+    #[serde(default, deserialize_with = "schema::given")]
     #[schema(value_type = Option<String>)]
     ca_pem: Option<Option<String>>,
     /// Bytes per second that each node may receive.
@@ -253,10 +253,6 @@ pub(super) struct DivergedRange {
     until: u64,
     /// Topic that holds a copy of them.
     kept_in: Option<String>,
-}
-
-fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<String>>, D::Error> {
-    Option::deserialize(from).map(Some)
 }
 
 impl From<MirrorDefinition> for NewMirror {

@@ -10,7 +10,7 @@ use serde::Serialize;
 use sprawl_server_mirrors::{Failback, Mirrors, PromotionOptions, SealRequest, SourceRequest};
 use sprawl_server_service::{Caller, Service, ServiceError};
 
-use crate::api::codec::query::{NoQuery, PathParam, Query};
+use crate::api::codec::query::{PathParam, Query};
 use crate::api::codec::{body, decode};
 use crate::api::json;
 use crate::problem::{Problem, ProblemDocument};
@@ -27,7 +27,6 @@ use documents::{
 pub(super) async fn list_mirrors(
     State(mirrors): State<Mirrors>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let mirrors = mirrors.list_mirrors(&caller).await?.into_iter().map(Into::into).collect();
     Ok(json(StatusCode::OK, &MirrorList { mirrors }))
@@ -43,14 +42,12 @@ pub(super) async fn list_mirrors(
     responses(
         (status = 201, description = "The mirror", body = Mirror),
         (status = 409, description = "The name is taken, or there are too many mirrors"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn create_mirror(
     State(service): State<Service>,
     State(mirrors): State<Mirrors>,
     caller: Caller,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
     let new: MirrorDefinition = decode::parse(&body::read(&service, request).await?.bytes)?;
@@ -60,16 +57,12 @@ pub(super) async fn create_mirror(
 /// Returns the settings, the status and the lag of a mirror.
 #[utoipa::path(
     get, path = "/mirrors/{name}", tag = "mirrors",
-    responses(
-        (status = 200, description = "The mirror", body = Mirror),
-        (status = 404, description = "The mirror does not exist"),
-    )
+    responses((status = 200, description = "The mirror", body = Mirror))
 )]
 pub(super) async fn get_mirror(
     State(mirrors): State<Mirrors>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     Ok(json(StatusCode::OK, &Mirror::from(mirrors.describe_mirror(&caller, &name).await?)))
 }
@@ -80,9 +73,7 @@ pub(super) async fn get_mirror(
     request_body = MirrorChange,
     responses(
         (status = 200, description = "The mirror", body = Mirror),
-        (status = 404, description = "The mirror does not exist"),
         (status = 409, description = "The mirror has been promoted"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn update_mirror(
@@ -90,7 +81,6 @@ pub(super) async fn update_mirror(
     State(mirrors): State<Mirrors>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
     let change: MirrorChange = decode::parse(&body::read(&service, request).await?.bytes)?;
@@ -106,9 +96,7 @@ pub(super) async fn update_mirror(
     params(("force" = Option<bool>, Query, description = "Promote its topics by force first")),
     responses(
         (status = 204, description = "The mirror was deleted"),
-        (status = 404, description = "The mirror does not exist"),
         (status = 409, description = "The mirror has topics that are not promoted"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn delete_mirror(
@@ -128,16 +116,13 @@ pub(super) async fn delete_mirror(
     post, path = "/mirrors/{name}/take-ownership", tag = "mirrors",
     responses(
         (status = 200, description = "The mirror", body = Mirror),
-        (status = 404, description = "The mirror does not exist"),
         (status = 409, description = "Authentication is off"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn take_mirror(
     State(mirrors): State<Mirrors>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     Ok(json(StatusCode::OK, &Mirror::from(mirrors.take_mirror(&caller, &name).await?)))
 }
@@ -147,16 +132,13 @@ pub(super) async fn take_mirror(
     post, path = "/mirrors/{name}/pause", tag = "mirrors",
     responses(
         (status = 200, description = "The mirror", body = Mirror),
-        (status = 404, description = "The mirror does not exist"),
         (status = 409, description = "The mirror has been promoted"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn pause_mirror(
     State(mirrors): State<Mirrors>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     Ok(json(StatusCode::OK, &Mirror::from(mirrors.set_mirror_paused(&caller, &name, true).await?)))
 }
@@ -167,16 +149,13 @@ pub(super) async fn pause_mirror(
     post, path = "/mirrors/{name}/resume", tag = "mirrors",
     responses(
         (status = 200, description = "The mirror", body = Mirror),
-        (status = 404, description = "The mirror does not exist"),
         (status = 409, description = "The mirror has been promoted"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn resume_mirror(
     State(mirrors): State<Mirrors>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     Ok(json(StatusCode::OK, &Mirror::from(mirrors.set_mirror_paused(&caller, &name, false).await?)))
 }
@@ -191,9 +170,7 @@ pub(super) async fn resume_mirror(
     responses(
         (status = 200, description = "The offsets at the promotion", body = PromotionReport),
         (status = 204, description = "A dry run found nothing that stops a switchover"),
-        (status = 404, description = "The mirror does not exist"),
         (status = 409, description = "The mirror cannot switch over"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn promote_mirror(
@@ -201,15 +178,11 @@ pub(super) async fn promote_mirror(
     State(mirrors): State<Mirrors>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;
     let PromoteOptions { force, timeout, allow_differences, dry_run } =
-        match buffered.bytes.trim_ascii().is_empty() {
-            true => PromoteOptions::default(),
-            false => decode::parse(&buffered.bytes)?,
-        };
+        decode::parse_or_default(&buffered.bytes)?;
     if dry_run && force {
         return Err(ServiceError::invalid("dry_run", "applies only to a planned switchover").into());
     }
@@ -220,10 +193,9 @@ pub(super) async fn promote_mirror(
         }
         return Ok(StatusCode::NO_CONTENT.into_response());
     }
-    let mut options = PromotionOptions::default();
-    options.is_forced = force;
-    options.allows_differences = allow_differences;
-    options.timeout = timeout.map(|span| span.0);
+    let timeout = timeout.map(|span| span.0);
+    let options =
+        PromotionOptions { is_forced: force, allows_differences: allow_differences, timeout };
     let promotion = mirrors.promote_mirror(&caller, &name, options);
     Ok(json(StatusCode::OK, &PromotionReport::from(promotion.await?)))
 }
@@ -237,9 +209,7 @@ pub(super) async fn promote_mirror(
     request_body = FailbackOptions,
     responses(
         (status = 200, description = "The new mirror", body = FailbackReport),
-        (status = 404, description = "The mirror does not exist"),
         (status = 409, description = "Messages diverged, or there is no such promotion"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn fail_back(
@@ -247,7 +217,6 @@ pub(super) async fn fail_back(
     State(mirrors): State<Mirrors>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
     let options: FailbackOptions = decode::parse(&body::read(&service, request).await?.bytes)?;
@@ -290,14 +259,12 @@ fn refuse_failback(count: u64, diverged: Vec<DivergedRange>) -> Response {
         (status = 200, description = "The reply", content_type = "application/octet-stream"),
         (status = 404, description = "The mirror does not exist"),
         (status = 409, description = "The mirror is not promoted, or the schema does not exist"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn answer_mirror(
     State(service): State<Service>,
     State(mirrors): State<Mirrors>,
     caller: Caller,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
     let request: SourceRequest = decode::parse(&body::read(&service, request).await?.bytes)?;
@@ -316,14 +283,12 @@ pub(super) async fn answer_mirror(
         (status = 204, description = "The topics were changed"),
         (status = 404, description = "A topic does not exist"),
         (status = 409, description = "A topic is a mirror"),
-        (status = "5XX"),
     )
 )]
 pub(super) async fn seal_topics(
     State(service): State<Service>,
     State(mirrors): State<Mirrors>,
     caller: Caller,
-    _: NoQuery,
     request: Request,
 ) -> Result<StatusCode, Problem> {
     let request: SealRequest = decode::parse(&body::read(&service, request).await?.bytes)?;

@@ -13,7 +13,6 @@ use sprawl_server_service::{Caller, Service, VERSION};
 use utoipa::ToSchema;
 
 use crate::api::ApiState;
-use crate::api::codec::query::NoQuery;
 use crate::api::json;
 use crate::problem::Problem;
 
@@ -101,7 +100,6 @@ pub(crate) struct Probe {
 pub(crate) async fn health(
     State(state): State<ApiState>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let service = &state.service;
     let mut report = service.health().report(&caller).await?;
@@ -137,12 +135,8 @@ pub(crate) async fn health(
         (status = 503, description = "`status` is `critical`", body = Health),
     )
 )]
-pub(crate) async fn healthz(
-    service: State<ApiState>,
-    caller: Caller,
-    query: NoQuery,
-) -> Result<Response, Problem> {
-    health(service, caller, query).await
+pub(crate) async fn healthz(service: State<ApiState>, caller: Caller) -> Result<Response, Problem> {
+    health(service, caller).await
 }
 
 /// Load balancer check: reports whether the node accepts requests.
@@ -155,7 +149,6 @@ pub(crate) async fn healthz(
 )]
 pub(crate) async fn load_balancer_check(
     State(service): State<Service>,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     service.probes().check_accepting()?;
     Ok(json(StatusCode::OK, &Probe { status: "ok" }))
@@ -169,7 +162,7 @@ pub(crate) async fn load_balancer_check(
         (status = 503, description = "The node has stopped"),
     )
 )]
-pub(crate) async fn live(State(service): State<Service>, _: NoQuery) -> Result<Response, Problem> {
+pub(crate) async fn live(State(service): State<Service>) -> Result<Response, Problem> {
     service.probes().check_live()?;
     Ok(json(StatusCode::OK, &Probe { status: "live" }))
 }
@@ -185,7 +178,7 @@ pub(crate) async fn live(State(service): State<Service>, _: NoQuery) -> Result<R
         (status = 503, description = "The node is starting or shutting down"),
     )
 )]
-pub(crate) async fn ready(State(service): State<Service>, _: NoQuery) -> Result<Response, Problem> {
+pub(crate) async fn ready(State(service): State<Service>) -> Result<Response, Problem> {
     service.probes().check_ready().await?;
     Ok(json(StatusCode::OK, &Probe { status: "ready" }))
 }

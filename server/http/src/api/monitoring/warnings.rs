@@ -8,7 +8,6 @@ use sprawl_server_formats::duration::rfc3339;
 use sprawl_server_service::Caller;
 use utoipa::ToSchema;
 
-use crate::api::codec::query::NoQuery;
 use crate::api::{ApiState, json};
 use crate::problem::Problem;
 
@@ -57,7 +56,6 @@ struct WarningList {
 pub(crate) async fn list_warnings(
     State(state): State<ApiState>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let report = state.warnings.list(&caller)?;
     let partial = report.is_partial;

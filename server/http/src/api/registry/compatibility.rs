@@ -23,9 +23,7 @@ struct RegistryCompatibility {
 /// Checks whether a subject would accept a schema as its next version.
 #[utoipa::path(
     post, path = "/registry/compatibility/subjects/{subject}/versions", tag = "registry",
-    params(
-        ("verbose" = Option<bool>, Query, description = "Whether to list the incompatibilities"),
-    ),
+    params(("verbose" = Option<bool>, Query)),
     request_body = RegistrySchemaRequest,
     responses((status = 200, description = "The result", body = RegistryCompatibility))
 )]
@@ -44,7 +42,7 @@ pub(in crate::api) async fn check_subject(
     post, path = "/registry/compatibility/subjects/{subject}/versions/{version}", tag = "registry",
     params(
         ("version" = String, Path, min_length = 1, description = "Version number, or `latest`"),
-        ("verbose" = Option<bool>, Query, description = "Whether to list the incompatibilities"),
+        ("verbose" = Option<bool>, Query),
     ),
     request_body = RegistrySchemaRequest,
     responses((status = 200, description = "The result", body = RegistryCompatibility))

@@ -11,12 +11,26 @@ use crate::problem;
 
 const JSON: &str = "application/json";
 
+/// The descriptions of the query parameters that several operations have.
+const PARAMETERS: &[(&str, &str)] = &[
+    ("deleted", "Whether to include deleted versions"),
+    ("deletedOnly", "Whether to list only deleted ones"),
+    ("defaultToGlobal", "Whether to fall back to the setting of the registry"),
+    ("force", "Whether to import although versions exist"),
+    ("format", "`serialized` returns Protobuf as a `FileDescriptorProto` in base64"),
+    ("limit", "Maximum number of items; -1 for all"),
+    ("normalize", "Whether to ignore the order of Protobuf's imports and fields"),
+    ("offset", "Number of items to skip"),
+    ("permanent", "Whether to remove for good what was deleted before"),
+    ("verbose", "Whether to list the incompatibilities"),
+];
+
 #[derive(OpenApi)]
 #[openapi(components(schemas(RegistryErrorDocument)))]
 struct Registry;
 
-/// Gives the registry's operations their media types and errors. It must precede the modifiers that
-/// apply to all operations.
+/// Gives the registry's operations their media types, errors and usual descriptions. It must
+/// precede the modifiers that apply to all operations.
 pub(in crate::api) struct RegistryRules;
 
 impl Modify for RegistryRules {
@@ -33,6 +47,11 @@ impl Modify for RegistryRules {
 }
 
 fn complete(operation: &mut Operation) {
+    for parameter in operation.parameters.iter_mut().flatten() {
+        if let Some((_, usual)) = PARAMETERS.iter().find(|(name, _)| *name == parameter.name) {
+            parameter.description.get_or_insert_with(|| (*usual).to_owned());
+        }
+    }
     if let Some(body) = &mut operation.request_body {
         let content = body.content.get(JSON).cloned();
         body.content.extend(content.map(|content| (MEDIA_TYPE.to_owned(), content)));

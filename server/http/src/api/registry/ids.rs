@@ -31,10 +31,7 @@ pub(in crate::api) async fn list_schema_types() -> Reply {
 /// Returns a schema.
 #[utoipa::path(
     get, path = "/registry/schemas/ids/{id}", tag = "registry",
-    params(
-        ("format" = Option<String>, Query,
-            description = "`serialized` returns Protobuf as a `FileDescriptorProto` in base64"),
-    ),
+    params(("format" = Option<String>, Query)),
     responses((status = 200, description = "The schema", body = RegistrySchema))
 )]
 pub(in crate::api) async fn get_schema(
@@ -51,10 +48,7 @@ pub(in crate::api) async fn get_schema(
 /// Returns only the text of a schema.
 #[utoipa::path(
     get, path = "/registry/schemas/ids/{id}/schema", tag = "registry",
-    params(
-        ("format" = Option<String>, Query,
-            description = "`serialized` returns Protobuf as a `FileDescriptorProto` in base64"),
-    ),
+    params(("format" = Option<String>, Query)),
     responses((status = 200, description = "The text", content_type = "text/plain", body = String))
 )]
 pub(in crate::api) async fn get_schema_text(
@@ -70,9 +64,9 @@ pub(in crate::api) async fn get_schema_text(
 #[utoipa::path(
     get, path = "/registry/schemas/ids/{id}/subjects", tag = "registry",
     params(
-        ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
-        ("offset" = Option<i32>, Query, description = "Number of items to skip"),
-        ("limit" = Option<i32>, Query, description = "Maximum number of items; -1 for all"),
+        ("deleted" = Option<bool>, Query),
+        ("offset" = Option<i32>, Query),
+        ("limit" = Option<i32>, Query),
     ),
     responses((status = 200, description = "The subjects, sorted by name", body = Vec<String>))
 )]
@@ -92,9 +86,9 @@ pub(in crate::api) async fn list_schema_subjects(
 #[utoipa::path(
     get, path = "/registry/schemas/ids/{id}/versions", tag = "registry",
     params(
-        ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
-        ("offset" = Option<i32>, Query, description = "Number of items to skip"),
-        ("limit" = Option<i32>, Query, description = "Maximum number of items; -1 for all"),
+        ("deleted" = Option<bool>, Query),
+        ("offset" = Option<i32>, Query),
+        ("limit" = Option<i32>, Query),
     ),
     responses((status = 200, description = "The versions", body = Vec<RegistrySchemaUse>))
 )]

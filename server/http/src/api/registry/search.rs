@@ -27,9 +27,9 @@ pub(in crate::api) async fn get_registry() -> Reply {
     params(
         ("subjectPrefix" = Option<String>, Query, description = "Only subjects with this prefix"),
         ("latestOnly" = Option<bool>, Query, description = "Whether to omit older versions"),
-        ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
-        ("offset" = Option<i32>, Query, description = "Number of items to skip"),
-        ("limit" = Option<i32>, Query, description = "Maximum number of items; -1 for all"),
+        ("deleted" = Option<bool>, Query),
+        ("offset" = Option<i32>, Query),
+        ("limit" = Option<i32>, Query),
     ),
     responses((status = 200, description = "The versions", body = Vec<RegistryVersion>))
 )]
@@ -39,11 +39,12 @@ pub(in crate::api) async fn list_schemas(
     mut query: Query,
 ) -> Reply {
     let listing = Listing::parse(&mut query)?;
-    let mut filter = VersionFilter::default();
-    filter.offset = listing.offset;
-    filter.limit = listing.limit;
-    filter.prefix = subject_prefix(&mut query);
-    filter.latest_only = query.boolean("latestOnly")?;
+    let filter = VersionFilter {
+        offset: listing.offset,
+        limit: listing.limit,
+        prefix: subject_prefix(&mut query),
+        latest_only: query.boolean("latestOnly")?,
+    };
     let versions = service.schemas().list_versions(&caller, filter, listing.deleted).await?;
     reply(&versions.into_iter().map(RegistryVersion::from).collect::<Vec<_>>())
 }
@@ -53,8 +54,7 @@ pub(in crate::api) async fn list_schemas(
     get, path = "/registry/schemas/guids/{guid}", tag = "registry",
     params(
         ("guid" = String, Path, min_length = 1, description = "Schema GUID"),
-        ("format" = Option<String>, Query,
-            description = "`serialized` returns Protobuf as a `FileDescriptorProto` in base64"),
+        ("format" = Option<String>, Query),
     ),
     responses((status = 200, description = "The schema", body = RegistrySchema))
 )]
@@ -75,9 +75,8 @@ pub(in crate::api) async fn get_schema_by_guid(
     params(
         ("key" = Option<Vec<String>>, Query, description = "The name of each property"),
         ("value" = Option<Vec<String>>, Query, description = "The value of each property"),
-        ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
-        ("format" = Option<String>, Query,
-            description = "`serialized` returns Protobuf as a `FileDescriptorProto` in base64"),
+        ("deleted" = Option<bool>, Query),
+        ("format" = Option<String>, Query),
     ),
     responses((status = 200, description = "The version", body = RegistryVersion))
 )]

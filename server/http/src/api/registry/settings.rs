@@ -78,10 +78,7 @@ pub(in crate::api) async fn delete_registry_config(
 /// Returns the compatibility level of a subject.
 #[utoipa::path(
     get, path = "/registry/config/{subject}", tag = "registry",
-    params(
-        ("defaultToGlobal" = Option<bool>, Query,
-            description = "Whether to fall back to the setting of the registry"),
-    ),
+    params(("defaultToGlobal" = Option<bool>, Query)),
     responses((status = 200, description = "The level", body = RegistryConfig))
 )]
 pub(in crate::api) async fn get_subject_config(
@@ -140,9 +137,7 @@ pub(in crate::api) async fn get_registry_mode(
 /// Sets the mode of the subjects that have none of their own.
 #[utoipa::path(
     put, path = "/registry/mode", tag = "registry",
-    params(
-        ("force" = Option<bool>, Query, description = "Whether to import although versions exist"),
-    ),
+    params(("force" = Option<bool>, Query)),
     request_body = RegistryMode,
     responses((status = 200, description = "The new mode", body = RegistryMode))
 )]
@@ -158,10 +153,7 @@ pub(in crate::api) async fn put_registry_mode(
 /// Returns the mode of a subject.
 #[utoipa::path(
     get, path = "/registry/mode/{subject}", tag = "registry",
-    params(
-        ("defaultToGlobal" = Option<bool>, Query,
-            description = "Whether to fall back to the setting of the registry"),
-    ),
+    params(("defaultToGlobal" = Option<bool>, Query)),
     responses((status = 200, description = "The mode", body = RegistryMode))
 )]
 pub(in crate::api) async fn get_subject_mode(
@@ -177,9 +169,7 @@ pub(in crate::api) async fn get_subject_mode(
 /// Sets the mode of a subject.
 #[utoipa::path(
     put, path = "/registry/mode/{subject}", tag = "registry",
-    params(
-        ("force" = Option<bool>, Query, description = "Whether to import although versions exist"),
-    ),
+    params(("force" = Option<bool>, Query)),
     request_body = RegistryMode,
     responses((status = 200, description = "The new mode", body = RegistryMode))
 )]

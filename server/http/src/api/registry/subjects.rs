@@ -15,10 +15,10 @@ use crate::api::codec::query::Query;
     get, path = "/registry/subjects", tag = "registry",
     params(
         ("subjectPrefix" = Option<String>, Query, description = "Only names with this prefix"),
-        ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
-        ("deletedOnly" = Option<bool>, Query, description = "Whether to list only deleted ones"),
-        ("offset" = Option<i32>, Query, description = "Number of items to skip"),
-        ("limit" = Option<i32>, Query, description = "Maximum number of items; -1 for all"),
+        ("deleted" = Option<bool>, Query),
+        ("deletedOnly" = Option<bool>, Query),
+        ("offset" = Option<i32>, Query),
+        ("limit" = Option<i32>, Query),
     ),
     responses((status = 200, description = "The subjects, sorted by name", body = Vec<String>))
 )]
@@ -38,11 +38,9 @@ pub(in crate::api) async fn list_subjects(
 #[utoipa::path(
     post, path = "/registry/subjects/{subject}", tag = "registry",
     params(
-        ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
-        ("format" = Option<String>, Query,
-            description = "`serialized` returns Protobuf as a `FileDescriptorProto` in base64"),
-        ("normalize" = Option<bool>, Query,
-            description = "Whether to ignore the order of Protobuf's imports and fields"),
+        ("deleted" = Option<bool>, Query),
+        ("format" = Option<String>, Query),
+        ("normalize" = Option<bool>, Query),
     ),
     request_body = RegistrySchemaRequest,
     responses((status = 200, description = "The version", body = RegistryVersion))
@@ -67,10 +65,7 @@ pub(in crate::api) async fn look_up_schema(
 /// Its schemas stay readable by id until the subject is deleted again with `permanent=true`.
 #[utoipa::path(
     delete, path = "/registry/subjects/{subject}", tag = "registry",
-    params(
-        ("permanent" = Option<bool>, Query,
-            description = "Whether to remove for good what was deleted before"),
-    ),
+    params(("permanent" = Option<bool>, Query)),
     responses((status = 200, description = "The deleted versions", body = Vec<u32>))
 )]
 pub(in crate::api) async fn delete_subject(

@@ -25,10 +25,10 @@ struct RegistrySchemaId {
 #[utoipa::path(
     get, path = "/registry/subjects/{subject}/versions", tag = "registry",
     params(
-        ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
-        ("deletedOnly" = Option<bool>, Query, description = "Whether to list only deleted ones"),
-        ("offset" = Option<i32>, Query, description = "Number of items to skip"),
-        ("limit" = Option<i32>, Query, description = "Maximum number of items; -1 for all"),
+        ("deleted" = Option<bool>, Query),
+        ("deletedOnly" = Option<bool>, Query),
+        ("offset" = Option<i32>, Query),
+        ("limit" = Option<i32>, Query),
     ),
     responses((status = 200, description = "The versions, in ascending order", body = Vec<u32>))
 )]
@@ -50,10 +50,7 @@ pub(in crate::api) async fn list_subject_versions(
 /// compatibility level is rejected with 409.
 #[utoipa::path(
     post, path = "/registry/subjects/{subject}/versions", tag = "registry",
-    params(
-        ("normalize" = Option<bool>, Query,
-            description = "Whether to ignore the order of Protobuf's imports and fields"),
-    ),
+    params(("normalize" = Option<bool>, Query)),
     request_body = RegistrySchemaRequest,
     responses((status = 200, description = "The schema is registered", body = RegistrySchemaId))
 )]
@@ -74,11 +71,7 @@ pub(in crate::api) async fn register_schema(
 /// Returns a version of a subject.
 #[utoipa::path(
     get, path = "/registry/subjects/{subject}/versions/{version}", tag = "registry",
-    params(
-        ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
-        ("format" = Option<String>, Query,
-            description = "`serialized` returns Protobuf as a `FileDescriptorProto` in base64"),
-    ),
+    params(("deleted" = Option<bool>, Query), ("format" = Option<String>, Query)),
     responses((status = 200, description = "The version", body = RegistryVersion))
 )]
 pub(in crate::api) async fn get_subject_version(
@@ -97,11 +90,7 @@ pub(in crate::api) async fn get_subject_version(
 /// Returns only the text of a version's schema.
 #[utoipa::path(
     get, path = "/registry/subjects/{subject}/versions/{version}/schema", tag = "registry",
-    params(
-        ("deleted" = Option<bool>, Query, description = "Whether to include deleted versions"),
-        ("format" = Option<String>, Query,
-            description = "`serialized` returns Protobuf as a `FileDescriptorProto` in base64"),
-    ),
+    params(("deleted" = Option<bool>, Query), ("format" = Option<String>, Query)),
     responses((status = 200, description = "The text", content_type = "text/plain", body = String))
 )]
 pub(in crate::api) async fn get_subject_version_text(
@@ -118,10 +107,7 @@ pub(in crate::api) async fn get_subject_version_text(
 /// Lists the schemas that refer to a version.
 #[utoipa::path(
     get, path = "/registry/subjects/{subject}/versions/{version}/referencedby", tag = "registry",
-    params(
-        ("offset" = Option<i32>, Query, description = "Number of items to skip"),
-        ("limit" = Option<i32>, Query, description = "Maximum number of items; -1 for all"),
-    ),
+    params(("offset" = Option<i32>, Query), ("limit" = Option<i32>, Query)),
     responses((status = 200, description = "The ids of the schemas", body = Vec<u32>))
 )]
 pub(in crate::api) async fn list_referring_schemas(
@@ -139,10 +125,7 @@ pub(in crate::api) async fn list_referring_schemas(
 /// Its schema stays readable by id until the version is deleted again with `permanent=true`.
 #[utoipa::path(
     delete, path = "/registry/subjects/{subject}/versions/{version}", tag = "registry",
-    params(
-        ("permanent" = Option<bool>, Query,
-            description = "Whether to remove for good what was deleted before"),
-    ),
+    params(("permanent" = Option<bool>, Query)),
     responses((status = 200, description = "The deleted version", body = u32))
 )]
 pub(in crate::api) async fn delete_subject_version(

@@ -12,9 +12,12 @@ pub(super) mod permissions;
 mod table;
 
 use axum::Router;
+use axum::extract::{Request, State};
+use axum::handler::Handler;
 use axum::http::Method;
-use axum::routing::MethodRouter;
+use axum::routing::{MethodFilter, MethodRouter};
 
+use super::codec::query::NoQuery;
 use super::{ApiState, reject_head};
 use permissions::Permission;
 use table::RESOURCES;
@@ -57,6 +60,17 @@ fn add_resource(router: Router<ApiState>, resource: &Resource) -> Router<ApiStat
         handlers = handlers.head(reject_head);
     }
     router.route(resource.path, handlers)
+}
+
+/// Adds a handler that runs only for requests without query parameters.
+fn on_without_query<T: 'static>(
+    router: MethodRouter<ApiState>,
+    method: MethodFilter,
+    handler: impl Handler<T, ApiState>,
+) -> MethodRouter<ApiState> {
+    router.on(method, move |State(state): State<ApiState>, _: NoQuery, request: Request| {
+        Handler::call(handler, request, state)
+    })
 }
 
 /// Returns the action as which the audit log records a request, such as `topic.delete`.

@@ -4,6 +4,8 @@
 //! except message traffic; logins, which the service records; and `/sql`, whose handler records the
 //! statements that change a job.
 //!
+//! A route rejects any query parameter, unless `METHOD + query` leaves them to its handler.
+//!
 //! Lookups scan the table, so message traffic comes first.
 
 use axum::routing::{MethodFilter, MethodRouter};
@@ -13,16 +15,27 @@ use super::permissions::Permission::{
     Admin, AdminOrOwnUser, AuditLog, Authenticated, DescribeGroup, DescribeTopic, Group, Index,
     ManageOrOwn, Monitor, Public, PublishOrManage, Topic, Unsubscribe,
 };
-use super::{Resource, Route, openapi};
+use super::{Resource, Route, on_without_query, openapi};
 use crate::api::{
     ApiState, audit, auth, backups, clients, cluster, connectors, console, groups, insight,
     messages, mirrors, monitoring, mqtt, owners, quotas, registry, sse, store, streams,
     subscriptions, topics, ws,
 };
 
+/// Selects the function that adds a row's handler to its router.
+macro_rules! on {
+    (query) => {
+        MethodRouter::<ApiState>::on
+    };
+    () => {
+        on_without_query
+    };
+}
+
 macro_rules! routes {
     ($($path:literal {
-        $($method:ident => $($handler:ident)::+, $permission:expr, $action:expr;)+
+        $($method:ident $(+ $query:ident)? =>
+            $($handler:ident)::+, $permission:expr, $action:expr;)+
     })+) => {
         pub(super) static RESOURCES: &[Resource] = &[$(Resource {
             path: $path,
@@ -32,7 +45,9 @@ macro_rules! routes {
                 audit_action: $action,
             }),+],
             handlers: || {
-                MethodRouter::<ApiState>::new()$(.on(MethodFilter::$method, $($handler)::+))+
+                let router = MethodRouter::<ApiState>::new();
+                $(let router = on!($($query)?)(router, MethodFilter::$method, $($handler)::+);)+
+                router
             },
         }),+];
 
@@ -46,21 +61,21 @@ macro_rules! routes {
 routes! {
     // Messages
     "/publish" {
-        POST => messages::publish::publish, Topic(Publish), None;
+        POST + query => messages::publish::publish, Topic(Publish), None;
     }
     "/publish/batch" {
-        POST => messages::batch::publish_batch, Topic(Publish), None;
+        POST + query => messages::batch::publish_batch, Topic(Publish), None;
     }
     "/topics/{topic}/messages" {
-        GET => messages::fetch::fetch, Topic(Consume), None;
-        POST => messages::publish::publish_raw, Topic(Publish), None;
-        DELETE => topics::config::purge, Topic(Manage), Some("topic.purge");
+        GET + query => messages::fetch::fetch, Topic(Consume), None;
+        POST + query => messages::publish::publish_raw, Topic(Publish), None;
+        DELETE + query => topics::config::purge, Topic(Manage), Some("topic.purge");
     }
     "/topics/{topic}/partitions/{partition}/append" {
-        POST => messages::append::append, Topic(Publish), None;
+        POST + query => messages::append::append, Topic(Publish), None;
     }
     "/topics/{topic}/search" {
-        GET => messages::search::search_messages, Topic(Consume), None;
+        GET + query => messages::search::search_messages, Topic(Consume), None;
     }
 
     // Subscriptions
@@ -68,7 +83,7 @@ routes! {
         POST => subscriptions::subscribe::subscribe, Group(Consume), Some("subscription.create");
     }
     "/subscriptions" {
-        GET => subscriptions::list, Authenticated, None;
+        GET + query => subscriptions::list, Authenticated, None;
     }
     "/subscriptions/{id}" {
         GET => subscriptions::one, DescribeGroup, None;
@@ -76,13 +91,13 @@ routes! {
         DELETE => subscriptions::delete, Unsubscribe, Some("subscription.delete");
     }
     "/subscriptions/{id}/messages" {
-        GET => subscriptions::pull, Group(Consume), None;
+        GET + query => subscriptions::pull, Group(Consume), None;
     }
     "/subscriptions/{id}/stream" {
-        GET => sse::stream, Group(Consume), None;
+        GET + query => sse::stream, Group(Consume), None;
     }
     "/subscriptions/{id}/ws" {
-        GET => ws::socket, Group(Consume), None;
+        GET + query => ws::socket, Group(Consume), None;
     }
     "/subscriptions/{id}/ack" {
         POST => subscriptions::ack::acknowledge, Group(Consume), None;
@@ -114,7 +129,7 @@ routes! {
         DELETE => groups::delete_group, Group(Manage), Some("group.delete");
     }
     "/offsets" {
-        GET => groups::offsets::list_offsets, Authenticated, None;
+        GET + query => groups::offsets::list_offsets, Authenticated, None;
         POST => groups::offsets::commit_offset, Group(Consume), None;
     }
     "/offsets/{topic}/{group}" {
@@ -124,7 +139,7 @@ routes! {
 
     // Topics
     "/topics" {
-        GET => topics::list, Authenticated, None;
+        GET + query => topics::list, Authenticated, None;
     }
     "/topics/{topic}" {
         GET => topics::one, DescribeTopic, None;
@@ -144,7 +159,7 @@ routes! {
 
     // Connected clients
     "/clients" {
-        GET => clients::list_clients, Monitor, None;
+        GET + query => clients::list_clients, Monitor, None;
     }
     "/clients/{id}" {
         DELETE => clients::close_client, Admin, Some("client.close");
@@ -152,23 +167,23 @@ routes! {
 
     // MQTT
     "/mqtt/sessions" {
-        GET => mqtt::list_mqtt_sessions, Monitor, None;
+        GET + query => mqtt::list_mqtt_sessions, Monitor, None;
     }
     "/mqtt/sessions/{client_id}" {
         GET => mqtt::get_mqtt_session, Monitor, None;
         DELETE => mqtt::delete_mqtt_session, Admin, Some("mqtt.session.delete");
     }
     "/mqtt/retained" {
-        GET => mqtt::list_mqtt_retained, Monitor, None;
-        DELETE => mqtt::delete_mqtt_retained, Admin, Some("mqtt.retained.delete");
+        GET + query => mqtt::list_mqtt_retained, Monitor, None;
+        DELETE + query => mqtt::delete_mqtt_retained, Admin, Some("mqtt.retained.delete");
     }
     "/mqtt/retained/message" {
-        GET => mqtt::get_mqtt_retained, Topic(Consume), None;
+        GET + query => mqtt::get_mqtt_retained, Topic(Consume), None;
     }
 
     // Streaming SQL
     "/owners" {
-        GET => owners::list_owners, Authenticated, None;
+        GET + query => owners::list_owners, Authenticated, None;
     }
     "/sql" {
         POST => streams::sql::run_sql, Authenticated, None;
@@ -190,7 +205,7 @@ routes! {
         POST => streams::jobs::resume_job, Topic(Manage), Some("job.resume");
     }
     "/tables/{name}/rows" {
-        GET => streams::tables::table_rows, Topic(Consume), None;
+        GET + query => streams::tables::table_rows, Topic(Consume), None;
     }
     "/functions" {
         GET => streams::functions::list_functions, Monitor, None;
@@ -203,82 +218,86 @@ routes! {
 
     // Schema registry
     "/registry/" {
-        GET => registry::search::get_registry, Authenticated, None;
+        GET + query => registry::search::get_registry, Authenticated, None;
     }
     "/registry/schemas" {
-        GET => registry::search::list_schemas, Authenticated, None;
+        GET + query => registry::search::list_schemas, Authenticated, None;
     }
     "/registry/schemas/guids/{guid}" {
-        GET => registry::search::get_schema_by_guid, DescribeTopic, None;
+        GET + query => registry::search::get_schema_by_guid, DescribeTopic, None;
     }
     "/registry/subjects/{subject}/metadata" {
-        GET => registry::search::get_version_by_metadata, DescribeTopic, None;
+        GET + query => registry::search::get_version_by_metadata, DescribeTopic, None;
     }
     "/registry/schemas/types" {
-        GET => registry::ids::list_schema_types, Authenticated, None;
+        GET + query => registry::ids::list_schema_types, Authenticated, None;
     }
     "/registry/schemas/ids/{id}" {
-        GET => registry::ids::get_schema, DescribeTopic, None;
+        GET + query => registry::ids::get_schema, DescribeTopic, None;
     }
     "/registry/schemas/ids/{id}/schema" {
-        GET => registry::ids::get_schema_text, DescribeTopic, None;
+        GET + query => registry::ids::get_schema_text, DescribeTopic, None;
     }
     "/registry/schemas/ids/{id}/subjects" {
-        GET => registry::ids::list_schema_subjects, DescribeTopic, None;
+        GET + query => registry::ids::list_schema_subjects, DescribeTopic, None;
     }
     "/registry/schemas/ids/{id}/versions" {
-        GET => registry::ids::list_schema_versions, DescribeTopic, None;
+        GET + query => registry::ids::list_schema_versions, DescribeTopic, None;
     }
     "/registry/schemas/ids/{id}/encode" {
-        POST => registry::encode::encode_payload, DescribeTopic, None;
+        POST + query => registry::encode::encode_payload, DescribeTopic, None;
     }
     "/registry/subjects" {
-        GET => registry::subjects::list_subjects, Authenticated, None;
+        GET + query => registry::subjects::list_subjects, Authenticated, None;
     }
     "/registry/subjects/{subject}" {
-        POST => registry::subjects::look_up_schema, DescribeTopic, None;
-        DELETE => registry::subjects::delete_subject, Topic(Manage), Some("subject.delete");
+        POST + query => registry::subjects::look_up_schema, DescribeTopic, None;
+        DELETE + query => registry::subjects::delete_subject, Topic(Manage), Some("subject.delete");
     }
     "/registry/subjects/{subject}/versions" {
-        GET => registry::versions::list_subject_versions, DescribeTopic, None;
-        POST => registry::versions::register_schema, PublishOrManage, Some("schema.create");
+        GET + query => registry::versions::list_subject_versions, DescribeTopic, None;
+        POST + query => registry::versions::register_schema, PublishOrManage, Some("schema.create");
     }
     "/registry/subjects/{subject}/versions/{version}" {
-        GET => registry::versions::get_subject_version, DescribeTopic, None;
-        DELETE => registry::versions::delete_subject_version, Topic(Manage), Some("schema.delete");
+        GET + query => registry::versions::get_subject_version, DescribeTopic, None;
+        DELETE + query => registry::versions::delete_subject_version,
+            Topic(Manage), Some("schema.delete");
     }
     "/registry/subjects/{subject}/versions/{version}/schema" {
-        GET => registry::versions::get_subject_version_text, DescribeTopic, None;
+        GET + query => registry::versions::get_subject_version_text, DescribeTopic, None;
     }
     "/registry/subjects/{subject}/versions/{version}/referencedby" {
-        GET => registry::versions::list_referring_schemas, DescribeTopic, None;
+        GET + query => registry::versions::list_referring_schemas, DescribeTopic, None;
     }
     "/registry/compatibility/subjects/{subject}/versions" {
-        POST => registry::compatibility::check_subject, DescribeTopic, None;
+        POST + query => registry::compatibility::check_subject, DescribeTopic, None;
     }
     "/registry/compatibility/subjects/{subject}/versions/{version}" {
-        POST => registry::compatibility::check_subject_version, DescribeTopic, None;
+        POST + query => registry::compatibility::check_subject_version, DescribeTopic, None;
     }
     "/registry/config" {
-        GET => registry::settings::get_registry_config, Authenticated, None;
-        PUT => registry::settings::put_registry_config, Admin, Some("registry.config.update");
-        DELETE => registry::settings::delete_registry_config, Admin, Some("registry.config.delete");
+        GET + query => registry::settings::get_registry_config, Authenticated, None;
+        PUT + query => registry::settings::put_registry_config,
+            Admin, Some("registry.config.update");
+        DELETE + query => registry::settings::delete_registry_config,
+            Admin, Some("registry.config.delete");
     }
     "/registry/config/{subject}" {
-        GET => registry::settings::get_subject_config, DescribeTopic, None;
-        PUT => registry::settings::put_subject_config, Topic(Manage),
+        GET + query => registry::settings::get_subject_config, DescribeTopic, None;
+        PUT + query => registry::settings::put_subject_config, Topic(Manage),
             Some("registry.config.update");
-        DELETE => registry::settings::delete_subject_config, Topic(Manage),
+        DELETE + query => registry::settings::delete_subject_config, Topic(Manage),
             Some("registry.config.delete");
     }
     "/registry/mode" {
-        GET => registry::settings::get_registry_mode, Authenticated, None;
-        PUT => registry::settings::put_registry_mode, Admin, Some("registry.mode.update");
+        GET + query => registry::settings::get_registry_mode, Authenticated, None;
+        PUT + query => registry::settings::put_registry_mode, Admin, Some("registry.mode.update");
     }
     "/registry/mode/{subject}" {
-        GET => registry::settings::get_subject_mode, DescribeTopic, None;
-        PUT => registry::settings::put_subject_mode, Topic(Manage), Some("registry.mode.update");
-        DELETE => registry::settings::delete_subject_mode, Topic(Manage),
+        GET + query => registry::settings::get_subject_mode, DescribeTopic, None;
+        PUT + query => registry::settings::put_subject_mode,
+            Topic(Manage), Some("registry.mode.update");
+        DELETE + query => registry::settings::delete_subject_mode, Topic(Manage),
             Some("registry.mode.delete");
     }
 
@@ -290,7 +309,7 @@ routes! {
     "/connectors/{name}" {
         GET => connectors::get_connector, DescribeTopic, None;
         PATCH => connectors::edit_connector, Admin, Some("connector.update");
-        DELETE => connectors::delete_connector, Admin, Some("connector.delete");
+        DELETE + query => connectors::delete_connector, Admin, Some("connector.delete");
     }
     "/connectors/{name}/pause" {
         POST => connectors::pause_connector, Admin, Some("connector.pause");
@@ -310,7 +329,7 @@ routes! {
     "/mirrors/{name}" {
         GET => mirrors::get_mirror, Monitor, None;
         PATCH => mirrors::update_mirror, Admin, Some("mirror.update");
-        DELETE => mirrors::delete_mirror, Admin, Some("mirror.delete");
+        DELETE + query => mirrors::delete_mirror, Admin, Some("mirror.delete");
     }
     "/mirrors/{name}/pause" {
         POST => mirrors::pause_mirror, Admin, Some("mirror.pause");
@@ -354,13 +373,13 @@ routes! {
         GET => cluster::membership::membership, Monitor, None;
     }
     "/health/metrics" {
-        GET => monitoring::history::cluster_metrics, Monitor, None;
+        GET + query => monitoring::history::cluster_metrics, Monitor, None;
     }
     "/rates" {
-        GET => monitoring::rates::visible_rates, Authenticated, None;
+        GET + query => monitoring::rates::visible_rates, Authenticated, None;
     }
     "/metrics" {
-        GET => monitoring::metrics::metrics, Monitor, None;
+        GET + query => monitoring::metrics::metrics, Monitor, None;
     }
 
     // Cluster
@@ -371,19 +390,19 @@ routes! {
         GET => cluster::config::start_options, Monitor, None;
     }
     "/dht" {
-        GET => cluster::dht::dht, Monitor, None;
+        GET + query => cluster::dht::dht, Monitor, None;
     }
     "/cluster/status" {
         GET => cluster::status, Monitor, None;
     }
     "/cluster/leave" {
-        POST => cluster::admin::leave, Admin, Some("cluster.leave");
+        POST + query => cluster::admin::leave, Admin, Some("cluster.leave");
     }
     "/cluster/nodes/{id}/decommission" {
-        POST => cluster::admin::decommission, Admin, Some("cluster.nodes.decommission");
+        POST + query => cluster::admin::decommission, Admin, Some("cluster.nodes.decommission");
     }
     "/cluster/rebalance" {
-        POST => cluster::admin::rebalance, Admin, Some("cluster.rebalance");
+        POST + query => cluster::admin::rebalance, Admin, Some("cluster.rebalance");
     }
     "/cluster/defaults" {
         GET => cluster::defaults::get_defaults, Monitor, None;
@@ -446,18 +465,18 @@ routes! {
         POST => backups::back_up, Admin, Some("backup");
     }
     "/backups" {
-        GET => backups::list_backups, Monitor, None;
+        GET + query => backups::list_backups, Monitor, None;
         POST => backups::start_backup, Admin, Some("backup.create");
     }
     "/backups/{name}" {
-        GET => backups::get_backup, Monitor, None;
-        DELETE => backups::delete_backup, Admin, Some("backup.delete");
+        GET + query => backups::get_backup, Monitor, None;
+        DELETE + query => backups::delete_backup, Admin, Some("backup.delete");
     }
     "/backups/{name}/verify" {
-        POST => backups::verify_backup, Admin, Some("backup.verify");
+        POST + query => backups::verify_backup, Admin, Some("backup.verify");
     }
     "/backups/{name}/restore" {
-        POST => backups::restore_backup, Admin, Some("backup.restore");
+        POST + query => backups::restore_backup, Admin, Some("backup.restore");
     }
     "/backup-operations" {
         GET => backups::list_backup_operations, Monitor, None;
@@ -478,7 +497,7 @@ routes! {
         GET => insight::insight_status, Monitor, None;
     }
     "/ai/predictions" {
-        GET => insight::predictions, Monitor, None;
+        GET + query => insight::predictions, Monitor, None;
     }
     "/ai/anomalies" {
         GET => insight::anomalies, Monitor, None;
@@ -562,12 +581,12 @@ routes! {
         DELETE => quotas::delete_quota, Admin, Some("quota.delete");
     }
     "/audit" {
-        GET => audit::search_audit, AuditLog, None;
+        GET + query => audit::search_audit, AuditLog, None;
     }
 
     // The index, the console and the OpenAPI document
     "/" {
-        GET => openapi::index::index, Index, None;
+        GET + query => openapi::index::index, Index, None;
     }
     "/console/{file}" {
         GET => console::console_file, Public, None;

@@ -8,7 +8,7 @@ use sprawl_core::cluster::access::AccessRecord;
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use crate::api::codec::query::{NoQuery, PathParam};
+use crate::api::codec::query::PathParam;
 use crate::api::codec::{body, decode, schema};
 use crate::api::json;
 use crate::problem::Problem;
@@ -56,7 +56,6 @@ pub(crate) struct RestoredAccess {
 pub(crate) async fn restore_access(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;

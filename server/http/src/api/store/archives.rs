@@ -20,7 +20,7 @@ use sprawl_server_service::topics::topic_settings::check_lifetime;
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use crate::api::codec::query::{NoQuery, PathParam};
+use crate::api::codec::query::PathParam;
 use crate::api::codec::schema::{given, nullable_duration};
 use crate::api::codec::{body, decode, integer, schema};
 use crate::api::json;
@@ -206,7 +206,6 @@ pub(super) fn parse_name<T: FromStr<Err: Display>>(text: String) -> Result<T, Pr
 pub(crate) async fn archives(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let archives = service.archives().list(&caller).await?.into_iter().map(Into::into).collect();
     Ok(json(StatusCode::OK, &Archives { archives }))
@@ -235,7 +234,6 @@ pub(crate) struct Adopted {
 pub(crate) async fn adopt(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let cluster = service.archives().adopt_object_store(&caller).await?;
     Ok(json(StatusCode::OK, &Adopted { cluster_id: cluster.to_string() }))
@@ -265,7 +263,6 @@ pub(crate) async fn adopt(
 pub(crate) async fn restore(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;
@@ -304,7 +301,6 @@ pub(crate) async fn restore(
 pub(crate) async fn copy_status(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;
@@ -331,7 +327,6 @@ pub(crate) async fn copy_status(
 pub(crate) async fn check(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;

@@ -12,7 +12,7 @@ use sprawl_server_service::archive::restore::parse_until;
 use utoipa::ToSchema;
 
 use crate::api::ApiState;
-use crate::api::codec::query::{NoQuery, PathParam};
+use crate::api::codec::query::PathParam;
 use crate::api::codec::{body, decode, schema};
 use crate::api::json;
 use crate::problem::Problem;
@@ -105,7 +105,6 @@ impl From<RestoredEntry> for CatalogEntry {
 pub(crate) async fn restore_catalog(
     State(state): State<ApiState>,
     caller: Caller,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let buffered = body::read(&state.service, request).await?;

@@ -11,7 +11,6 @@ use sprawl_server_service::archive::encryption::EncryptionStatus;
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use crate::api::codec::query::NoQuery;
 use crate::api::json;
 use crate::problem::Problem;
 
@@ -74,7 +73,6 @@ impl From<ArchiveKeysStatus> for ArchiveEncryption {
 pub(crate) async fn encryption_status(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     describe(&service, &caller)
 }
@@ -94,7 +92,6 @@ pub(crate) async fn encryption_status(
 pub(crate) async fn rotate_encryption_keys(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     service.archives().rotate_encryption_keys(&caller).await?;
     describe(&service, &caller)

@@ -22,7 +22,6 @@ use sprawl_server_formats::duration;
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use super::codec::query::NoQuery;
 use super::json;
 use crate::problem::Problem;
 
@@ -176,7 +175,6 @@ impl From<ReclaimProgress> for Compaction {
 pub(super) async fn store(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let stats = service.node_stats(&caller).await?;
     let partitions = || stats.shards.iter().flat_map(|shard| &shard.partitions);
@@ -212,7 +210,6 @@ pub(super) async fn store(
 pub(super) async fn compact(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let node_id = service.node_id().to_owned();
     let request = service.compact_disk(&caller)?;

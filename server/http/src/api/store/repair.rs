@@ -11,7 +11,7 @@ use sprawl_server_service::cluster::repair::{DamageReport, describe_loss, name_e
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use crate::api::codec::query::{NoQuery, PathParam};
+use crate::api::codec::query::PathParam;
 use crate::api::codec::{body, decode, integer, schema};
 use crate::api::json;
 use crate::problem::Problem;
@@ -138,7 +138,6 @@ impl From<ReplicaDamage> for DamagedReplica {
 pub(crate) async fn list_damage(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let DamageReport { replicas, repairs, scrubber, .. } =
         service.cluster().damage_report(&caller).await?;
@@ -165,7 +164,6 @@ pub(crate) async fn list_damage(
 pub(crate) async fn scrub(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let node_id = service.node_id().to_owned();
     let request = service.cluster().scrub(&caller)?;
@@ -190,7 +188,6 @@ pub(crate) async fn scrub(
 pub(crate) async fn salvage(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
     request: Request,
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;

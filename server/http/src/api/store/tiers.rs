@@ -10,7 +10,7 @@ use sprawl_server_service::topics::topic_settings::parse_tier;
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use crate::api::codec::query::{NoQuery, PathParam};
+use crate::api::codec::query::PathParam;
 use crate::api::codec::{body, decode, schema};
 use crate::api::json;
 use crate::problem::Problem;
@@ -66,7 +66,6 @@ pub(crate) struct Pin {
 pub(crate) async fn tiers(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let policy = service.tiering_policy(&caller)?.map(|options| Policy {
         segment_size: options.segment_bytes,
@@ -98,7 +97,6 @@ pub(crate) async fn tiers(
 pub(crate) async fn pin(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;

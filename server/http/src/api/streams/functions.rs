@@ -13,7 +13,7 @@ use sprawl_server_service::catalog::function_definition::{FunctionDefinition, Fu
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use crate::api::codec::query::{NoQuery, PathParam};
+use crate::api::codec::query::PathParam;
 use crate::api::codec::{body, decode};
 use crate::api::json;
 use crate::problem::{Kind, Problem};
@@ -73,7 +73,6 @@ impl From<(String, FunctionDefinition)> for CustomFunction {
 pub(crate) async fn list_functions(
     State(jobs): State<Jobs>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let functions = jobs.list_functions(&caller).await?.into_iter().map(Into::into).collect();
     Ok(json(StatusCode::OK, &CustomFunctions { functions }))
@@ -91,7 +90,6 @@ pub(crate) async fn get_function(
     State(jobs): State<Jobs>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let function = jobs.describe_function(&caller, &name).await?;
     Ok(json(StatusCode::OK, &CustomFunction::from(function)))
@@ -106,7 +104,6 @@ pub(crate) async fn get_function(
         (status = 409, description = "A job uses the function, or a limit is reached"),
         (status = 422, description = "The name or the module is invalid"),
         (status = 503, description = "Nothing was changed; retry"),
-        (status = 504),
     )
 )]
 pub(crate) async fn put_function(
@@ -114,7 +111,6 @@ pub(crate) async fn put_function(
     State(jobs): State<Jobs>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     check_name(&name)?;
@@ -145,14 +141,12 @@ pub(crate) async fn put_function(
         (status = 404, description = "The function does not exist"),
         (status = 409, description = "A job uses the function"),
         (status = 503, description = "The function was not deleted; retry"),
-        (status = 504),
     )
 )]
 pub(crate) async fn delete_function(
     State(jobs): State<Jobs>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     jobs.delete_function(&caller, &name).await?;
     Ok(StatusCode::NO_CONTENT.into_response())

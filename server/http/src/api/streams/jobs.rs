@@ -12,7 +12,7 @@ use sprawl_server_jobs::streams::{JobInfo, JobState, TaskInfo, check_name, input
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use crate::api::codec::query::{NoQuery, PathParam};
+use crate::api::codec::query::PathParam;
 use crate::api::codec::{body, byte_size, decode};
 use crate::api::json;
 use crate::api::owners::{Suspension, owner_fields};
@@ -193,7 +193,6 @@ fn inputs_of(task: &TaskInfo) -> impl Iterator<Item = JobInput> {
 pub(crate) async fn list_jobs(
     State(jobs): State<Jobs>,
     caller: Caller,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let jobs = jobs.list_jobs(&caller).await?.into_iter().map(Into::into).collect();
     Ok(json(StatusCode::OK, &JobList { jobs }))
@@ -202,16 +201,12 @@ pub(crate) async fn list_jobs(
 /// Returns the definition, status and progress of a job.
 #[utoipa::path(
     get, path = "/jobs/{name}", tag = "streams",
-    responses(
-        (status = 200, description = "The job", body = Job),
-        (status = 404, description = "The job does not exist"),
-    )
+    responses((status = 200, description = "The job", body = Job))
 )]
 pub(crate) async fn get_job(
     State(jobs): State<Jobs>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     Ok(json(StatusCode::OK, &Job::from(jobs.describe_job(&caller, &name).await?)))
 }
@@ -221,7 +216,6 @@ pub(crate) async fn get_job(
     delete, path = "/jobs/{name}", tag = "streams",
     responses(
         (status = 204, description = "The job was dropped"),
-        (status = 404, description = "The job does not exist"),
         (status = 503, description = "The job was not dropped; retry"),
         (status = 504),
     )
@@ -230,7 +224,6 @@ pub(crate) async fn drop_job(
     State(jobs): State<Jobs>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     jobs.drop_job(&caller, &name).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
@@ -241,7 +234,6 @@ pub(crate) async fn drop_job(
     post, path = "/jobs/{name}/take-ownership", tag = "streams",
     responses(
         (status = 200, description = "The job", body = Job),
-        (status = 404, description = "The job does not exist"),
         (status = 409, description = "Authentication is off"),
         (status = "5XX"),
     )
@@ -250,7 +242,6 @@ pub(crate) async fn take_job(
     State(jobs): State<Jobs>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     Ok(json(StatusCode::OK, &Job::from(jobs.take_job(&caller, &name).await?)))
 }
@@ -260,7 +251,6 @@ pub(crate) async fn take_job(
     post, path = "/jobs/{name}/pause", tag = "streams",
     responses(
         (status = 200, description = "The job is paused", body = Job),
-        (status = 404, description = "The job does not exist"),
         (status = 503, description = "Nothing was changed; retry"),
         (status = 504),
     )
@@ -269,7 +259,6 @@ pub(crate) async fn pause_job(
     State(jobs): State<Jobs>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     Ok(json(StatusCode::OK, &Job::from(jobs.pause_job(&caller, &name).await?)))
 }
@@ -280,7 +269,6 @@ pub(crate) async fn pause_job(
     request_body = ResumeOptions,
     responses(
         (status = 200, description = "The job is resumed", body = Job),
-        (status = 404, description = "The job does not exist"),
         (status = 503, description = "Nothing was changed; retry"),
         (status = 504),
     )
@@ -290,15 +278,11 @@ pub(crate) async fn resume_job(
     State(jobs): State<Jobs>,
     caller: Caller,
     PathParam(name): PathParam,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     check_name(&name)?;
     let buffered = body::read(&service, request).await?;
-    let options = match buffered.bytes.iter().all(u8::is_ascii_whitespace) {
-        true => ResumeOptions::default(),
-        false => decode::parse(&buffered.bytes)?,
-    };
+    let options: ResumeOptions = decode::parse_or_default(&buffered.bytes)?;
     let info = jobs.resume_job(&caller, &name, options.state_limit.flatten()).await?;
     Ok(json(StatusCode::OK, &Job::from(info)))
 }

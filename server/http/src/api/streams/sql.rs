@@ -16,7 +16,6 @@ use super::jobs::Job;
 use super::live::live_response;
 use super::rows::{SqlRows, listing_response, rows_response};
 use crate::api::audit::record;
-use crate::api::codec::query::NoQuery;
 use crate::api::codec::{body, decode};
 use crate::api::json;
 use crate::problem::{self, Kind, Problem, ProblemDocument};
@@ -111,7 +110,6 @@ pub(crate) async fn run_sql(
     State(service): State<Service>,
     State(jobs): State<Jobs>,
     caller: Caller,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;

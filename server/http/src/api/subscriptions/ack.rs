@@ -10,7 +10,7 @@ use sprawl_server_service::Caller;
 use sprawl_server_service::messages::settle::SettleRequest;
 use utoipa::ToSchema;
 
-use crate::api::codec::query::{NoQuery, PathParam};
+use crate::api::codec::query::PathParam;
 use crate::api::codec::{body, decode, schema};
 use crate::api::{ApiState, json};
 use crate::problem::Problem;
@@ -115,14 +115,12 @@ impl TryFrom<Extend> for SettleRequest {
              tokens", body = Settled),
         (status = "4XX", description = "Nothing was acknowledged"),
         (status = 503, description = "Nothing was acknowledged; retry"),
-        (status = 504),
     )
 )]
 pub(crate) async fn acknowledge(
     State(state): State<ApiState>,
     caller: Caller,
     id: PathParam,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     handle_settle::<Acknowledge>(&state, &caller, id, request).await
@@ -145,7 +143,6 @@ pub(crate) async fn give_back(
     State(state): State<ApiState>,
     caller: Caller,
     id: PathParam,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     handle_settle::<GiveBack>(&state, &caller, id, request).await
@@ -168,7 +165,6 @@ pub(crate) async fn release(
     State(state): State<ApiState>,
     caller: Caller,
     id: PathParam,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     handle_settle::<Release>(&state, &caller, id, request).await
@@ -183,14 +179,12 @@ pub(crate) async fn release(
              tokens", body = Settled),
         (status = "4XX", description = "Nothing was extended"),
         (status = 503, description = "Nothing was extended; retry"),
-        (status = 504),
     )
 )]
 pub(crate) async fn extend(
     State(state): State<ApiState>,
     caller: Caller,
     id: PathParam,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     handle_settle::<Extend>(&state, &caller, id, request).await

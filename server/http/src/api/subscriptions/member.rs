@@ -8,7 +8,7 @@ use sprawl_core::tasks::groups::MemberDescription;
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use crate::api::codec::query::{NoQuery, PathParam};
+use crate::api::codec::query::PathParam;
 use crate::api::codec::schema;
 use crate::api::json;
 use crate::problem::Problem;
@@ -63,14 +63,12 @@ impl AssignedPartition {
         (status = 404, description = "The member is gone; join again"),
         (status = 409, description = "The id names no member"),
         (status = 503, description = "The coordinator is unavailable; retry"),
-        (status = 504),
     )
 )]
 pub(crate) async fn heartbeat(
     State(service): State<Service>,
     caller: Caller,
     id: PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let info = service.groups().heartbeat(&caller, &id.consumer()?).await?;
     let assignment = MemberAssignment {

@@ -22,7 +22,7 @@ use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
 use super::codec::format::ResponseFormat;
-use super::codec::query::{NoQuery, PathParam, Query};
+use super::codec::query::{PathParam, Query};
 use super::codec::schema::Deleted;
 use super::codec::{body, decode, schema};
 use super::json;
@@ -143,7 +143,6 @@ pub(super) async fn one(
     State(service): State<Service>,
     caller: Caller,
     id: PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let id = id.consumer()?;
     if id.split_member().is_none() {
@@ -173,15 +172,12 @@ pub(super) async fn one(
         (status = 404, description = "The subscription does not exist"),
         (status = 409, description = "The subscription was re-created during the request"),
         (status = "4XX", description = "Nothing was changed"),
-        (status = 503),
-        (status = 504),
     )
 )]
 pub(super) async fn update(
     State(service): State<Service>,
     caller: Caller,
     id: PathParam,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let id: SubscriptionId = id.parse()?;
@@ -202,14 +198,12 @@ pub(super) async fn update(
         (status = 409, description = "The subscription was re-created during the request, or \
              holds the offsets of Kafka members"),
         (status = 503, description = "The subscription was not deleted; retry"),
-        (status = 504),
     )
 )]
 pub(super) async fn delete(
     State(service): State<Service>,
     caller: Caller,
     id: PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let id = id.consumer()?;
     service.subscriptions().delete(&caller, &id).await?;

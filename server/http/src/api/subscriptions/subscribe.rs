@@ -21,7 +21,6 @@ use super::filter::Filter;
 use super::member::AssignedPartition;
 use super::start_position::StartText;
 use crate::api::codec::bounded_list::BoundedList;
-use crate::api::codec::query::NoQuery;
 use crate::api::codec::schema::given;
 use crate::api::codec::{body, decode, integer, schema};
 use crate::api::json;
@@ -152,7 +151,6 @@ impl Modify for RequireTopicsOrGroup {
 pub(crate) async fn subscribe(
     State(service): State<Service>,
     caller: Caller,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;

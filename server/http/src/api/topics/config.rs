@@ -18,7 +18,7 @@ use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
 use super::auto_split::{AutoSplitField, AutoSplitState};
-use crate::api::codec::query::{NoQuery, PathParam, Query};
+use crate::api::codec::query::{PathParam, Query};
 use crate::api::codec::schema::{Deleted, given, nullable_duration};
 use crate::api::codec::{body, byte_size, decode, integer, schema};
 use crate::api::json;
@@ -209,14 +209,12 @@ impl From<Wishes> for TopicSettings {
         (status = 200, description = "The topic's new settings", body = Config),
         (status = "4XX", description = "Nothing was changed"),
         (status = 503, description = "Nothing was changed; retry"),
-        (status = 504),
     )
 )]
 pub(crate) async fn put(
     State(service): State<Service>,
     caller: Caller,
     topic: PathParam,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     // Topics have no entity tags, so no other value can match.
@@ -235,14 +233,12 @@ pub(crate) async fn put(
         (status = 200, description = "The topic's new settings", body = Config),
         (status = "4XX", description = "Nothing was changed"),
         (status = 503, description = "Nothing was changed; retry"),
-        (status = 504),
     )
 )]
 pub(crate) async fn patch(
     State(service): State<Service>,
     caller: Caller,
     topic: PathParam,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
     configure(&service, &caller, topic.topic(&service, &caller)?, request, ConfigureMode::Update)
@@ -285,14 +281,12 @@ async fn configure(
         (status = 404, description = "The topic does not exist"),
         (status = 409, description = "The topic was re-created during the request"),
         (status = 503, description = "The topic was not deleted; retry"),
-        (status = 504),
     )
 )]
 pub(crate) async fn delete(
     State(service): State<Service>,
     caller: Caller,
     topic: PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let name: TopicName = topic.topic(&service, &caller)?;
     service.topics().delete(&caller, &name).await?;
@@ -332,7 +326,6 @@ struct Left {
         (status = 200, description = "The messages were purged", body = Purged),
         (status = "4XX", description = "Nothing was purged"),
         (status = 503, description = "The purge is incomplete; retry"),
-        (status = 504),
     )
 )]
 pub(crate) async fn purge(

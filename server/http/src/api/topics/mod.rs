@@ -18,7 +18,7 @@ use sprawl_server_service::topics::{PartitionInfo, TopicInfo};
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use super::codec::query::{NoQuery, PathParam, Query};
+use super::codec::query::{PathParam, Query};
 use super::json;
 use crate::problem::Problem;
 use auto_split::AutoSplitState;
@@ -176,7 +176,6 @@ pub(super) async fn one(
     State(service): State<Service>,
     caller: Caller,
     topic: PathParam,
-    _: NoQuery,
 ) -> Result<Response, Problem> {
     let name: TopicName = topic.topic(&service, &caller)?;
     let info = service.topics().describe(&caller, &name).await?;

@@ -12,7 +12,7 @@ use sprawl_server_service::topics::resize::MoveOutcome;
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use crate::api::codec::query::{NoQuery, PartitionPath};
+use crate::api::codec::query::PartitionPath;
 use crate::api::codec::{body, decode, integer};
 use crate::api::json;
 use crate::problem::Problem;
@@ -101,10 +101,9 @@ pub(crate) async fn split_partition(
     State(service): State<Service>,
     caller: Caller,
     PartitionPath { topic, partition }: PartitionPath,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    let SplitOptions {} = read_options(&service, request).await?;
+    let SplitOptions {} = decode::parse_or_default(&body::read(&service, request).await?.bytes)?;
     Ok(respond(&topic, service.topics().split_partition(&caller, &topic, partition).await?))
 }
 
@@ -127,23 +126,11 @@ pub(crate) async fn merge_partition(
     State(service): State<Service>,
     caller: Caller,
     PartitionPath { topic, partition }: PartitionPath,
-    _: NoQuery,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
-    let MergeOptions { into } = read_options(&service, request).await?;
+    let MergeOptions { into } =
+        decode::parse_or_default(&body::read(&service, request).await?.bytes)?;
     Ok(respond(&topic, service.topics().merge_partition(&caller, &topic, partition, into).await?))
-}
-
-/// Decodes a body that may be empty.
-async fn read_options<T: Default + for<'de> Deserialize<'de>>(
-    service: &Service,
-    request: HttpRequest,
-) -> Result<T, Problem> {
-    let buffered = body::read(service, request).await?;
-    match buffered.bytes.iter().all(u8::is_ascii_whitespace) {
-        true => Ok(T::default()),
-        false => decode::parse(&buffered.bytes),
-    }
 }
 
 fn respond(topic: &TopicName, outcome: MoveOutcome) -> Response {

@@ -132,7 +132,7 @@ impl Mqtt {
             .owner_for(caller)?
             .filter(|_| connect.will.is_some())
             .map(Box::new);
-        let sessions_max = self.state.limits.sessions_max.div_ceil(RETAINED_PARTITION);
+        let sessions_max = self.settings().sessions_max.div_ceil(RETAINED_PARTITION);
         let mut retries = Retries::new();
         let reply = loop {
             let connect = Box::new(connect.clone());

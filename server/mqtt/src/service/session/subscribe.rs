@@ -73,7 +73,7 @@ impl Subscriptions {
     /// Returns the places of the new filters that exceed the limit on subscriptions.
     pub(super) fn excess(&self, requests: &[FilterRequest]) -> BTreeSet<usize> {
         let count: usize = self.by_kind.iter().map(Vec::len).sum();
-        let room = (self.mqtt.state.limits.subscriptions_max as usize).saturating_sub(count);
+        let room = (self.mqtt.settings().subscriptions_max as usize).saturating_sub(count);
         let mut added = BTreeSet::new();
         let mut excess = BTreeSet::new();
         for (at, request) in requests.iter().enumerate() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use reqwest::Url;
 use sprawl_server_service::auth::provider_settings::{
-    GroupSearch, LdapOptions, LdapSettings, ServiceAccount, UserLookup, is_loopback, user_attribute,
+    GroupSearch, LdapSettings, ServiceAccount, UserLookup, is_loopback, user_attribute,
 };
 
 use super::{check_requirement, reject, server_url, text};
@@ -13,6 +13,7 @@ use crate::config::security::security_option;
 use crate::config::{ConfigError, RawOptions, boolean, path, secret};
 use crate::providers::ldap::check_filter;
 
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 const USER_FILTER_DEFAULT: &str = "(uid={user})";
 const GROUP_FILTER_DEFAULT: &str = "(|(member={dn})(uniqueMember={dn}))";
@@ -131,13 +132,6 @@ const REQUIREMENTS: &[(OptionSpec, OptionSpec)] = &[
     (BIND_PASSWORD, BIND_DN),
 ];
 
-pub(super) fn options(raw: &RawOptions) -> Result<LdapOptions, ConfigError> {
-    let mut options = LdapOptions::default();
-    options.timeout = raw.parsed(TIMEOUT.key, timeout)?.unwrap_or(options.timeout);
-    options.logon_name = raw.parsed(USER_DN.key, user_dn)?.filter(|name| is_logon_name(name));
-    Ok(options)
-}
-
 pub(super) fn settings(
     raw: &RawOptions,
     warnings: &mut Vec<String>,
@@ -185,6 +179,8 @@ pub(super) fn settings(
         users,
         username_attribute,
         groups: raw.parsed(GROUP_BASE.key, dn)?.map(|base| GroupSearch { base, filter }),
+        timeout: raw.parsed(TIMEOUT.key, timeout)?.unwrap_or(TIMEOUT_DEFAULT),
+        logon_name: raw.parsed(USER_DN.key, user_dn)?.filter(|name| is_logon_name(name)),
     }))
 }
 

@@ -1,9 +1,7 @@
 //! The options of external identity providers.
 
 use reqwest::Url;
-use sprawl_server_service::auth::provider_settings::{
-    LdapOptions, LdapSettings, OidcProvider, OidcSettings,
-};
+use sprawl_server_service::auth::provider_settings::{LdapSettings, OidcProvider};
 
 use crate::config::options::{OptionId, OptionSpec};
 use crate::config::{Config, ConfigError, RawOptions};
@@ -14,14 +12,10 @@ pub(super) mod oidc;
 /// The validated options of OpenID Connect and LDAP.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExternalIdentityConfig {
-    /// The provider of `--oidc-issuer`, if any.
-    pub oidc: Option<OidcSettings>,
-    /// All OpenID Connect providers, including that one.
+    /// The OpenID Connect providers.
     pub oidc_providers: Vec<OidcProvider>,
     /// The LDAP directory, if any.
     pub ldap: Option<LdapSettings>,
-    /// The way to connect and bind to that directory.
-    pub ldap_options: LdapOptions,
 }
 
 impl RawOptions {
@@ -30,10 +24,7 @@ impl RawOptions {
         config: &mut Config,
     ) -> Result<(), ConfigError> {
         let oidc_providers = oidc::providers(self)?;
-        let unnamed = oidc_providers.iter().find(|provider| provider.name.is_none());
-        let oidc = unnamed.map(|provider| provider.settings.clone());
         let ldap = ldap::settings(self, &mut config.warnings)?;
-        let ldap_options = ldap::options(self)?;
         let is_admin_token = |key: &OptionId| {
             matches!(key, OptionId::Security("admin-token" | "admin-token-file", _))
         };
@@ -42,8 +33,7 @@ impl RawOptions {
                 reject(self, provider, "requires --admin-token, with which roles are assigned")?;
             }
         }
-        config.security.external =
-            ExternalIdentityConfig { oidc, oidc_providers, ldap, ldap_options };
+        config.security.external = ExternalIdentityConfig { oidc_providers, ldap };
         Ok(())
     }
 }

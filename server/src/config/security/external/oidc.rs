@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 
 use reqwest::Url;
-use sprawl_server_service::auth::provider_settings::{
-    KeySource, OidcProvider, OidcSettings, is_loopback,
-};
+use sprawl_server_service::auth::provider_settings::{KeySource, OidcProvider, is_loopback};
 use sprawl_server_service::auth::sign_on::OidcClient;
 
 use super::{check_requirement, reject, server_url, text};
@@ -156,7 +154,7 @@ pub(super) fn providers(raw: &RawOptions) -> Result<Vec<OidcProvider>, ConfigErr
         all.push(named_provider(item).map_err(|error| invalid(format!("item {number}: {error}")))?);
     }
     if let Some(duplicate) = OidcProvider::first_duplicate(&all) {
-        let issuer = &duplicate.settings.issuer;
+        let issuer = &duplicate.issuer;
         return Err(invalid(format!("{issuer} has the name or the issuer of another provider")));
     }
     Ok(all)
@@ -201,35 +199,30 @@ fn provider(raw: &RawOptions) -> Result<Option<OidcProvider>, ConfigError> {
         return Ok(None);
     };
     let keys = key_source(raw, &issuer)?;
-    let mut provider = OidcProvider::from(OidcSettings {
+    Ok(Some(OidcProvider {
+        name: None,
         issuer,
         audience,
         ca: raw.parsed(OIDC_CA.key, path)?,
         username_claim: raw.parsed(USERNAME_CLAIM.key, text)?.unwrap_or_else(|| "sub".to_owned()),
         groups_claim: raw.parsed(GROUPS_CLAIM.key, text)?.unwrap_or_else(|| "groups".to_owned()),
         roles_claim: raw.parsed(ROLES_CLAIM.key, text)?,
-    });
-    provider.keys = keys;
-    provider.client = client(raw)?;
-    provider.token_file = raw.parsed(TOKEN_FILE.key, path)?;
-    provider.allows_group_overage = raw.parsed(GROUP_OVERAGE.key, boolean)?.unwrap_or(false);
-    if let Some(claim) = raw.parsed(AUDIENCE_CLAIM.key, text)? {
-        provider.audience_claim = claim;
-    }
-    Ok(Some(provider))
+        keys,
+        client: client(raw)?,
+        token_file: raw.parsed(TOKEN_FILE.key, path)?,
+        allows_group_overage: raw.parsed(GROUP_OVERAGE.key, boolean)?.unwrap_or(false),
+        audience_claim: raw.parsed(AUDIENCE_CLAIM.key, text)?.unwrap_or_else(|| "aud".to_owned()),
+    }))
 }
 
 fn client(raw: &RawOptions) -> Result<Option<OidcClient>, ConfigError> {
     check_requirement(raw, &CLIENT_SECRET_FILE, &CLIENT_ID)?;
     check_requirement(raw, &SCOPES, &CLIENT_ID)?;
     let Some(id) = raw.parsed(CLIENT_ID.key, text)? else { return Ok(None) };
-    let mut client = OidcClient::new(id);
-    client.secret_file = raw.parsed(CLIENT_SECRET_FILE.key, path)?;
-    if let Some(list) = raw.parsed(SCOPES.key, text)? {
-        let scopes = list.split([',', ' ']).filter(|scope| !["", "openid"].contains(scope));
-        client.scopes = scopes.map(str::to_owned).collect();
-    }
-    Ok(Some(client))
+    let secret_file = raw.parsed(CLIENT_SECRET_FILE.key, path)?;
+    let list = raw.parsed(SCOPES.key, text)?.unwrap_or_else(|| "profile,email".to_owned());
+    let scopes = list.split([',', ' ']).filter(|scope| !["", "openid"].contains(scope));
+    Ok(Some(OidcClient { id, secret_file, scopes: scopes.map(str::to_owned).collect() }))
 }
 
 fn key_source(raw: &RawOptions, issuer: &str) -> Result<KeySource, ConfigError> {

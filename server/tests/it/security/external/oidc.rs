@@ -84,9 +84,9 @@ impl Provider {
     }
 
     fn verifier(&self, extra: &[&str]) -> Verifier {
-        let settings = settings(&self.flags(extra)).oidc.expect("a provider");
+        let providers = settings(&self.flags(extra)).oidc_providers;
         let runtime = Runtime::new().expect("a runtime");
-        let verifier = runtime.block_on(async { OidcVerifier::start(settings) });
+        let verifier = runtime.block_on(async { OidcVerifier::start(providers) });
         Verifier(verifier.expect("valid settings"), runtime)
     }
 }

@@ -29,6 +29,14 @@ pub fn parse<'de, T: Deserialize<'de>>(body: &'de [u8]) -> Result<T, Problem> {
     parse_with_raw_fields(body, &[])
 }
 
+/// Like [`parse`], for a body that may be omitted.
+pub(crate) fn parse_or_default<'de, T>(body: &'de [u8]) -> Result<T, Problem>
+where
+    T: Default + Deserialize<'de>,
+{
+    if body.trim_ascii().is_empty() { Ok(T::default()) } else { parse(body) }
+}
+
 /// Like [`parse`], but puts no limit on the shape of `raw_fields`, which `T` must borrow as
 /// [`RawValue`].
 pub(crate) fn parse_with_raw_fields<'de, T: Deserialize<'de>>(

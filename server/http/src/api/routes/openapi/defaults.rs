@@ -1,6 +1,8 @@
 //! The parts of an operation that its `utoipa::path` annotation may leave out.
 //!
 //! - A path parameter of [`PATH_PARAMETERS`].
+//! - The response 404 of [`NAMED_RESOURCES`].
+//! - The server errors of an operation other than GET, under the paths of [`CHANGE_ERRORS`].
 //! - The body of an error response, if it is a problem document.
 //! - The description of a response with the status 503, 504 or 5XX.
 
@@ -42,16 +44,44 @@ const PATH_PARAMETERS: &[(&str, &str, SchemaOf)] = &[
     ("/topics/{topic}", "Topic name", Name::schema),
 ];
 
+/// The start of a path that names a resource, with the kind of that resource.
+const NAMED_RESOURCES: &[(&str, &str)] = &[
+    ("/auth/roles/", "role"),
+    ("/auth/tokens/", "token"),
+    ("/auth/users/", "user"),
+    ("/backups/", "backup"),
+    ("/connectors/", "connector"),
+    ("/consumer-groups/", "group"),
+    ("/jobs/", "job"),
+    ("/mirrors/", "mirror"),
+    ("/mqtt/sessions/", "session"),
+    ("/quotas/", "quota"),
+];
+
+/// The statuses with which a change can fail, with the starts of the paths to which they apply.
+const CHANGE_ERRORS: &[(&[&str], &[&str])] = &[
+    (&["5XX"], &["/auth/", "/backups", "/backup-schedules", "/connectors", "/mirror"]),
+    (&["503", "504"], &["/cluster/", "/consumer-groups", "/functions", "/mqtt/", "/offsets"]),
+    (&["503", "504"], &["/quotas", "/subscribe", "/subscriptions/", "/topics/"]),
+];
+
 /// Adds what the annotations leave out.
 pub(super) struct Defaults;
 
 impl Modify for Defaults {
     fn modify(&self, document: &mut OpenApi) {
         for (path, item) in &mut document.paths.paths {
+            let changes = [&mut item.put, &mut item.post, &mut item.patch, &mut item.delete];
+            for operation in changes.into_iter().flatten() {
+                add_change_errors(path, operation);
+            }
             let operations =
                 [&mut item.get, &mut item.put, &mut item.post, &mut item.patch, &mut item.delete];
             for operation in operations.into_iter().flatten() {
                 add_path_parameters(path, operation);
+                if let Some((_, kind)) = NAMED_RESOURCES.iter().find(|it| path.starts_with(it.0)) {
+                    add_response(operation, "404", format!("The {kind} does not exist"));
+                }
                 for (status, response) in &mut operation.responses.responses {
                     if let RefOr::T(response) = response {
                         complete_error(status, response);
@@ -82,6 +112,20 @@ fn add_path_parameters(path: &str, operation: &mut Operation) {
             .schema(Some(schema()));
         parameters.insert(before.matches('{').count(), parameter.build());
     }
+}
+
+fn add_change_errors(path: &str, operation: &mut Operation) {
+    for (statuses, starts) in CHANGE_ERRORS {
+        if starts.iter().any(|start| path.starts_with(start)) {
+            statuses.iter().for_each(|status| add_response(operation, status, String::new()));
+        }
+    }
+}
+
+/// Adds a response, unless the annotation has one with that status.
+fn add_response(operation: &mut Operation, status: &str, description: String) {
+    let response = RefOr::T(Response::new(description));
+    operation.responses.responses.entry(status.to_owned()).or_insert(response);
 }
 
 fn complete_error(status: &str, response: &mut Response) {

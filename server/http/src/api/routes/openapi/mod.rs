@@ -17,7 +17,6 @@ use utoipa::{Modify, OpenApi};
 use super::permissions::DeclaredPermissions;
 use super::table::Operations;
 use crate::api::auth::SecuritySchemes;
-use crate::api::codec::query::NoQuery;
 use crate::api::json;
 use crate::api::registry::RegistryRules;
 use crate::api::subscriptions::subscribe::RequireTopicsOrGroup;
@@ -175,7 +174,7 @@ pub(super) fn document() -> &'static utoipa::openapi::OpenApi {
     get, path = "/openapi.json", tag = "status",
     responses((status = 200, description = "This document"))
 )]
-pub(super) async fn openapi(_: NoQuery) -> Response {
+pub(super) async fn openapi() -> Response {
     json(StatusCode::OK, document())
 }
 
