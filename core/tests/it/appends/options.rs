@@ -49,6 +49,8 @@ fn only_an_option_makes_a_tombstone_a_copy() {
     let stored = records(&mut node);
     assert_eq!(stored.iter().map(mark).collect::<Vec<_>>(), [marks[0], marks[1], None, None, None]);
     assert_eq!(offsets(&mut node), [1, 2, 3, 4]);
+    // The stored frame ends with the mark, and the absent batch of a writer.
+    assert!(stored[0].bytes().ends_with(&[2, 1, 0]) && stored[1].bytes().ends_with(&[2, 0, 0]));
 
     let partition = node.view.partition_number(&topic(), 0).expect("the topic exists").id;
     let for_old_mirror = stored[0].at_level_10(partition);
