@@ -40,9 +40,8 @@ pub const PACKS_LEVEL: u32 = 8;
 pub const KAFKA_4_LEVEL: u32 = 9;
 /// The feature level that adds named backups, and their restore.
 pub(crate) const BACKUPS_LEVEL: u32 = KAFKA_4_LEVEL;
-/// The feature level that adds task tables beyond 64 MiB, the cursors of MQTT sessions, and grants
-/// on MQTT topics.
-pub(crate) const LARGE_TABLES_LEVEL: u32 = KAFKA_4_LEVEL;
+/// The feature level that adds grants on MQTT topics.
+pub(crate) const MQTT_GRANTS_LEVEL: u32 = KAFKA_4_LEVEL;
 
 /// The feature level that adds the thinning of time indexes.
 pub const AGEING_LEVEL: u32 = 10;

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use sprawl_core::cluster::topic::PARTITIONS_MAX;
-use sprawl_core::tasks::mqtt::{LARGE_RETAINED_BYTES_MAX, LARGE_SUBSCRIPTIONS_MAX};
+use sprawl_core::tasks::mqtt::{RETAINED_BYTES_MAX, SUBSCRIPTIONS_MAX};
 use sprawl_server_formats::duration;
 use sprawl_server_mqtt::{MqttRule, MqttSettings};
 use sprawl_server_service::settings::{AdvertisedAddress, MQTT_CONNECTIONS_DEFAULT};
@@ -143,9 +143,9 @@ impl RawOptions {
         let keep_alive = self.seconds(OptionId::MqttMaxKeepAlive, u16::MAX.into())?;
         let expiry = self.seconds(OptionId::MqttMaxSessionExpiry, u32::MAX.into())?;
         let sessions = self.count(OptionId::MqttMaxSessions, MQTT_SESSIONS_MAX)?;
-        let filters = self.count(OptionId::MqttMaxSubscriptions, LARGE_SUBSCRIPTIONS_MAX as u32)?;
+        let filters = self.count(OptionId::MqttMaxSubscriptions, SUBSCRIPTIONS_MAX as u32)?;
         let retained =
-            self.size(OptionId::MqttMaxRetainedSize, 1 << 20, LARGE_RETAINED_BYTES_MAX as u64)?;
+            self.size(OptionId::MqttMaxRetainedSize, 1 << 20, RETAINED_BYTES_MAX as u64)?;
         let default = MqttSettings::default();
         Ok(MqttSettings {
             topic: topic.unwrap_or(default.topic),

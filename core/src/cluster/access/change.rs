@@ -10,7 +10,7 @@ use super::quota::Quota;
 use super::role::Role;
 use super::rotation::Rotations;
 use crate::ids::ChangeIndex;
-use crate::level::{KAFKA_4_LEVEL, LARGE_TABLES_LEVEL, OWNERS_LEVEL, SECURITY_LEVEL, Versioned};
+use crate::level::{KAFKA_4_LEVEL, MQTT_GRANTS_LEVEL, OWNERS_LEVEL, SECURITY_LEVEL, Versioned};
 
 /// The maximum number of roles.
 pub const ROLES_MAX: usize = 1_000;
@@ -47,7 +47,7 @@ impl Versioned for AccessRecord {
         let is_mqtt = |pattern: &GrantPattern| pattern.mqtt_filter().is_some();
         match self {
             Self::Role(role) if role.grants.iter().flat_map(|one| &one.topics).any(is_mqtt) => {
-                LARGE_TABLES_LEVEL
+                MQTT_GRANTS_LEVEL
             }
             Self::Role(_) | Self::User(_) | Self::Token(_) | Self::Quota(_) => SECURITY_LEVEL,
             Self::RotatedToken(..) => OWNERS_LEVEL,

@@ -62,7 +62,6 @@ pub enum GroupAction {
     /// Changes or reads a Kafka client's offsets, and replies with [`GroupReply::Offsets`].
     Offsets(OffsetsRequest),
     /// Executes a request of the consumer protocol, and replies with [`GroupReply::Consumer`].
-    /// Needs feature level 9.
     Consumer(ConsumerAction),
 }
 

@@ -14,9 +14,8 @@ use super::reply::{
 use super::request::{REQUEST_BYTES_MAX, RETAINED_PARTITION, SessionRequest};
 use super::retained::{RETAINED_MESSAGE_BYTES_MAX, Retained};
 use super::session::Session;
-use super::sessions::{SESSIONS_MAX, Sessions};
+use super::sessions::Sessions;
 use super::subscription::LogPosition;
-use super::update::SUBSCRIPTIONS_MAX;
 use super::{rows, sources};
 use crate::broker::log::Record;
 use crate::cluster::subscription::{Condition, Filter};
@@ -35,6 +34,8 @@ use crate::wire;
 pub const OUTBOX_PATIENCE: Duration = Duration::from_secs(30);
 /// The pages of each partition's backlog that are counted for a session in a list.
 const LISTED_PAGES: usize = 1;
+/// The number of subscriptions that the description of a session lists with their starts.
+const LISTED_STARTS_MAX: usize = 256;
 
 /// The task of one partition of `_sys.sessions`.
 #[derive(Debug)]
@@ -88,11 +89,9 @@ impl Task for SessionCoordinator {
             }
             TaskEvent::Responded { .. } => {}
         }
-        if ctx.is_table_large() {
             let interest = &self.sessions.index.interest;
             let filters = self.retained_filter.as_ref().unwrap_or(interest.filters());
             ctx.filter_inputs(interest.version(), filters);
-        }
     }
 
     fn layout(&self) -> TableLayout {
@@ -100,9 +99,9 @@ impl Task for SessionCoordinator {
     }
 
     fn occupancy(&self, ctx: &TaskContext<'_>) -> Vec<Occupancy> {
-        let (bytes, limit) = rows::usage(rows::OFFLINE_TABLE_BYTES_MAX, ctx);
+        let bytes = rows::used_bytes(ctx);
         if self.holds_retained {
-            let limit = self.retained.limit(ctx);
+            let limit = self.retained.limit();
             let inputs = sources::partitions(ctx).len();
             return vec![
                 Occupancy::new("bytes of retained messages", bytes, limit),
@@ -113,10 +112,11 @@ impl Task for SessionCoordinator {
                 ),
             ];
         }
-        // From feature level 9, the limit is known once a client has connected.
-        let count_max = self.sessions.limit.or((!ctx.is_table_large()).then_some(SESSIONS_MAX));
+        let size = Occupancy::new("bytes of MQTT sessions", bytes, rows::OFFLINE_TABLE_BYTES_MAX);
+        // The limit on their number is known once a client has connected.
+        let count_max = self.sessions.limit;
         let count = count_max.map(|it| Occupancy::new("MQTT sessions", self.sessions.count(), it));
-        [Occupancy::new("bytes of MQTT sessions", bytes, limit)].into_iter().chain(count).collect()
+        [size].into_iter().chain(count).collect()
     }
 
     fn dropped(&self, ctx: &TaskContext<'_>) -> u64 {
@@ -266,7 +266,7 @@ impl SessionCoordinator {
         let stored_at = record.header().time;
         let expires_at = message.expires_at(record);
         let due = record.header().timing.due;
-        let is_delayed = due > WallTime(0) && ctx.is_table_large();
+        let is_delayed = due > WallTime(0);
         if self.holds_retained && message.retain {
             let retained = RetainedMessage { message, position, stored_at, expires_at };
             if is_delayed && wire::length(&retained) < RETAINED_MESSAGE_BYTES_MAX {
@@ -312,7 +312,7 @@ fn summary(session: &Session, pages_max: usize, ctx: &TaskContext<'_>) -> Sessio
 /// The starts of very many subscriptions would not fit in a reply.
 fn describe(session: &Session, ctx: &TaskContext<'_>) -> SessionReply {
     let mut subscriptions = session.subscription_list();
-    subscriptions.iter_mut().skip(SUBSCRIPTIONS_MAX).for_each(|one| one.from.clear());
+    subscriptions.iter_mut().skip(LISTED_STARTS_MAX).for_each(|one| one.from.clear());
     SessionReply::Session(summary(session, COUNTED_PAGES, ctx).into(), subscriptions)
 }
 
@@ -324,12 +324,6 @@ fn admit(
 ) -> Result<SessionRequest, Refused> {
     let request = request.upgrade();
     match &request {
-        // One of the two nodes has yet to learn of feature level 9.
-        SessionRequest::Open { .. } | SessionRequest::AdmitRetained(..)
-            if !ctx.is_table_large() =>
-        {
-            return Err(Refused::NotReady);
-        }
         SessionRequest::Connect(connect) | SessionRequest::ConnectAs(connect, _)
             if sessions.find(&connect.client).is_some_and(|one| one.cursors.is_some()) =>
         {

@@ -115,9 +115,10 @@ impl Sessions {
             Some(_) => ONLINE_TABLE_BYTES_MAX,
             None => OFFLINE_TABLE_BYTES_MAX,
         };
-        if !self.shares.admits(&session.row.owner, limit, 1, ctx) || !session.queue.push(row, ctx) {
+        if !self.shares.admits(&session.row.owner, limit, 1, ctx) {
             return false;
         }
+        session.queue.push(row, ctx);
         self.shares.count(session, ctx);
         if let Some(connection) = session.row.connection {
             self.watchers.wake(connection);

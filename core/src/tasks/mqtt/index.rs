@@ -20,7 +20,7 @@ pub(super) struct FilterId(pub(super) u128);
 pub(super) enum Feed {
     /// The session ends with its connection, and its node serves it alone.
     Node,
-    /// The task queues each message, as it does below feature level 9.
+    /// The task queues each message: the session is from before cursors existed.
     Queue,
     /// The session has cursors, and the task marks the messages of its filters.
     Cursors,

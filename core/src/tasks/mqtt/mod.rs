@@ -46,7 +46,6 @@ pub use interest::Interest;
 pub use merge_order::MergeOrder;
 pub use message::{MqttMessage, Qos};
 pub use progress::Progress;
-pub use queue::QUEUE_MESSAGES_MAX;
 pub use replay::{Replay, ReplayStep};
 pub use reply::{
     BacklogPage, Connected, Notices, Opened, QUEUE_PACKET_ID_MAX, QueuedDelivery, RetainedMessage,
@@ -60,10 +59,10 @@ pub use request::{
     SessionEpoch, SessionRequest, Update, Watch, WatchCursor, Will, sessions_topic,
     sessions_topic_config,
 };
-pub use retained::{LARGE_RETAINED_BYTES_MAX, RETAINED_BYTES_MAX, RETAINED_MESSAGE_BYTES_MAX};
-pub use sessions::{SESSIONS_MAX, WILL_BYTES_MAX};
+pub use retained::{RETAINED_BYTES_MAX, RETAINED_MESSAGE_BYTES_MAX};
+pub use sessions::WILL_BYTES_MAX;
 pub use subscription::{
     DeliveryOptions, IDENTIFIERS_MAX, LogPosition, MqttSubscription, SubscriptionOptions,
 };
 pub use trie::FilterTrie;
-pub use update::{LARGE_SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_MAX, UNRELEASED_MAX};
+pub use update::{SUBSCRIPTIONS_MAX, UNRELEASED_MAX};

@@ -12,10 +12,6 @@ use crate::time::WallTime;
 use crate::wire;
 use crate::zoo::is_planted;
 
-/// The maximum number of deliveries in a session's queue below feature level 9. Further ones are
-/// dropped and counted.
-pub const QUEUE_MESSAGES_MAX: u32 = 10_000;
-
 /// The number of packet ids, and so the longest span of positions in flight.
 const PACKET_IDS: u64 = QUEUE_PACKET_ID_MAX as u64;
 
@@ -59,20 +55,11 @@ impl Queue {
         }
     }
 
-    /// Appends a delivery. Returns `false` if the queue is full.
-    pub(super) fn push(&mut self, row: &QueueRow, ctx: &mut TaskContext<'_>) -> bool {
-        if self.len >= QUEUE_MESSAGES_MAX && !ctx.is_table_large() {
-            let oldest = self.rows_from(self.sent_below, ctx).next();
-            let Some((position, _)) = oldest.filter(|(_, row)| row.has_expired(ctx)) else {
-                return false;
-            };
-            self.remove(position, ctx);
-            rows::count(|all| &mut all.expired, 1, ctx);
-        }
+    /// Appends a delivery.
+    pub(super) fn push(&mut self, row: &QueueRow, ctx: &mut TaskContext<'_>) {
         rows::write(&self.key(self.end), row, ctx);
         self.end += 1;
         self.len += 1;
-        true
     }
 
     /// Gives a connection the deliveries from a position on, and drops expired ones that were never

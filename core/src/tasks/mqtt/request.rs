@@ -70,8 +70,7 @@ pub enum SessionRequest {
     ConnectAs(Box<Connect>, Box<Owner>),
     /// Asks why the will of the session with this client id waits.
     ExplainWill(String),
-    /// A `Connect` for a node that moves the session's cursors. It and the following requests need
-    /// feature level 9.
+    /// A `Connect` for a node that moves the session's cursors.
     Open {
         /// The connection.
         connect: Box<Connect>,

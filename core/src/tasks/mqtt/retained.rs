@@ -20,7 +20,7 @@ use std::time::Duration;
 use super::reply::{RetainedMessage, RetainedRoom, SessionError, SessionReply};
 use super::request::{CALL_WAIT, ReadRetained, RetainedWrite};
 use super::retained_search::read_page;
-use super::rows::{self, RESERVE_TABLE_BYTES_MAX, STEP_WRITES_MAX};
+use super::rows::{self, STEP_WRITES_MAX};
 use super::sources;
 use crate::fair_share::FairShare;
 use crate::ids::{IdHash, TopicName};
@@ -30,17 +30,13 @@ use crate::tasks::runtime::{CallId, TaskContext, row_bytes};
 use crate::time::{Time, WallTime};
 use crate::wire;
 
-/// The maximum size of retained messages in bytes below feature level 9, apart from a reserve for
-/// the Sprawl topics that hold few. Further ones are dropped and counted.
-pub const RETAINED_BYTES_MAX: usize = 48 << 20;
 /// The highest limit that a node may apply to the retained messages of its clients.
-pub const LARGE_RETAINED_BYTES_MAX: usize = 3 << 30;
+pub const RETAINED_BYTES_MAX: usize = 3 << 30;
 /// The maximum size of one retained message in bytes.
 pub const RETAINED_MESSAGE_BYTES_MAX: usize = 1_536 << 10;
 
-const BYTES: FairShare = FairShare::between(RETAINED_BYTES_MAX, RESERVE_TABLE_BYTES_MAX);
-/// The limit from feature level 9. It leaves room for all that the nodes have admitted.
-const LARGE_BYTES: FairShare = FairShare::within(4 << 30);
+/// The table's own limit. It leaves room for all that the nodes have admitted.
+const BYTES: FairShare = FairShare::within(4 << 30);
 /// An estimate of what a row has besides its message and its key.
 const POSITION_BYTES: usize = 48;
 /// The interval at which waiting reads are checked after a message was consumed.
@@ -82,8 +78,8 @@ impl Retained {
     }
 
     /// Returns the size from which messages are refused or dropped.
-    pub(super) fn limit(&self, ctx: &TaskContext<'_>) -> usize {
-        self.limit.unwrap_or(pool(ctx).open())
+    pub(super) fn limit(&self) -> usize {
+        self.limit.unwrap_or(BYTES.open())
     }
 
     /// Decides which writes a node may acknowledge. The table itself accepts more (rule H8).
@@ -93,7 +89,7 @@ impl Retained {
         writes: &[RetainedWrite],
         ctx: &TaskContext<'_>,
     ) -> RetainedRoom {
-        let limit = *self.limit.insert(limit.min(LARGE_RETAINED_BYTES_MAX));
+        let limit = *self.limit.insert(limit.min(RETAINED_BYTES_MAX));
         let pool = FairShare::within(limit);
         let mut used = ctx.paged(rows::RETAINED).bytes;
         let fits = |RetainedWrite { topic, name, bytes }: &RetainedWrite| {
@@ -130,7 +126,7 @@ impl Retained {
         let old = ctx.read(&key).map_or(0, |old| row_bytes(&key, &old));
         let used = ctx.paged(rows::RETAINED).bytes;
         let growth = row_bytes(&key, &value).saturating_sub(old);
-        let fits = pool(ctx).admits(used, growth, || held_by_topic(&key, ctx));
+        let fits = BYTES.admits(used, growth, || held_by_topic(&key, ctx));
         if value.len() > RETAINED_MESSAGE_BYTES_MAX || !fits {
             return rows::count(|all| &mut all.retained_dropped, 1, ctx);
         }
@@ -224,10 +220,6 @@ impl Retained {
     fn on_expiry(&mut self, at: Option<WallTime>) {
         self.first_expiry = self.first_expiry.into_iter().chain(at).min();
     }
-}
-
-fn pool(ctx: &TaskContext<'_>) -> FairShare {
-    if ctx.is_table_large() { LARGE_BYTES } else { BYTES }
 }
 
 fn held_by_topic(key: &[u8], ctx: &TaskContext<'_>) -> usize {

@@ -45,18 +45,15 @@ pub(super) const LAYOUT: TableLayout = TableLayout {
 /// The maximum number of rows that one activity writes or deletes in a step.
 pub(super) const STEP_WRITES_MAX: usize = 1_000;
 /// The table size from which nothing is queued for sessions without a connection.
-pub(super) const OFFLINE_TABLE_BYTES_MAX: usize = 32 << 20;
+pub(super) const OFFLINE_TABLE_BYTES_MAX: usize = 256 << 20;
 /// The table size from which new sessions, subscriptions and QoS 2 messages are refused.
-pub(super) const GROWTH_TABLE_BYTES_MAX: usize = 44 << 20;
+pub(super) const GROWTH_TABLE_BYTES_MAX: usize = 352 << 20;
 /// The table size from which nothing is queued. A full table would stop the inputs.
-pub(super) const ONLINE_TABLE_BYTES_MAX: usize = 52 << 20;
+pub(super) const ONLINE_TABLE_BYTES_MAX: usize = 416 << 20;
 /// The table size from which a known client may not set a will.
-pub(super) const WILL_TABLE_BYTES_MAX: usize = 53 << 20;
+pub(super) const WILL_TABLE_BYTES_MAX: usize = 424 << 20;
 /// The end of the reserve, in which those who hold little may exceed the other limits.
-pub(super) const RESERVE_TABLE_BYTES_MAX: usize = 55 << 20;
-
-/// The factor by which these five sizes are larger from feature level 9.
-const LARGE_TABLE_FACTOR: usize = 8;
+pub(super) const RESERVE_TABLE_BYTES_MAX: usize = 440 << 20;
 
 /// The identity of a session: the epoch of the connection that created it.
 pub(super) type SessionId = u64;
@@ -65,7 +62,7 @@ pub(super) type SessionId = u64;
 #[derive(Clone, Copy, Debug)]
 #[repr(u8)]
 pub(super) enum Part {
-    /// The cursors and the window, from feature level 9.
+    /// The cursors and the window.
     Progress = b'k',
     /// A packet id of the client that awaits PUBREL.
     Unreleased = b'p',
@@ -77,7 +74,7 @@ pub(super) enum Part {
     Subscription = b's',
     /// The will.
     Will = b'w',
-    /// The owner of the will, from feature level 7.
+    /// The owner of the will.
     WillOwner = b'x',
 }
 
@@ -102,10 +99,9 @@ pub(super) fn holder_of(key: &[u8]) -> Option<Holder> {
     Some(Holder::numbered(u64::from_be_bytes(*number?)))
 }
 
-/// Returns the size of the rows of all sessions, and the limit that one of the five sizes sets.
-pub(super) fn usage(limit: usize, ctx: &TaskContext<'_>) -> (usize, usize) {
-    let used = ctx.table_bytes() - ctx.paged(MARKS).bytes - ctx.paged(DELAYED).bytes;
-    (used, if ctx.is_table_large() { limit * LARGE_TABLE_FACTOR } else { limit })
+/// Returns the size of the rows of all sessions, which the five sizes above limit.
+pub(super) fn used_bytes(ctx: &TaskContext<'_>) -> usize {
+    ctx.table_bytes() - ctx.paged(MARKS).bytes - ctx.paged(DELAYED).bytes
 }
 
 pub(super) fn read<T: DeserializeOwned>(key: &[u8], ctx: &TaskContext<'_>) -> Option<T> {

@@ -27,8 +27,8 @@ use crate::time::Time;
 use crate::wire;
 use crate::zoo::is_planted;
 
-/// The maximum number of sessions of one principal in a partition below feature level 9.
-pub const SESSIONS_MAX: usize = 50_000;
+/// The maximum number of sessions of one principal in a partition, until a node names its own.
+const SESSIONS_MAX: usize = 50_000;
 /// The maximum stored size of a will in bytes.
 pub const WILL_BYTES_MAX: usize = 256 << 10;
 

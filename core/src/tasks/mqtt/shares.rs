@@ -27,9 +27,8 @@ impl Shares {
         wanted: usize,
         ctx: &TaskContext<'_>,
     ) -> bool {
-        let (used, limit) = rows::usage(limit, ctx);
-        let (_, end) = rows::usage(RESERVE_TABLE_BYTES_MAX, ctx);
-        let share = FairShare::between(limit, end);
+        let used = rows::used_bytes(ctx);
+        let share = FairShare::between(limit, RESERVE_TABLE_BYTES_MAX);
         // The reserve only makes up for the largest holder. Otherwise absent devices with a
         // principal each would take the space of the connected ones (rule H9).
         let largest = self.by_size.last().map_or(0, |(bytes, _)| *bytes);

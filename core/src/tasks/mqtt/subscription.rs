@@ -44,7 +44,7 @@ pub struct MqttSubscription {
     /// The options.
     pub options: SubscriptionOptions,
     /// The end of each partition of the Sprawl topics that the subscription reads, at its start.
-    /// For a shared filter it is the start of the share, and empty below feature level 9.
+    /// For a shared filter it is the start of the share, which old rows lack.
     pub from: Vec<LogPosition>,
 }
 

@@ -27,10 +27,8 @@ use crate::mqtt_topic::TopicFilter;
 use crate::tasks::runtime::TaskContext;
 use crate::zoo::is_planted;
 
-/// The maximum number of subscriptions of a session below feature level 9.
-pub const SUBSCRIPTIONS_MAX: usize = 256;
-/// The highest limit on the subscriptions of a session that a node may apply from feature level 9.
-pub const LARGE_SUBSCRIPTIONS_MAX: usize = 50_000;
+/// The highest limit on the subscriptions of a session that a node may apply.
+pub const SUBSCRIPTIONS_MAX: usize = 50_000;
 /// The maximum length of all filters of a session together, which fit in one reply.
 const FILTERS_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of a client's QoS 2 messages that await PUBREL.
@@ -132,7 +130,7 @@ impl Session {
         let has_room = shares.admits(&self.row.owner, GROWTH_TABLE_BYTES_MAX, published + 1, ctx);
         if published > PUBLISHED_BYTES_MAX {
             Err(SessionError::TooLarge)
-        } else if adds && self.exceeds_filter_limits(&changed, ctx) {
+        } else if adds && self.exceeds_filter_limits(&changed) {
             Err(SessionError::TooManySubscriptions)
         } else if self.unreleased as usize + taken.len() - freed.len() > UNRELEASED_MAX {
             Err(SessionError::TooManyUnreleased)
@@ -146,13 +144,11 @@ impl Session {
     fn exceeds_filter_limits(
         &self,
         changed: &BTreeMap<&TopicFilter, bool>,
-        ctx: &TaskContext<'_>,
     ) -> bool {
         let kept = self.subscriptions.keys().filter(|filter| !changed.contains_key(filter));
         let all = kept.chain(changed.iter().filter(|(_, is)| **is).map(|(filter, _)| *filter));
         let (count, bytes) = all.fold((0, 0), |sum, it| (sum.0 + 1, sum.1 + it.as_str().len()));
-        let limit = if ctx.is_table_large() { LARGE_SUBSCRIPTIONS_MAX } else { SUBSCRIPTIONS_MAX };
-        count > limit || bytes > FILTERS_BYTES_MAX
+        count > SUBSCRIPTIONS_MAX || bytes > FILTERS_BYTES_MAX
     }
 
     fn apply(

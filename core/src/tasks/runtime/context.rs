@@ -145,11 +145,6 @@ impl TaskContext<'_> {
         self.state.journal.staged.bytes() + self.state.journal.totals.paged_bytes()
     }
 
-    /// Whether the paged rows have only the task's own limits, as they do from feature level 9.
-    pub(in crate::tasks) fn is_table_large(&self) -> bool {
-        self.state.journal.is_large
-    }
-
     /// Returns the total of the rows with one of the paged prefixes.
     pub(in crate::tasks) fn paged(&self, prefix: &[u8]) -> RowUsage {
         self.state.journal.totals.of_prefix(prefix)

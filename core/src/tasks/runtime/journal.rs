@@ -25,9 +25,7 @@ use super::table::{SEAL_KEY, Table, row_bytes};
 use crate::broker::command::{AppendBatch, CommandResponse};
 use crate::broker::log::{ExtendedMessage, WriterSequence};
 use crate::broker::request::{Request, Response};
-use crate::cluster::metadata::View;
 use crate::ids::{Epoch, Offset, Source};
-use crate::level::LARGE_TABLES_LEVEL;
 use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::is_planted;
@@ -105,8 +103,6 @@ pub(super) struct Journal {
     unfolded: BTreeMap<Bytes, (BatchNumber, Option<Bytes>)>,
     /// The totals after all uncommitted batches.
     pub(super) totals: Totals,
-    /// Whether paged rows are exempt from [`TABLE_BYTES_MAX`]. An older leader could not load them.
-    pub(super) is_large: bool,
     /// Batches that no longer change, so that a retry repeats the first one exactly.
     sealed: VecDeque<Batch>,
     open: Batch,
@@ -126,7 +122,6 @@ impl Journal {
             staged: committed.resident.clone(),
             unfolded: BTreeMap::new(),
             totals: committed.totals.clone(),
-            is_large: false,
             committed,
             sealed: VecDeque::new(),
             open: Batch::default(),
@@ -135,10 +130,6 @@ impl Journal {
             step_rows: 0,
             step_bytes: 0,
         }
-    }
-
-    pub(super) fn on_view(&mut self, view: &View) {
-        self.is_large = self.totals.layout.has_own_limits && view.level >= LARGE_TABLES_LEVEL;
     }
 
     pub(super) fn is_paged(&self, key: &[u8]) -> bool {
@@ -183,7 +174,8 @@ impl Journal {
 
     /// The size that counts towards [`TABLE_BYTES_MAX`].
     pub(super) fn limited_bytes(&self) -> usize {
-        self.staged.bytes() + if self.is_large { 0 } else { self.totals.paged_bytes() }
+        let paged = if self.totals.layout.has_own_limits { 0 } else { self.totals.paged_bytes() };
+        self.staged.bytes() + paged
     }
 
     /// Checks that the current step may make a write.
@@ -201,7 +193,7 @@ impl Journal {
     /// Checks that the current step may write a row, and that the table has space for it.
     pub(super) fn check_put(&self, key: &Bytes, value: &[u8]) -> Result<(), LimitExceeded> {
         self.check_write(key, value)?;
-        if self.is_large && self.is_paged(key) {
+        if self.totals.layout.has_own_limits && self.is_paged(key) {
             return Ok(());
         }
 

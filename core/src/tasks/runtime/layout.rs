@@ -15,7 +15,7 @@ pub struct TableLayout {
     /// The starts of the keys of paged rows. None is the start of another.
     pub(in crate::tasks) paged: &'static [&'static [u8]],
     /// Whether the task limits its paged rows itself. Otherwise they count towards
-    /// [`TABLE_BYTES_MAX`](super::TABLE_BYTES_MAX), as they always do below feature level 9.
+    /// [`TABLE_BYTES_MAX`](super::TABLE_BYTES_MAX).
     pub(in crate::tasks) has_own_limits: bool,
     pub(in crate::tasks) holder_of: Option<HolderOf>,
 }

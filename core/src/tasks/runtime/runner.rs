@@ -107,9 +107,6 @@ impl Runner {
     }
 
     pub(super) fn on_view(&mut self, ctx: &RunContext<'_>) {
-        if let Some(state) = &mut self.state {
-            state.journal.on_view(ctx.view);
-        }
         self.step(TaskEvent::ViewChanged, ctx);
     }
 
@@ -289,8 +286,7 @@ impl Runner {
     }
 
     fn start(&mut self, fold: Fold, ctx: &RunContext<'_>) {
-        let mut journal = Journal::new(self.log.clone(), self.epoch, fold);
-        journal.on_view(ctx.view);
+        let journal = Journal::new(self.log.clone(), self.epoch, fold);
         let cluster = ctx.view.cluster.map_or(0, |cluster| cluster.0);
         let writer = format!("_task.{cluster:x}.{}", self.partition);
         let writer = writer.parse().expect("a valid writer id");

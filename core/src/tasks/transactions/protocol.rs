@@ -46,11 +46,9 @@ pub enum TransactionAction {
     /// [`TransactionReply::Producer`]. The number is a random producer id, used if the epochs are
     /// exhausted.
     EndEpoch(KafkaProducer, Outcome, u64),
-    /// Replies with a list that has the id's [`TransactionSummary`], if there is one. Needs feature
-    /// level 9.
+    /// Replies with a list that has the id's [`TransactionSummary`], if there is one.
     Describe,
-    /// Replies with a page of the summaries after an id, without participants. Needs feature
-    /// level 9.
+    /// Replies with a page of the summaries after an id, without participants.
     List(Option<SubscriptionId>),
 }
 

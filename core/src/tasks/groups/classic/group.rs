@@ -517,7 +517,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limit_on_members_rises_with_the_feature_level() {
+    fn full_group_refuses_a_further_member() {
         let profile = MemberProfile {
             instance: None,
             client_id: "consumer-orders-1".to_owned(),

@@ -31,15 +31,13 @@ use crate::broker::log::CommittedOffset;
 use crate::broker::request::Response;
 use crate::ids::{Generation, PartitionId, RequestId, SubscriptionId};
 use crate::small_limits::Limit;
-use crate::tasks::runtime::{TABLE_BYTES_MAX, TaskContext};
+use crate::tasks::runtime::TaskContext;
 use crate::time::Time;
 use crate::wire;
 use crate::zoo::is_planted;
 
 /// The size of the rows from which none is added. Further offsets are read from their cursors.
 const BYTES_MAX: usize = 2 << 30;
-/// The same for the whole table below feature level 9, so that members and commits find room.
-const TABLE_BYTES_SHARE: usize = TABLE_BYTES_MAX / 4 * 3;
 /// The maximum numbers of imports that wait, and that are in flight.
 const QUEUED_MAX: usize = 65_536;
 const IN_FLIGHT_MAX: usize = 64;
@@ -95,13 +93,7 @@ impl Settled {
         if old_bytes.is_some() && is_planted("settled-offset-kept") {
             return true;
         }
-        let has_room = match ctx.is_table_large() {
-            true => ctx.paged(SETTLED_PREFIX).bytes < Limit::SettledOffsetBytes.get(BYTES_MAX),
-            false => {
-                ctx.table_bytes() < Limit::SettledOffsetBytes.get(TABLE_BYTES_SHARE)
-                    && ctx.has_room_for(key.0.0.as_str(), 1)
-            }
-        };
+        let has_room = ctx.paged(SETTLED_PREFIX).bytes < Limit::SettledOffsetBytes.get(BYTES_MAX);
         let value = vacancy.map(|generation| wire::encode(&(generation, row)));
         match value.filter(|value| has_room || Some(value.len()) <= old_bytes) {
             Some(value) => ctx.put(&name, value).is_ok(),

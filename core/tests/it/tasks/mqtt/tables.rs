@@ -62,6 +62,15 @@ fn table_beyond_64_mib_is_paged_and_admits_only_what_fits() {
 }
 
 #[test]
+fn topic_that_fills_the_retained_messages_leaves_a_reserve() {
+    let (mut fixture, _) = filled(1, 16);
+    let writes = ["t", "u"].map(|topic| RetainedWrite::new(name(topic), &value(16, 1_000)));
+    let reply = fixture.ask(SessionRequest::AdmitRetained(17 * VALUE_BYTES as u64, writes.into()));
+    let SessionReply::RetainedRoom(room) = reply else { panic!("{reply:?}") };
+    assert_eq!((room.fits, room.free), (vec![false, true], 0));
+}
+
+#[test]
 fn new_leader_reads_only_the_tail_of_the_log() {
     let (mut fixture, _) = filled(3, 20);
     fixture.cluster.env.tasks.fetched = 0;
