@@ -4,25 +4,22 @@ use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::tasks::mqtt::{SessionRequest, Update};
 
 impl SessionRequest {
-    /// Returns the request in the form that every task reads at this feature level.
-    #[must_use]
-    pub fn at_level(self, level: u32) -> Self {
-        match self {
-            Self::Barrier { client, epoch } if level < SAFE_DEFAULTS_LEVEL => {
-                Self::Update(Update {
-                    client,
-                    epoch,
-                    sequence: 0,
-                    operations: Vec::new(),
-                    receive_from: 0,
-                    receive_max: 0,
-                })
-            }
-            request => request,
-        }
+    /// Returns the form in which this feature level sends the request, if that is another one.
+    pub(crate) fn downgrade(&self, level: u32) -> Option<Self> {
+        let Self::Barrier { client, epoch } = self else { return None };
+        (level < SAFE_DEFAULTS_LEVEL).then(|| {
+            Self::Update(Update {
+                client: client.clone(),
+                epoch: *epoch,
+                sequence: 0,
+                operations: Vec::new(),
+                receive_from: 0,
+                receive_max: 0,
+            })
+        })
     }
 
-    /// Reverses [`Self::at_level`].
+    /// Reverses [`Self::downgrade`].
     pub(crate) fn upgrade(self) -> Self {
         match self {
             Self::Update(Update { client, epoch, sequence: 0, .. }) => {

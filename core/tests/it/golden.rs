@@ -6,6 +6,7 @@ mod appends;
 mod groups;
 mod peer_requests;
 mod tagged;
+mod task_calls;
 
 use std::time::Duration;
 

@@ -22,7 +22,6 @@ use sprawl_core::tasks::transactions::{
     TransactionRequest, TransactionSummary, transactions_topic,
 };
 use sprawl_core::time::WallTime;
-use sprawl_core::wire;
 use sprawl_server_service::groups::commands::bad_reply;
 use sprawl_server_service::{Service, ServiceError};
 use tokio::time::{Instant, sleep};
@@ -41,8 +40,9 @@ pub(crate) async fn end_all(service: &Service, cut: WallTime) -> Result<(), Serv
     for partition in 0..TRANSACTIONS_PARTITIONS {
         let mut after = None;
         loop {
-            let reply = ask(service, TransactionRequest::listing(partition, after)).await?;
-            let page: Vec<TransactionSummary> = wire::decode(&reply.0).map_err(|_| bad_reply())?;
+            let listing = TransactionRequest::listing(partition, after, service.view().level);
+            let reply = ask(service, listing).await?;
+            let page: Vec<TransactionSummary> = reply.decode().map_err(|_| bad_reply())?;
             for one in page.iter().filter(|it| it.is_active && it.since.0 <= cut.0 + CLOCK_ERROR_MS)
             {
                 fence(service, one).await?;
@@ -64,8 +64,8 @@ async fn fence(service: &Service, active: &TransactionSummary) -> Result<(), Ser
         TransactionRequest { id: active.id.clone(), action: TransactionAction::Init(init) };
     let deadline = Instant::now() + REQUEST_TIME;
     while Instant::now() < deadline {
-        let reply = ask(service, request.to_request()).await?;
-        match TransactionReply::decode(&reply).map_err(|_| bad_reply())? {
+        let reply = ask(service, request.to_request(service.view().level)).await?;
+        match reply.decode::<TransactionReply>().map_err(|_| bad_reply())? {
             TransactionReply::Refused(TransactionError::Busy) => sleep(RETRY_INTERVAL).await,
             _ => return Ok(()),
         }

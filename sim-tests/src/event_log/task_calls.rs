@@ -37,7 +37,7 @@ pub(super) fn decode_task_calls(text: String, topic: &str) -> String {
 }
 
 fn decode<T: DeserializeOwned + Debug>(bytes: &[u8]) -> Option<String> {
-    wire::decode::<T>(bytes).ok().map(|value| format!("{value:?}"))
+    wire::decode_any::<T>(bytes).ok().map(|value| format!("{value:?}"))
 }
 
 /// Cuts long byte strings short. One large batch would otherwise fill megabytes of the log.

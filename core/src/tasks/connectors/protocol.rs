@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::broker::command::{Command, PartitionCommand, TaskCall, TaskReply};
+use crate::tasks::runtime::call_request;
 use crate::broker::log::ExtendedMessage;
 use crate::broker::request::Request;
 use crate::cluster::metadata::View;
 use crate::cluster::topic::TopicConfig;
 use crate::ids::{BadName, PartitionId, TopicName};
-use crate::wire::{self, BadFrame};
+use crate::wire;
 
 /// The start of the name of each connector's topic, and of the setting that defines it.
 pub const CONNECTOR_PREFIX: &str = "_sys.connectors.";
@@ -57,6 +57,7 @@ pub struct ConnectorCommit {
     /// The new checkpoint, in the worker's own encoding.
     pub checkpoint: Bytes,
     /// The messages to store exactly once. Those with the same topic and key keep their order.
+    #[serde(with = "wire::tagged::compact")]
     pub messages: Vec<OutboxMessage>,
     /// The number to add to [`ConnectorState::transferred`].
     pub transferred: u64,
@@ -160,15 +161,10 @@ pub fn connector_topic_config() -> TopicConfig {
 }
 
 impl ConnectorRequest {
-    /// Builds the shard request that reaches the task on a connector's topic from any node.
+    /// Builds the shard request that reaches the task on a connector's topic, at a feature level.
     #[must_use]
-    pub fn to_request(&self, topic: &TopicName) -> Request {
-        let call = TaskCall { request: wire::encode(self).into(), is_idempotent: true };
-        Request::Command(Box::new(PartitionCommand {
-            topic: topic.clone(),
-            partition: 0,
-            command: Command::Task(call),
-        }))
+    pub fn to_request(&self, topic: &TopicName, level: u32) -> Request {
+        call_request(topic.clone(), 0, wire::encode_at(level, self), true)
     }
 }
 
@@ -194,20 +190,5 @@ impl OutboxMessage {
             _ => return Ok(()),
         };
         Err(RejectedCommit::MessageTooLarge(self.topic.clone(), limit))
-    }
-}
-
-impl ConnectorReply {
-    /// Decodes the reply to a [`ConnectorRequest`].
-    ///
-    /// # Errors
-    ///
-    /// [`BadFrame`] if the bytes are not a valid reply.
-    pub fn decode(reply: &TaskReply) -> Result<Self, BadFrame> {
-        wire::decode(&reply.0)
-    }
-
-    pub(super) fn encode(&self) -> TaskReply {
-        TaskReply(wire::encode(self).into())
     }
 }

@@ -74,7 +74,7 @@ impl Task for ConnectorTask {
         match event {
             TaskEvent::Loaded => self.load(ctx),
             TaskEvent::Called { call, request } => match self.on_call(request, ctx) {
-                Ok(reply) => ctx.reply(call, reply.encode()),
+                Ok(reply) => ctx.reply(call, &reply),
                 Err(error) => ctx.refuse(call, error),
             },
             TaskEvent::Responded { id, response } => {
@@ -123,7 +123,7 @@ impl ConnectorTask {
         ctx: &mut TaskContext<'_>,
     ) -> Result<ConnectorReply, Refused> {
         // Only nodes build these requests, so a malformed one comes from a newer version.
-        match wire::decode(request).map_err(|_| Refused::NotReady)? {
+        match wire::decode_any(request).map_err(|_| Refused::NotReady)? {
             ConnectorRequest::Read => Ok(ConnectorReply::State(self.state(ctx))),
             ConnectorRequest::Commit(commit) => self.on_commit(commit, ctx),
             ConnectorRequest::CheckDelivery => Ok(match ctx.outbox_bytes() {

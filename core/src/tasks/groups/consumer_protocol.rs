@@ -83,7 +83,7 @@ pub enum Assignor {
     Range,
 }
 
-/// A member of a group. This is a stored form: it cannot gain fields.
+/// A member of a group. This is a stored form.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ConsumerMember {

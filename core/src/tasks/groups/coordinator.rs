@@ -10,7 +10,6 @@ use super::offsets::Offsets;
 use super::protocol::{GroupAction, GroupReply, GroupRequest};
 use super::rows::{GroupRow, Row};
 use super::state::Groups;
-use crate::broker::command::TaskReply;
 use crate::broker::event::Freshness;
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, SubscriptionId};
@@ -119,7 +118,7 @@ fn holder_of(key: &[u8]) -> Option<Holder> {
 
 fn on_call(groups: &mut Groups, call: CallId, request: &[u8], ctx: &mut TaskContext<'_>) {
     // Only nodes build these requests, so a malformed one comes from a newer version.
-    let request = wire::decode::<GroupRequest>(request).map_err(|_| Refused::NotReady);
+    let request = wire::decode_any::<GroupRequest>(request).map_err(|_| Refused::NotReady);
     let result = request.and_then(|request| Ok((groups.execute(call, &request, ctx)?, request)));
     let (reply, request) = match result {
         Ok((Some(reply), request)) => (reply, request),
@@ -130,9 +129,8 @@ fn on_call(groups: &mut Groups, call: CallId, request: &[u8], ctx: &mut TaskCont
     let is_report = matches!(request.action, GroupAction::Heartbeat(_) | GroupAction::Describe)
         && !matches!(reply, GroupReply::Refused(_));
     let freshness = if is_report { Freshness::Recent } else { Freshness::Current };
-    let reply = TaskReply(wire::encode(&reply).into());
     if request.action == GroupAction::Describe && groups.is_classic(&request.group) {
-        return ctx.reply_from(&ClassicGroups::key(&request.group), call, reply, freshness);
+        return ctx.reply_from(&ClassicGroups::key(&request.group), call, &reply, freshness);
     }
-    ctx.reply_from(GroupRow::key(&request.group), call, reply, freshness);
+    ctx.reply_from(GroupRow::key(&request.group), call, &reply, freshness);
 }

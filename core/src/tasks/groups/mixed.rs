@@ -10,11 +10,9 @@ use super::consumer_protocol::{ConsumerAction, ConsumerHeartbeat, ConsumerReply}
 use super::conversion::ConvertedGroup;
 use super::protocol::GroupReply;
 use super::state::Groups;
-use crate::broker::command::TaskReply;
 use crate::error::Refused;
 use crate::ids::{ChangeIndex, SubscriptionId};
 use crate::tasks::runtime::{CallId, TaskContext};
-use crate::wire;
 
 impl Groups {
     /// Executes a request of the classic protocol, and answers the call now or later.
@@ -64,7 +62,7 @@ impl Groups {
             && let Some(group) = self.classic.convert(id)
         {
             let answer = GroupReply::Consumer(self.upgrade(id, group, beat, ctx)?);
-            ctx.reply(call, TaskReply(wire::encode(&answer).into()));
+            ctx.reply(call, &answer);
             return Ok(());
         }
         let has_others = self.has_classic_or_http_members(id);

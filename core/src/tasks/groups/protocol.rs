@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 use super::classic_protocol::{ClassicAction, ClassicReply};
 use super::consumer_protocol::{ConsumerAction, ConsumerReply};
 use super::offsets::{OffsetsReply, OffsetsRequest};
-use crate::broker::command::{Command, PartitionCommand, TaskCall, TaskReply};
+use crate::tasks::runtime::call_request;
 use crate::broker::log::TransactionMarker;
 use crate::broker::request::Request;
 pub use crate::cluster::group::{GROUPS_PARTITIONS, GROUPS_TOPIC};
 use crate::error::GroupError;
 use crate::ids::{ChangeIndex, Generation, IdHash, MemberId, SubscriptionId, TopicName};
-use crate::wire::{self, BadFrame};
+use crate::wire;
 
 /// A request to the coordinator of a group. Every request is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -117,25 +117,10 @@ impl GroupRequest {
         (IdHash::of(group.as_str().as_bytes()).slot() % u64::from(GROUPS_PARTITIONS)) as u32
     }
 
-    /// Builds the shard request that reaches the group's coordinator from any node.
+    /// Builds the shard request that reaches the group's coordinator, at a feature level.
     #[must_use]
-    pub fn to_request(&self) -> Request {
-        let call = TaskCall { request: wire::encode(self).into(), is_idempotent: true };
-        Request::Command(Box::new(PartitionCommand {
-            topic: GROUPS_TOPIC.parse().expect("a valid topic name"),
-            partition: Self::partition_of(&self.group),
-            command: Command::Task(call),
-        }))
-    }
-}
-
-impl GroupReply {
-    /// Decodes the reply to a [`GroupRequest`].
-    ///
-    /// # Errors
-    ///
-    /// [`BadFrame`] if the bytes are not a valid reply.
-    pub fn decode(reply: &TaskReply) -> Result<Self, BadFrame> {
-        wire::decode(&reply.0)
+    pub fn to_request(&self, level: u32) -> Request {
+        let topic = GROUPS_TOPIC.parse().expect("a valid topic name");
+        call_request(topic, Self::partition_of(&self.group), wire::encode_at(level, self), true)
     }
 }

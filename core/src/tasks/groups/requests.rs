@@ -7,7 +7,7 @@ use super::offsets::{GroupId, OffsetsAction, OffsetsError, OffsetsReply, Offsets
 use super::protocol::{GroupAction, GroupDescription, GroupReply, GroupRequest, MemberDescription};
 use super::rows::MemberRow;
 use super::state::Groups;
-use crate::broker::command::{Handoff, TaskReply};
+use crate::broker::command::Handoff;
 use crate::cluster::group::{SESSION_TIMEOUT_MAX, SESSION_TIMEOUT_MIN};
 use crate::cluster::metadata::View;
 use crate::error::{GroupError, Refused};
@@ -57,7 +57,7 @@ impl Groups {
                 let group = (id.clone(), request.created);
                 let (reply, written) =
                     self.offsets.on_marker(&group, self.vacancy(id), marker, ctx)?;
-                self.offsets.reply(call, encode(&reply), group, written, ctx);
+                self.offsets.reply(call, reply, group, written, ctx);
                 return Ok(None);
             }
             GroupAction::Offsets(offsets) => {
@@ -102,7 +102,7 @@ impl Groups {
             Ok(()) => self.offsets.execute(&group, self.vacancy(&group.0), request.clone(), ctx)?,
             Err(error) => (OffsetsReply::Rejected(error), Vec::new()),
         };
-        self.offsets.reply(call, encode(&GroupReply::Offsets(reply)), group, written, ctx);
+        self.offsets.reply(call, GroupReply::Offsets(reply), group, written, ctx);
         Ok(None)
     }
 
@@ -255,10 +255,6 @@ fn check_group(request: &GroupRequest, view: &View) -> Result<(), GroupError> {
         | GroupAction::Consumer(_)
         | GroupAction::Classic(_) => GroupError::NoGroup(id.clone()),
     })
-}
-
-fn encode(reply: &GroupReply) -> TaskReply {
-    TaskReply(crate::wire::encode(reply).into())
 }
 
 fn no_member(id: &SubscriptionId, member: MemberId) -> GroupReply {

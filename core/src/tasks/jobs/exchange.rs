@@ -60,7 +60,7 @@ impl Exchange {
 pub(super) fn report_in(response: &Response) -> Option<JobReport> {
     let Response::Command(response) = response else { return None };
     let CommandResponse::Task(reply) = &**response else { return None };
-    if let Ok(JobReply::Report(report)) = JobReply::decode(reply) { Some(report) } else { None }
+    if let Ok(JobReply::Report(report)) = reply.decode::<JobReply>() { Some(report) } else { None }
 }
 
 pub(super) fn end_in(response: &Response) -> Option<Offset> {

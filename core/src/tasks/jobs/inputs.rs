@@ -115,7 +115,8 @@ impl JobInputs {
             return;
         }
         let others = (0..share.count).filter(|task| *task != own.number);
-        let calls = others.map(|task| JobRequest::Report.to_request(&own.topic, task));
+        let level = ctx.view.level;
+        let calls = others.map(|task| JobRequest::Report.to_request(&own.topic, task, level));
         let Some(responses) = self.exchange.poll(calls, ctx) else { return };
         let reports = responses.iter().filter_map(report_in).filter(|it| it.revision == revision);
         for InputProgress { topic, partition, offset, .. } in reports.flat_map(|it| it.inputs) {

@@ -1,25 +1,24 @@
-//! The calls that a job's task answers. They are sent between nodes: append new variants at the
-//! end.
+//! The calls that a job's task answers. They are sent between nodes.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::broker::command::{Command, PartitionCommand, TaskCall, TaskReply};
+use crate::tasks::runtime::call_request;
 use crate::broker::log::ExtendedMessage;
 use crate::broker::request::Request;
 use crate::ids::{ChangeIndex, Offset, TopicName};
 use crate::streams::{Counters, Floors, InputMessage};
 use crate::time::WallTime;
-use crate::wire::{self, BadFrame};
+use crate::wire;
 
 /// A request to one task of a job. It changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobRequest {
     /// Returns [`JobReply::Status`].
     Status,
-    /// Returns [`JobReply::Rows`]: the task's rows of a table, in the order of their keys.
+    /// Returns [`JobReply::Page`]: the task's rows of a table, in the order of their keys.
     Scan {
         /// The smallest key to return, as [`sort_key`](crate::streams::sort_key) encodes it.
         from: Vec<u8>,
@@ -33,28 +32,22 @@ pub enum JobRequest {
 }
 
 /// The answer of a task. It reveals only committed state.
+///
+/// `legacy::job_reply` implements the serde traits, and adds the positional form of level 10.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub enum JobReply {
-    /// The progress of the task.
-    Status(JobProgress),
-    /// A page of a table, of about 1 MiB at most.
-    Rows {
-        /// The key and the JSON object of each row.
-        rows: Vec<(Vec<u8>, Bytes)>,
-        /// Whether the range has more rows. Append a zero byte to the last key to continue.
-        has_more: bool,
-        /// The inputs that the rows reflect.
-        inputs: Vec<InputProgress>,
+    /// The state of the task.
+    Status {
+        /// Its progress.
+        progress: JobProgress,
+        /// What it waits for, if anything.
+        waiting_for: Option<String>,
     },
-    /// The request is malformed, or comes from a newer version.
-    Invalid,
-    /// The progress of the task, once the results that it covers are in their topic.
-    Report(JobReport),
-    /// Replaces `Status` if the task waits, and says for what.
-    Waiting(JobProgress, String),
-    /// Replaces `Rows` if the table is stale, or continues after no row.
+    /// A page of a table, of about 1 MiB at most.
     Page {
         /// The key and the JSON object of each row.
+        #[serde(with = "wire::tagged::compact")]
         rows: Vec<(Vec<u8>, Bytes)>,
         /// The key at which the range continues.
         next: Option<Vec<u8>>,
@@ -63,6 +56,10 @@ pub enum JobReply {
         /// The reason why the table is stale.
         stale: Option<Staleness>,
     },
+    /// The progress of the task, once the results that it covers are in their topic.
+    Report(JobReport),
+    /// The request is malformed, or comes from a newer version.
+    Invalid,
 }
 
 /// The reason why a job's table does not follow its input.
@@ -70,7 +67,6 @@ pub enum JobReply {
 /// It is displayed as the end of a sentence about the job. It names no topic, because a reader of
 /// the table may not be allowed to see it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[serde(into = "String", try_from = "String")]
 pub enum Staleness {
     /// A task has stopped until the job is resumed.
     #[error("has failed")]
@@ -159,15 +155,10 @@ pub struct InputProgress {
 }
 
 impl JobRequest {
-    /// Addresses the request to a task of the job with this topic.
+    /// Addresses the request to a task of the job with this topic, at a feature level.
     #[must_use]
-    pub fn to_request(&self, topic: &TopicName, task: u32) -> Request {
-        let call = TaskCall { request: wire::encode(self).into(), is_idempotent: true };
-        Request::Command(Box::new(PartitionCommand {
-            topic: topic.clone(),
-            partition: task,
-            command: Command::Task(call),
-        }))
+    pub fn to_request(&self, topic: &TopicName, task: u32, level: u32) -> Request {
+        call_request(topic.clone(), task, wire::encode_at(level, self), true)
     }
 }
 
@@ -203,20 +194,5 @@ impl Sample {
         let Self { key, json, created, stored } = self.clone();
         let message = ExtendedMessage { key, payload: Some(json), created, ..Default::default() };
         InputMessage { topic: topic.clone(), partition: 0, offset: Offset(0), stored, message }
-    }
-}
-
-impl JobReply {
-    /// Decodes a task's reply.
-    ///
-    /// # Errors
-    ///
-    /// The reply is malformed, or comes from a newer version.
-    pub fn decode(reply: &TaskReply) -> Result<Self, BadFrame> {
-        wire::decode(&reply.0)
-    }
-
-    pub(super) fn encode(&self) -> TaskReply {
-        TaskReply(wire::encode(self).into())
     }
 }

@@ -262,7 +262,8 @@ impl Job {
         is_ready: impl Fn(&JobReport) -> bool,
         ctx: &mut TaskContext<'_>,
     ) -> Option<()> {
-        let calls = tasks.map(|task| JobRequest::Report.to_request(&self.own.topic, task));
+        let level = ctx.view.level;
+        let calls = tasks.map(|task| JobRequest::Report.to_request(&self.own.topic, task, level));
         let responses = self.replacement.exchange.poll(calls, ctx)?;
         let fits = |report: JobReport| report.revision == self.revision.number && is_ready(&report);
         let is_over = responses.iter().all(|response| report_in(response).is_some_and(fits));

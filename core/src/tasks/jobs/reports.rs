@@ -94,7 +94,7 @@ impl Job {
                 call.reply = Some((self.report(call.at, env, ctx), ctx.mark_outbox()));
             }
             match call.reply.take_if(|(_, mark)| ctx.has_delivered(mark)) {
-                Some((report, _)) => ctx.reply(call.id, JobReply::Report(report).encode()),
+                Some((report, _)) => ctx.reply(call.id, &JobReply::Report(report)),
                 None if waited >= DELIVERY_WAIT => ctx.refuse(call.id, Refused::NotReady),
                 None => self.reports.calls.push(call),
             }

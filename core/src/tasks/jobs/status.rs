@@ -23,10 +23,7 @@ impl Job {
             counters: self.pipeline.counters(),
             inputs: self.inputs.progress(ctx),
         };
-        match self.waiting_for(ctx) {
-            Some(cause) => JobReply::Waiting(progress, cause),
-            None => JobReply::Status(progress),
-        }
+        JobReply::Status { progress, waiting_for: self.waiting_for(ctx) }
     }
 
     pub(super) fn scan(
@@ -52,12 +49,7 @@ impl Job {
             bytes += key.len() + json.len();
             rows.push((key[1..].to_vec(), json));
         }
-        let inputs = self.inputs.progress(ctx);
-        let stale = self.staleness(ctx);
-        if stale.is_some() || rows.is_empty() && next.is_some() {
-            return JobReply::Page { rows, next, inputs, stale };
-        }
-        JobReply::Rows { rows, has_more: next.is_some(), inputs }
+        JobReply::Page { rows, next, inputs: self.inputs.progress(ctx), stale: self.staleness(ctx) }
     }
 
     /// The end of a sentence that starts with "the job waits for".

@@ -36,7 +36,7 @@ impl JobTask {
     }
 
     fn on_call(&mut self, call: CallId, request: &[u8], ctx: &mut TaskContext<'_>) {
-        let reply = match (&mut self.job, wire::decode(request)) {
+        let reply = match (&mut self.job, wire::decode_any(request)) {
             (Some(job), Ok(JobRequest::Status)) => job.status(ctx),
             (Some(job), Ok(JobRequest::Scan { from, before, count_max })) => {
                 job.scan(&from, &before, count_max as usize, ctx)
@@ -51,7 +51,7 @@ impl JobTask {
             }
             (None, _) | (_, Err(_)) => JobReply::Invalid,
         };
-        ctx.reply(call, reply.encode());
+        ctx.reply(call, &reply);
     }
 }
 

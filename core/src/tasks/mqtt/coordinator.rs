@@ -68,11 +68,11 @@ impl Task for SessionCoordinator {
             }
             TaskEvent::ViewChanged => self.on_view(ctx),
             TaskEvent::Called { call, request } if request.len() > REQUEST_BYTES_MAX => {
-                ctx.reply(call, SessionReply::Refused(SessionError::TooLarge).encode());
+                ctx.reply(call, &SessionReply::Refused(SessionError::TooLarge));
             }
             TaskEvent::Called { call, request } => {
                 // Only nodes build these requests, so a malformed one comes from a newer version.
-                let request = wire::decode(request).map_err(|_| Refused::NotReady);
+                let request = wire::decode_any(request).map_err(|_| Refused::NotReady);
                 match request.and_then(|request| admit(request, &self.sessions, ctx)) {
                     Ok(request) => self.on_call(call, request, ctx),
                     Err(error) => ctx.refuse(call, error),
@@ -243,7 +243,7 @@ impl SessionCoordinator {
                 }))
             }
         };
-        ctx.reply(call, result.unwrap_or_else(SessionReply::Refused).encode());
+        ctx.reply(call, &result.unwrap_or_else(SessionReply::Refused));
     }
 
     fn on_consumed(

@@ -1,4 +1,4 @@
-//! Replies of the session task. They are sent between nodes: append new variants at the end.
+//! Replies of the session task. They are sent between nodes.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,11 +6,10 @@ use super::message::MqttMessage;
 use super::progress::Progress;
 use super::request::{ConnectionId, SessionEpoch, WatchCursor};
 use super::subscription::{DeliveryOptions, LogPosition, MqttSubscription};
-use crate::broker::command::TaskReply;
 use crate::ids::{Offset, PartitionId};
 use crate::mqtt_topic::MqttTopic;
 use crate::time::WallTime;
-use crate::wire::{self, BadFrame};
+use crate::wire;
 
 /// The highest packet id of a queued delivery. The node may use the higher ones for other messages.
 pub const QUEUE_PACKET_ID_MAX: u16 = 32_768;
@@ -31,7 +30,7 @@ pub enum SessionReply {
     /// The reply to `ListSessions`. A page that is not full is the last.
     Sessions(Vec<SessionSummary>),
     /// The reply to `DescribeSession`.
-    Session(Box<SessionSummary>, Vec<MqttSubscription>),
+    Session(Box<SessionSummary>, #[serde(with = "wire::tagged::compact")] Vec<MqttSubscription>),
     /// The reply to `Statistics`.
     Statistics(SessionStatistics),
     /// The request failed, and had no effect.
@@ -55,6 +54,7 @@ pub struct Opened {
     /// The connection. Only shared subscriptions come with their starts.
     pub connected: Connected,
     /// `None` unless the session has cursors.
+    #[serde(with = "wire::tagged::compact")]
     pub progress: Option<Progress>,
     /// For each partition, the latest start of any subscription.
     pub starts: Vec<LogPosition>,
@@ -133,6 +133,7 @@ pub struct Connected {
     /// Whether the session keeps its messages of QoS 1 and 2 without a connection.
     pub is_persistent: bool,
     /// The subscriptions of a resumed session.
+    #[serde(with = "wire::tagged::compact")]
     pub subscriptions: Vec<MqttSubscription>,
     /// The client's packet ids that await PUBREL.
     pub unreleased: Vec<u16>,
@@ -142,6 +143,7 @@ pub struct Connected {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Updated {
     /// The next deliveries, in queue order.
+    #[serde(with = "wire::tagged::compact")]
     pub deliveries: Vec<QueuedDelivery>,
     /// Whether another update would return more deliveries at once.
     pub has_more: bool,
@@ -181,6 +183,7 @@ pub struct Notices {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RetainedPage {
     /// The messages. A page may be empty without being the last.
+    #[serde(with = "wire::tagged::compact")]
     pub messages: Vec<RetainedMessage>,
     /// The topic after which the next page starts; `None` on the last page.
     pub next: Option<MqttTopic>,
@@ -265,19 +268,4 @@ pub struct SessionCounters {
     pub retained_dropped: u64,
     /// Wills and QoS 2 messages that their Sprawl topic rejected for good.
     pub abandoned: u64,
-}
-
-impl SessionReply {
-    /// Decodes the reply to a [`SessionRequest`](super::SessionRequest).
-    ///
-    /// # Errors
-    ///
-    /// [`BadFrame`] if the bytes are not a valid reply.
-    pub fn decode(reply: &TaskReply) -> Result<Self, BadFrame> {
-        wire::decode(&reply.0)
-    }
-
-    pub(super) fn encode(&self) -> TaskReply {
-        TaskReply(wire::encode(self).into())
-    }
 }

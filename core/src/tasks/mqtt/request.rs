@@ -1,4 +1,4 @@
-//! Requests to the session task. They are sent between nodes: append new variants at the end.
+//! Requests to the session task. They are sent between nodes.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::message::MqttMessage;
 use super::progress::Progress;
 use super::subscription::{LogPosition, MqttSubscription};
-use crate::broker::command::{Command, PartitionCommand, TaskCall};
+use crate::tasks::runtime::call_request;
 use crate::broker::request::Request;
 use crate::cluster::access::Owner;
 use crate::cluster::topic::TopicConfig;
@@ -80,13 +80,13 @@ pub enum SessionRequest {
         sessions_max: u32,
     },
     /// Lists the first messages in these ranges that the session with this client id wants.
-    ReadBacklog(String, Vec<BacklogRange>),
+    ReadBacklog(String, #[serde(with = "wire::tagged::compact")] Vec<BacklogRange>),
     /// Asks this partition for the start of a share, if one of its sessions is a member.
     FindShare(u32, TopicFilter),
     /// Asks which writes keep the retained messages within this size in bytes.
-    AdmitRetained(u64, Vec<RetainedWrite>),
+    AdmitRetained(u64, #[serde(with = "wire::tagged::compact")] Vec<RetainedWrite>),
     /// Changes nothing, and is refused as lagging while the session has messages in the outbox
-    /// (rule H15). Send it through [`Self::at_level`].
+    /// (rule H15).
     Barrier {
         /// The client id.
         client: String,
@@ -193,6 +193,7 @@ pub struct Update {
     /// The number of this update on the connection, from 1. A retry has the same number.
     pub sequence: u64,
     /// At most [`OPERATIONS_MAX`] operations, which are applied in order.
+    #[serde(with = "wire::tagged::compact")]
     pub operations: Vec<Operation>,
     /// The queue position after the last delivery that this connection received; 0 at first.
     pub receive_from: u64,
@@ -291,6 +292,7 @@ pub struct ReadRetained {
     /// The `next` of the previous page.
     pub after: Option<MqttTopic>,
     /// The table is read once it holds all messages before these positions.
+    #[serde(with = "wire::tagged::compact")]
     pub ends: Vec<LogPosition>,
     /// The page size, which is capped at [`PAGE_ITEMS_MAX`].
     pub count_max: u32,
@@ -340,9 +342,9 @@ impl SessionRequest {
         }
     }
 
-    /// Builds the shard request that reaches the task from any node.
+    /// Builds the shard request that reaches the task, at a feature level.
     #[must_use]
-    pub fn to_request(&self) -> Request {
+    pub fn to_request(&self, level: u32) -> Request {
         let is_idempotent = !matches!(
             self,
             Self::Connect(_)
@@ -351,11 +353,7 @@ impl SessionRequest {
                 | Self::DeleteSession(_)
                 | Self::DeleteRetained(_)
         );
-        let call = TaskCall { request: wire::encode(self).into(), is_idempotent };
-        Request::Command(Box::new(PartitionCommand {
-            topic: sessions_topic(),
-            partition: self.partition(),
-            command: Command::Task(call),
-        }))
+        let frame = wire::encode_at(level, self.downgrade(level).as_ref().unwrap_or(self));
+        call_request(sessions_topic(), self.partition(), frame, is_idempotent)
     }
 }

@@ -147,7 +147,7 @@ impl Retained {
     /// Answers a read once the table holds the messages that it names.
     pub(super) fn read(&mut self, call: CallId, read: ReadRetained, ctx: &mut TaskContext<'_>) {
         if let Err(error) = sources::require(&read.ends, ctx) {
-            return ctx.reply(call, SessionReply::Refused(error).encode());
+            return ctx.reply(call, &SessionReply::Refused(error));
         }
         self.answer_or_wait(call, read, ctx.now.since_start + CALL_WAIT, ctx);
     }
@@ -184,9 +184,9 @@ impl Retained {
         ctx: &mut TaskContext<'_>,
     ) {
         if read.ends.iter().all(|end| sources::has_reached(end, ctx)) {
-            ctx.reply(call, SessionReply::Retained(read_page(&read, ctx)).encode());
+            ctx.reply(call, &SessionReply::Retained(read_page(&read, ctx)));
         } else if deadline <= ctx.now.since_start {
-            ctx.reply(call, SessionReply::Refused(SessionError::Lagging).encode());
+            ctx.reply(call, &SessionReply::Refused(SessionError::Lagging));
         } else {
             self.waiting.push_back((call, read, deadline));
         }

@@ -123,5 +123,5 @@ impl Watchers {
 
 /// Replies without waiting for a commit: no row has the empty key, and notices are only hints.
 fn answer(call: CallId, reply: &SessionReply, ctx: &mut TaskContext<'_>) {
-    ctx.reply_from(&[], call, reply.encode(), Freshness::Recent);
+    ctx.reply_from(&[], call, reply, Freshness::Recent);
 }

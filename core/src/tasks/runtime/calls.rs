@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::journal::BatchNumber;
-use crate::broker::command::TaskReply;
+use crate::broker::command::{Command, PartitionCommand, TaskCall, TaskReply};
+use crate::broker::request::Request;
 use crate::broker::event::{Freshness, TaskOutcome};
 use crate::error::Refused;
-use crate::ids::{RequestId, ShardId};
+use crate::ids::{RequestId, ShardId, TopicName};
 use crate::time::Time;
 
 /// The longest time that a reply waits for a commit.
@@ -49,6 +50,17 @@ struct PendingReply {
     freshness: Freshness,
     batch: BatchNumber,
     deadline: Time,
+}
+
+/// Builds the shard request that takes a frame to the task of a partition, from any node.
+pub(in crate::tasks) fn call_request(
+    topic: TopicName,
+    partition: u32,
+    frame: Vec<u8>,
+    is_idempotent: bool,
+) -> Request {
+    let command = Command::Task(TaskCall { request: frame.into(), is_idempotent });
+    Request::Command(Box::new(PartitionCommand { topic, partition, command }))
 }
 
 impl Calls {

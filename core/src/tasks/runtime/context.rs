@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde::Serialize;
 
 use super::bulk::BulkStep;
 use super::calls::{CallId, Calls};
@@ -26,6 +27,7 @@ use crate::small_limits::Limit;
 use crate::state_machine::DiskSpace;
 use crate::streams::Extensions;
 use crate::time::{Now, WallTime};
+use crate::wire;
 
 /// The maximum number of a task's own requests that have no response yet.
 pub const REQUESTS_MAX: usize = 1_024;
@@ -180,9 +182,9 @@ impl TaskContext<'_> {
     }
 
     /// Replies to a call once all writes so far are committed, and the node is confirmed to lead.
-    pub fn reply(&mut self, call: CallId, reply: TaskReply) {
+    pub fn reply(&mut self, call: CallId, reply: &impl Serialize) {
         let batch = self.state.journal.last_batch();
-        self.state.calls.hold(call, reply, Freshness::Current, batch, self.now.since_start);
+        self.hold(call, reply, Freshness::Current, batch);
     }
 
     /// Replies to a call once the row `key` is committed, without waiting for later writes. The
@@ -191,10 +193,15 @@ impl TaskContext<'_> {
         &mut self,
         key: &[u8],
         call: CallId,
-        reply: TaskReply,
+        reply: &impl Serialize,
         freshness: Freshness,
     ) {
         let batch = self.state.journal.batch_of(&Section::Task.key(key));
+        self.hold(call, reply, freshness, batch);
+    }
+
+    fn hold(&mut self, call: CallId, reply: &impl Serialize, freshness: Freshness, batch: BatchNumber) {
+        let reply = TaskReply(wire::encode_at(self.view.level, reply).into());
         self.state.calls.hold(call, reply, freshness, batch, self.now.since_start);
     }
 

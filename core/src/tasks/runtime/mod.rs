@@ -36,6 +36,7 @@ mod task;
 
 pub use bulk::BulkStep;
 pub use calls::CallId;
+pub(super) use calls::call_request;
 pub use context::{REQUESTS_MAX, TaskContext};
 pub use host::{TaskEffect, TaskFactory, TaskHost, TaskInput, TaskStatus};
 pub use inputs::{INPUTS_MAX, InputStatus};

@@ -15,7 +15,6 @@ use super::protocol::{
 };
 use super::row::TransactionRow;
 use super::transaction::{TABLE_FULL, Transaction};
-use crate::broker::command::TaskReply;
 use crate::error::Refused;
 use crate::fair_share::FairShare;
 use crate::health::Occupancy;
@@ -58,7 +57,7 @@ impl Task for TransactionCoordinator {
         match event {
             TaskEvent::Loaded => self.load(ctx),
             TaskEvent::ViewChanged | TaskEvent::Consumed { .. } | TaskEvent::Abandoned { .. } => {}
-            TaskEvent::Called { call, request } => match wire::decode(request) {
+            TaskEvent::Called { call, request } => match wire::decode_any(request) {
                 Ok(request) => self.on_call(call, request, ctx),
                 // Only nodes build these requests, so a malformed one comes from a newer version.
                 Err(_) => ctx.refuse(call, Refused::NotReady),
@@ -112,7 +111,7 @@ impl TransactionCoordinator {
     fn on_call(&mut self, call: CallId, request: TransactionRequest, ctx: &mut TaskContext<'_>) {
         let TransactionRequest { id, action } = request;
         if let Some(summaries) = query(&id, &action, ctx) {
-            return ctx.reply(call, TaskReply(wire::encode(&summaries).into()));
+            return ctx.reply(call, &summaries);
         }
 
         // New participants grow the row. If eviction frees too little, `Transaction::add` refuses.
@@ -135,7 +134,7 @@ impl TransactionCoordinator {
             Ok(TransactionReply::Refused(TransactionError::UnknownProducer))
         };
         match result {
-            Ok(reply) => ctx.reply(call, reply.encode()),
+            Ok(reply) => ctx.reply(call, &reply),
             Err(error) => ctx.refuse(call, error),
         }
     }

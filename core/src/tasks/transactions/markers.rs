@@ -148,7 +148,7 @@ impl PendingMarker {
             }
             Participant::Group { id, created } => {
                 let action = GroupAction::Marker(self.marker);
-                Some(GroupRequest { group: id.clone(), created: *created, action }.to_request())
+                Some(GroupRequest { group: id.clone(), created: *created, action }.to_request(view.level))
             }
         }
     }
@@ -162,5 +162,5 @@ fn is_confirmation(response: &Response) -> bool {
 fn group_reply(response: &Response) -> Option<GroupReply> {
     let Response::Command(command) = response else { return None };
     let CommandResponse::Task(reply) = &**command else { return None };
-    GroupReply::decode(reply).ok()
+    reply.decode::<GroupReply>().ok()
 }

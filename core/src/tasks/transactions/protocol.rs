@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::broker::command::{Command, PartitionCommand, TaskCall, TaskReply};
+use crate::tasks::runtime::call_request;
 use crate::broker::request::Request;
 use crate::cluster::metadata::View;
 use crate::cluster::topic::TopicConfig;
 use crate::ids::{ChangeIndex, IdHash, KafkaProducer, PartitionId, SubscriptionId, TopicName};
 use crate::time::WallTime;
-use crate::wire::{self, BadFrame};
+use crate::wire;
 
 /// The topic whose partitions hold the state of the transaction coordinators.
 pub const TRANSACTIONS_TOPIC: &str = "_sys.transactions";
@@ -39,7 +39,7 @@ pub enum TransactionAction {
     Init(InitProducer),
     /// Adds participants to the open transaction, or to a new one. Replies with
     /// [`TransactionReply::Done`] once they accept the producer's writes.
-    Add(KafkaProducer, BTreeSet<Participant>),
+    Add(KafkaProducer, #[serde(with = "wire::tagged::compact")] BTreeSet<Participant>),
     /// Ends the open transaction. [`TransactionReply::Done`] means that the outcome is final.
     End(KafkaProducer, Outcome),
     /// Ends the transaction together with its epoch (rule Y8), and replies with
@@ -140,6 +140,7 @@ pub struct TransactionSummary {
     /// The start of an open transaction; otherwise the time of the last change.
     pub since: WallTime,
     /// The participants of an active transaction.
+    #[serde(with = "wire::tagged::compact")]
     pub participants: BTreeSet<Participant>,
 }
 
@@ -163,41 +164,21 @@ impl TransactionRequest {
         (IdHash::of(id.as_str().as_bytes()).slot() % u64::from(TRANSACTIONS_PARTITIONS)) as u32
     }
 
-    /// Builds the shard request that reaches the coordinator from any node.
+    /// Builds the shard request that reaches the coordinator, at a feature level.
     #[must_use]
-    pub fn to_request(&self) -> Request {
-        self.to_coordinator(Self::partition_of(&self.id))
+    pub fn to_request(&self, level: u32) -> Request {
+        self.to_coordinator(Self::partition_of(&self.id), level)
     }
 
     /// Builds the shard request for [`TransactionAction::List`] at one coordinator.
     #[must_use]
-    pub fn listing(partition: u32, after: Option<SubscriptionId>) -> Request {
+    pub fn listing(partition: u32, after: Option<SubscriptionId>, level: u32) -> Request {
         let id = "-".parse().expect("a valid name");
-        Self { id, action: TransactionAction::List(after) }.to_coordinator(partition)
+        Self { id, action: TransactionAction::List(after) }.to_coordinator(partition, level)
     }
 
-    fn to_coordinator(&self, partition: u32) -> Request {
-        let call = TaskCall { request: wire::encode(self).into(), is_idempotent: true };
-        Request::Command(Box::new(PartitionCommand {
-            topic: transactions_topic(),
-            partition,
-            command: Command::Task(call),
-        }))
-    }
-}
-
-impl TransactionReply {
-    /// Decodes the reply to a [`TransactionRequest`].
-    ///
-    /// # Errors
-    ///
-    /// [`BadFrame`] if the bytes are not a valid reply.
-    pub fn decode(reply: &TaskReply) -> Result<Self, BadFrame> {
-        wire::decode(&reply.0)
-    }
-
-    pub(super) fn encode(self) -> TaskReply {
-        TaskReply(wire::encode(&self).into())
+    fn to_coordinator(&self, partition: u32, level: u32) -> Request {
+        call_request(transactions_topic(), partition, wire::encode_at(level, self), true)
     }
 }
 

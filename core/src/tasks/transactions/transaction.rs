@@ -163,7 +163,7 @@ impl Transaction {
             self.waiting.extract_if(.., |waiting| waiting.deadline <= now).collect();
         for WaitingCall { call, wait, .. } in overdue {
             let reply = self.final_reply(&wait, ctx);
-            ctx.reply(call, reply.encode());
+            ctx.reply(call, &reply);
         }
 
         if self.deadline > now {
@@ -354,7 +354,7 @@ impl Transaction {
             }
             Progress::Waiting(wait) => self.final_reply(&wait, ctx),
         };
-        ctx.reply(call, reply.encode());
+        ctx.reply(call, &reply);
     }
 
     /// Returns the reply to a call that waits no longer.

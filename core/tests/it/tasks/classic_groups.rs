@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::broker::request::Response;
-use sprawl_core::cluster::metadata::Change;
+use sprawl_core::cluster::metadata::{Change, FEATURE_LEVEL};
 use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{Generation, MemberId, SubscriptionId};
 use sprawl_core::tasks::builtin_task;
@@ -36,7 +36,10 @@ struct Fixture {
 
 impl Fixture {
     fn new(nodes: u128) -> Self {
-        let mut cluster = BrokerCluster::with_tasks(nodes, builtin_task);
+        Self::on(BrokerCluster::with_tasks(nodes, builtin_task))
+    }
+
+    fn on(mut cluster: BrokerCluster) -> Self {
         cluster.create_topic("t", 2);
         let mut fixture = Self { cluster, group: "g".parse().expect("valid name") };
         fixture.create();
@@ -65,12 +68,12 @@ impl Fixture {
     fn send(&mut self, action: GroupAction) -> Response {
         let disk = self.coordinator();
         let created = self.cluster.view(disk).subscriptions[&self.group].created;
-        let request = GroupRequest { group: self.group.clone(), created, action }.to_request();
+        let request = GroupRequest { group: self.group.clone(), created, action }.to_request(FEATURE_LEVEL);
         self.cluster.request(disk, request)
     }
 
     fn ask(&mut self, action: GroupAction) -> GroupReply {
-        GroupReply::decode(&reply_of(self.send(action))).expect("the reply decodes")
+        reply_of(self.send(action)).decode::<GroupReply>().expect("the reply decodes")
     }
 
     fn classic(&mut self, action: ClassicAction) -> ClassicReply {
@@ -167,7 +170,7 @@ fn member_does_not_expire_while_its_join_is_held_even_after_a_heartbeat() {
     let created = fixture.cluster.view(disk).subscriptions[&fixture.group].created;
     let action = GroupAction::Classic(ClassicAction::Join(Box::new(join)));
     let held = GroupRequest { group: fixture.group.clone(), created, action };
-    fixture.cluster.send(disk, held.to_request());
+    fixture.cluster.send(disk, held.to_request(FEATURE_LEVEL));
     fixture.cluster.advance(SECOND / 2);
     assert_eq!(fixture.heartbeat("b", 1), REBALANCING);
     fixture.cluster.advance(3 * SECOND);
@@ -289,7 +292,7 @@ fn team_that_fills_a_coordinator_leaves_a_reserve() {
         fixture.create();
         match fixture.send(action) {
             Response::Refused(Refused::Overloaded(_)) => false,
-            response => GroupReply::decode(&reply_of(response)).is_ok(),
+            response => reply_of(response).decode::<GroupReply>().is_ok(),
         }
     };
     let mut red = names("red");

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use sprawl_core::broker::command::Command;
 use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::broker::request::Request;
-use sprawl_core::cluster::metadata::Change;
+use sprawl_core::cluster::metadata::{Change, FEATURE_LEVEL};
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::{IdHash, PartitionId};
 use sprawl_core::tasks::builtin_task;
@@ -40,8 +40,8 @@ impl Fixture {
 
     fn ask(&mut self, request: &ConnectorRequest) -> ConnectorReply {
         let node = self.cluster.partition(LOG, 0).leader.0;
-        let response = self.cluster.request(node, request.to_request(&name(LOG)));
-        ConnectorReply::decode(&reply_of(response)).expect("a reply")
+        let response = self.cluster.request(node, request.to_request(&name(LOG), FEATURE_LEVEL));
+        reply_of(response).decode::<ConnectorReply>().expect("a reply")
     }
 
     fn state(&mut self) -> ConnectorState {

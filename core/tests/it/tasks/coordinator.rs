@@ -9,7 +9,7 @@ use sprawl_core::broker::command::{
 use sprawl_core::broker::event::TaskMessage;
 use sprawl_core::broker::request::{Request, Response, Settlement};
 use sprawl_core::cluster::group::GroupConfig;
-use sprawl_core::cluster::metadata::Change;
+use sprawl_core::cluster::metadata::{Change, FEATURE_LEVEL};
 use sprawl_core::cluster::subscription::StartFrom;
 use sprawl_core::cluster::topic::Resize;
 use sprawl_core::error::{GroupError, Refused};
@@ -96,7 +96,7 @@ impl Fixture {
     }
 
     fn send(&mut self, disk: u128, action: GroupAction) -> Response {
-        self.cluster.request(disk, self.group_request(action).to_request())
+        self.cluster.request(disk, self.group_request(action).to_request(FEATURE_LEVEL))
     }
 
     fn ask(&mut self, action: GroupAction) -> GroupReply {
@@ -185,7 +185,7 @@ fn validate(generation: u64, member: u64) -> GroupAction {
 }
 
 fn decode(response: Response) -> GroupReply {
-    GroupReply::decode(&reply_of(response)).expect("the reply decodes")
+    reply_of(response).decode::<GroupReply>().expect("the reply decodes")
 }
 
 fn member_of(reply: GroupReply) -> (Generation, MemberDescription) {
@@ -229,7 +229,7 @@ fn rebalances_touch_only_the_partitions_that_move() {
 fn generation_is_committed_before_anyone_hears_it() {
     let mut fixture = Fixture::new(3, 2);
     fixture.cluster.env.tasks.hold_if = is_commit;
-    let request = fixture.group_request(join(1, None, None)).to_request();
+    let request = fixture.group_request(join(1, None, None)).to_request(FEATURE_LEVEL);
     let id = fixture.cluster.send(fixture.coordinator(), request);
     fixture.cluster.advance(SECOND);
     assert!(!fixture.cluster.env.responses.contains_key(&id));
@@ -419,7 +419,7 @@ fn assignment_follows_the_topics_and_partitions_of_the_group() {
 fn rows_of_a_deleted_or_re_created_group_are_removed() {
     let mut fixture = Fixture::new(3, 2);
     fixture.join(1);
-    let stale = fixture.group_request(heartbeat(1)).to_request();
+    let stale = fixture.group_request(heartbeat(1)).to_request(FEATURE_LEVEL);
     fixture.cluster.append(fixture.deletion());
     fixture.cluster.commit(fixture.creation("t"));
     assert_eq!(fixture.row_count(), 0);
@@ -427,7 +427,7 @@ fn rows_of_a_deleted_or_re_created_group_are_removed() {
     assert_eq!(fixture.join(2).0, Generation(1));
     assert_eq!((fixture.settled(), fixture.row_count()), (vec![(2, 2)], 2));
 
-    let describe = fixture.group_request(GroupAction::Describe).to_request();
+    let describe = fixture.group_request(GroupAction::Describe).to_request(FEATURE_LEVEL);
     fixture.cluster.commit(fixture.deletion());
     assert_eq!(fixture.row_count(), 0);
     let gone = GroupReply::Refused(GroupError::NoGroup(fixture.group.clone()));
@@ -453,7 +453,7 @@ fn coordinator_with_an_older_view_or_a_malformed_request_is_not_ready() {
     early.created = fixture.cluster.view(1).version.next();
     let command = Command::Task(TaskCall { request: vec![1, 255].into(), is_idempotent: true });
     let malformed = PartitionCommand { topic: name(GROUPS_TOPIC), partition: 0, command };
-    for request in [early.to_request(), Request::Command(Box::new(malformed))] {
+    for request in [early.to_request(FEATURE_LEVEL), Request::Command(Box::new(malformed))] {
         assert!(is_not_ready(&fixture.cluster.request(1, request)));
     }
     assert_eq!(fixture.row_count(), 0);
@@ -533,7 +533,7 @@ fn largest_group_writes_only_the_members_that_change() {
     let mut fixture = Fixture::new(1, 1_024);
     let last = u64::from(MEMBERS_MAX);
     for member in 1..=last {
-        let request = fixture.group_request(join(member, None, None)).to_request();
+        let request = fixture.group_request(join(member, None, None)).to_request(FEATURE_LEVEL);
         fixture.cluster.send(1, request);
     }
     let counts: Vec<_> = (1..=last).map(|member| (member, usize::from(member <= 1_024))).collect();
@@ -564,7 +564,7 @@ fn new_topic_rebalances_only_the_group_that_consumes_it() {
     fixture.cluster.create_topic("other", 1);
     for id in ids() {
         fixture.group = id.parse().expect("valid name");
-        let request = fixture.group_request(join(1, None, None)).to_request();
+        let request = fixture.group_request(join(1, None, None)).to_request(FEATURE_LEVEL);
         fixture.cluster.send(1, request);
     }
     fixture.cluster.advance(MOMENT);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use sprawl_core::broker::command::{AppendBatch, Command, PartitionCommand};
 use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::broker::request::{Request, Response};
-use sprawl_core::cluster::metadata::{CatalogChange, Change};
+use sprawl_core::cluster::metadata::{CatalogChange, Change, FEATURE_LEVEL};
 use sprawl_core::ids::{Offset, Source};
 use sprawl_core::streams::{self, Column, Plan, Selected};
 use sprawl_core::tasks::builtin_task;
@@ -77,8 +77,8 @@ fn fail_over(cluster: &mut BrokerCluster) {
 }
 
 fn status(cluster: &mut BrokerCluster) -> JobProgress {
-    let reply = reply_of(cluster.request(1, JobRequest::Status.to_request(&name(JOB), 0)));
-    let Ok(JobReply::Status(progress)) = JobReply::decode(&reply) else { panic!("{reply:?}") };
+    let reply = reply_of(cluster.request(1, JobRequest::Status.to_request(&name(JOB), 0, FEATURE_LEVEL)));
+    let Ok(JobReply::Status { progress, .. }) = reply.decode::<JobReply>() else { panic!("{reply:?}") };
     progress
 }
 

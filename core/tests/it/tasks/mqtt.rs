@@ -8,7 +8,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::access::Action;
-use sprawl_core::cluster::metadata::{Change, View};
+use sprawl_core::cluster::metadata::{Change, View, FEATURE_LEVEL};
 use sprawl_core::cluster::subscription::{Condition, Filter};
 use sprawl_core::ids::{Boot, DiskId, Offset};
 use sprawl_core::level::{MQTT_LEVEL, Versioned};
@@ -52,8 +52,8 @@ impl Fixture {
     }
 
     fn ask(&mut self, request: SessionRequest) -> SessionReply {
-        let response = self.cluster.request(1, request.to_request());
-        SessionReply::decode(&reply_of(response)).expect("a reply")
+        let response = self.cluster.request(1, request.to_request(FEATURE_LEVEL));
+        reply_of(response).decode::<SessionReply>().expect("a reply")
     }
 
     fn fail_over(&mut self) {
@@ -283,10 +283,10 @@ fn connection_breaks_once_its_node_has_been_down_for_some_seconds() {
     let at = fixture.cluster.now.wall;
     fixture.cluster.commit(Change::Fail { nodes, at, changes: Vec::new() });
     for (seconds, is_open) in [(6, true), (3, false)] {
-        let request = SessionRequest::DescribeSession(CLIENT.to_owned()).to_request();
+        let request = SessionRequest::DescribeSession(CLIENT.to_owned()).to_request(FEATURE_LEVEL);
         fixture.cluster.advance(Duration::from_secs(seconds));
         let reply =
-            SessionReply::decode(&reply_of(fixture.cluster.request(leader.leader.0, request)));
+            reply_of(fixture.cluster.request(leader.leader.0, request)).decode::<SessionReply>();
         let Ok(SessionReply::Session(session, _)) = reply else { panic!("{reply:?}") };
         assert_eq!((session.connection.is_some(), session.has_will), (is_open, is_open));
     }
@@ -320,9 +320,8 @@ fn barrier_waits_for_the_outbox_across_failover() {
     fixture.update(vec![stuck, publish(3, "c")]);
     assert_eq!(fixture.stored(), ["a", "c"]);
     assert_eq!(fixture.ask(barrier.clone()), SessionReply::Refused(SessionError::Lagging));
-    let old_form = barrier.clone().at_level(10);
-    assert!(matches!(old_form, SessionRequest::Update(Update { sequence: 0, .. })));
-    assert_eq!(fixture.ask(old_form), SessionReply::Refused(SessionError::Lagging));
+    let old_form = reply_of(fixture.cluster.request(1, barrier.to_request(10)));
+    assert_eq!(old_form.decode(), Ok(SessionReply::Refused(SessionError::Lagging)));
     fixture.fail_over();
     assert_eq!(fixture.ask(barrier.clone()), SessionReply::Refused(SessionError::Lagging));
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use sprawl_core::broker::command::{AppendBatch, Command, PartitionCommand, TaskCall, TaskReply};
+use sprawl_core::broker::command::{AppendBatch, Command, PartitionCommand, TaskCall};
 use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::broker::request::{FetchFrom, Request, Response};
 use sprawl_core::error::Refused;
@@ -41,7 +41,7 @@ impl Task for Numbering {
                 ctx.emit(&first_of("out"), &message).expect("the message fits");
             }
             TaskEvent::Called { call, request } => match execute(&text(request), ctx) {
-                Ok(reply) => ctx.reply(call, TaskReply(reply.into())),
+                Ok(reply) => ctx.reply(call, &reply),
                 Err(error) => ctx.refuse(call, error),
             },
             TaskEvent::ViewChanged | TaskEvent::Responded { .. } | TaskEvent::Woke => {}
@@ -102,8 +102,12 @@ fn leader(cluster: &BrokerCluster) -> u128 {
     cluster.partition(LOG, 0).leader.0
 }
 
+fn answer_in(response: Response) -> String {
+    reply_of(response).decode().expect("the reply is a text")
+}
+
 fn ask(cluster: &mut BrokerCluster, request: &str) -> String {
-    text(&reply_of(cluster.request(1, call(request))).0)
+    answer_in(cluster.request(1, call(request)))
 }
 
 fn output(cluster: &BrokerCluster) -> Vec<String> {
@@ -131,7 +135,7 @@ fn table_survives_failovers_and_is_served_through_every_node() {
         assert_eq!(ask(&mut cluster, &format!("put k{round} v{round}")), "");
         cluster.fail_over(LOG, 0);
         for disk in 1..=3 {
-            assert_eq!(reply_of(cluster.request(disk, call("get k0"))).0, "v0");
+            assert_eq!(answer_in(cluster.request(disk, call("get k0"))), "v0");
         }
     }
     assert_eq!(cluster.table(LOG, 0).iter().filter(|(key, _)| key.starts_with(b"tk")).count(), 4);
@@ -148,7 +152,7 @@ fn replies_and_output_wait_for_the_commit() {
     assert_eq!(output(&cluster), [""; 0]);
     cluster.release(|_| false);
     cluster.advance(SECOND);
-    assert_eq!(reply_of(cluster.env.responses[&calls[1]].clone()).0, "v");
+    assert_eq!(answer_in(cluster.env.responses[&calls[1]].clone()), "v");
     assert_eq!(output(&cluster), ["0:a"]);
 }
 
@@ -168,7 +172,7 @@ fn backlog_that_stops_the_input_leaves_room_for_some_calls() {
     assert!(matches!(refused, Response::Refused(Refused::Overloaded(_))), "{refused:?}");
     cluster.release(|_| false);
     cluster.advance(SECOND);
-    assert_eq!(reply_of(cluster.env.responses[&admitted].clone()).0, "");
+    assert_eq!(answer_in(cluster.env.responses[&admitted].clone()), "");
     assert_eq!((output(&cluster), ask(&mut cluster, "get k")), (vec!["0:a".into()], "v".into()));
 }
 
@@ -208,7 +212,7 @@ fn cut_off_leader_neither_reads_nor_writes() {
     reply_of(cluster.request(new, call("put k new")));
     assert!(matches!(cluster.request(old, call("get k")), Response::Refused(Refused::NotReady)));
     assert!(matches!(cluster.request(old, call("put k lost")), Response::Unknown));
-    assert_eq!(reply_of(cluster.request(new, call("get k"))).0, "new");
+    assert_eq!(answer_in(cluster.request(new, call("get k"))), "new");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use sprawl_core::broker::command::Command;
 use sprawl_core::broker::log::MarkerKind::{self, Abort, Begin, Commit};
 use sprawl_core::broker::request::Request;
-use sprawl_core::cluster::metadata::Change;
+use sprawl_core::cluster::metadata::{Change, FEATURE_LEVEL};
 use sprawl_core::ids::{KafkaProducer, SubscriptionId};
 use sprawl_core::tasks::builtin_task;
 use sprawl_core::tasks::transactions::TransactionReply::{Done, Producer, Refused};
@@ -52,13 +52,13 @@ impl Fixture {
     }
 
     fn request(&self, action: TransactionAction) -> Request {
-        TransactionRequest { id: self.id.clone(), action }.to_request()
+        TransactionRequest { id: self.id.clone(), action }.to_request(FEATURE_LEVEL)
     }
 
     fn ask(&mut self, action: TransactionAction) -> TransactionReply {
         let node = self.coordinator();
         let request = self.request(action);
-        TransactionReply::decode(&reply_of(self.cluster.request(node, request))).expect("a reply")
+        reply_of(self.cluster.request(node, request)).decode::<TransactionReply>().expect("a reply")
     }
 
     fn init(&mut self, nonce: u64, current: Option<KafkaProducer>) -> TransactionReply {

@@ -63,11 +63,12 @@ impl Connectors {
         log: &TopicName,
         request: &ConnectorRequest,
     ) -> Result<ConnectorReply, ServiceError> {
-        let response = self.service.request(request.to_request(log), Duration::ZERO).await;
+        let request = request.to_request(log, self.service.view().level);
+        let response = self.service.request(request, Duration::ZERO).await;
         let CommandResponse::Task(reply) = response::command(response)? else {
             return Err(bad_reply());
         };
-        ConnectorReply::decode(&reply).map_err(|_| bad_reply())
+        reply.decode::<ConnectorReply>().map_err(|_| bad_reply())
     }
 }
 

@@ -178,11 +178,11 @@ impl Jobs {
             if !view.topics.contains_key(&job.topic) {
                 return Err(no_job(&job.name));
             }
-            Ok(request.to_request(&job.topic, task))
+            Ok(request.to_request(&job.topic, task, view.level))
         };
         let decode = |response| {
             let CommandResponse::Task(reply) = response else { return Err(bad_reply()) };
-            JobReply::decode(&reply).map_err(|_| bad_reply())
+            reply.decode::<JobReply>().map_err(|_| bad_reply())
         };
         self.service.groups().run_command(deadline, &build, decode).await
     }
@@ -248,11 +248,8 @@ impl Jobs {
         deadline: Instant,
     ) -> Result<TaskInfo, ServiceError> {
         let reply = self.call_job_task(job, task, &JobRequest::Status, deadline).await?;
-        if let JobReply::Waiting(progress, cause) = reply {
-            return Ok(TaskInfo { number: task, progress, waiting_for: Some(cause) });
-        }
-        let JobReply::Status(progress) = reply else { return Err(bad_reply()) };
-        Ok(TaskInfo { number: task, progress, waiting_for: None })
+        let JobReply::Status { progress, waiting_for } = reply else { return Err(bad_reply()) };
+        Ok(TaskInfo { number: task, progress, waiting_for })
     }
 }
 

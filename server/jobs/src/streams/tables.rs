@@ -240,17 +240,8 @@ impl TaskScan {
 
     /// Buffers a page, and returns the inputs that it reflects.
     fn accept(&mut self, reply: JobReply) -> Result<Vec<InputProgress>, ServiceError> {
-        if let JobReply::Page { rows, next, inputs, stale } = reply {
-            *self = Self { rows: rows.into(), next, stale: stale.or(self.stale) };
-            return Ok(inputs);
-        }
-        let JobReply::Rows { rows, has_more, inputs } = reply else { return Err(bad_reply()) };
-        self.next = match rows.last() {
-            // Appending a zero byte gives the smallest key after the last one.
-            Some((key, _)) if has_more => Some([key, &[0][..]].concat()),
-            Some(_) | None => None,
-        };
-        self.rows = rows.into();
+        let JobReply::Page { rows, next, inputs, stale } = reply else { return Err(bad_reply()) };
+        *self = Self { rows: rows.into(), next, stale: stale.or(self.stale) };
         Ok(inputs)
     }
 }

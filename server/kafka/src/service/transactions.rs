@@ -150,7 +150,7 @@ impl Kafka {
     ) -> Result<TransactionReply, ServiceError> {
         self.ensure_transactions_topic().await?;
         let request = TransactionRequest { id, action };
-        let build = |_: &View| Ok(request.to_request());
+        let build = |view: &View| Ok(request.to_request(view.level));
         self.service
             .groups()
             .run_command(Instant::now() + CHANGE_WAIT, &build, coordinator_reply)
@@ -183,5 +183,5 @@ impl Kafka {
 
 fn coordinator_reply(response: CommandResponse) -> Result<TransactionReply, ServiceError> {
     let CommandResponse::Task(reply) = response else { return Err(bad_reply()) };
-    TransactionReply::decode(&reply).map_err(|_| bad_reply())
+    reply.decode::<TransactionReply>().map_err(|_| bad_reply())
 }

@@ -71,7 +71,8 @@ impl Groups<'_> {
     ) -> Result<GroupReply, ServiceError> {
         let build = |view: &View| {
             let created = group_in(view, group)?.created;
-            Ok(GroupRequest { group: group.clone(), created, action: action.clone() }.to_request())
+            let request = GroupRequest { group: group.clone(), created, action: action.clone() };
+            Ok(request.to_request(view.level))
         };
         loop {
             match self.run_command(deadline, &build, coordinator_reply).await {
@@ -131,7 +132,7 @@ fn group_in<'a>(
 
 fn coordinator_reply(response: CommandResponse) -> Result<GroupReply, ServiceError> {
     let CommandResponse::Task(reply) = response else { return Err(bad_reply()) };
-    match GroupReply::decode(&reply).map_err(|_| bad_reply())? {
+    match reply.decode::<GroupReply>().map_err(|_| bad_reply())? {
         GroupReply::Refused(error) => Err(error.into()),
         reply @ (GroupReply::Member(..)
         | GroupReply::Done

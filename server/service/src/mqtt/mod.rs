@@ -31,11 +31,12 @@ impl<'a> MqttStore<'a> {
         self,
         request: &SessionRequest,
     ) -> Result<SessionReply, ServiceError> {
-        let response = self.service.request(request.to_request(), Duration::ZERO).await;
+        let request = request.to_request(self.service.view().level);
+        let response = self.service.request(request, Duration::ZERO).await;
         let CommandResponse::Task(reply) = response::command(response)? else {
             return Err(unexpected_reply());
         };
-        SessionReply::decode(&reply).map_err(|_| unexpected_reply())
+        reply.decode::<SessionReply>().map_err(|_| unexpected_reply())
     }
 }
 

@@ -35,6 +35,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/cluster/message.rs", None),
     ("core/src/legacy/change.rs", None),
     ("core/src/legacy/control_message.rs", None),
+    ("core/src/legacy/job_reply.rs", None),
     ("core/src/cluster/metadata/change.rs", None),
     ("core/src/cluster/metadata/defaults.rs", None),
     ("core/src/cluster/metadata/mirrored.rs", None),

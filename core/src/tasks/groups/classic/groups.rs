@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use super::group::ClassicGroup;
 use super::rows::{ClassicRow, PREFIX};
-use crate::broker::command::TaskReply;
 use crate::broker::event::Freshness;
 use crate::cluster::metadata::View;
 use crate::error::Refused;
@@ -23,7 +22,6 @@ use crate::tasks::groups::conversion::ConvertedGroup;
 use crate::tasks::groups::protocol::{GroupDescription, GroupReply};
 use crate::tasks::runtime::{CallId, TaskContext};
 use crate::time::Time;
-use crate::wire;
 use crate::zoo::is_planted;
 
 /// The longest time that a join or sync is held. It is well below the limit of a forwarded call.
@@ -242,7 +240,7 @@ impl ClassicGroups {
             return false;
         };
         let is_stored = is_planted("downgrade-not-stored")
-            || ctx.put(&ClassicRow::key(id), group.row.encode()).is_ok();
+            || ctx.put(&ClassicRow::key(id), group.row.encode(ctx.view.level)).is_ok();
         if is_stored {
             self.by_id.entry(id.clone()).or_default().group = group;
             self.settle(id, ctx);
@@ -394,7 +392,7 @@ impl ClassicGroups {
         let group = &mut entry.group;
         let now = ctx.now.since_start;
         if group.is_dirty {
-            group.is_dirty = ctx.put(&ClassicRow::key(id), group.row.encode()).is_err();
+            group.is_dirty = ctx.put(&ClassicRow::key(id), group.row.encode(ctx.view.level)).is_err();
         }
         entry.held.retain(|held| {
             let answer = match (group.is_dirty, held.is_join) {
@@ -455,6 +453,5 @@ pub(in crate::tasks::groups) fn reply(
             | ClassicReply::Refused(ClassicError::RebalanceInProgress)
     );
     let freshness = if is_report { Freshness::Recent } else { Freshness::Current };
-    let reply = TaskReply(wire::encode(&GroupReply::Classic(reply)).into());
-    ctx.reply_from(&ClassicRow::key(id), call, reply, freshness);
+    ctx.reply_from(&ClassicRow::key(id), call, &GroupReply::Classic(reply), freshness);
 }

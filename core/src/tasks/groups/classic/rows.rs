@@ -22,7 +22,7 @@ use crate::wire;
 /// The first byte of each key. No name contains it.
 pub(super) const PREFIX: u8 = 1;
 
-/// The value of a row. This is a stored form: append new variants at the end.
+/// The value of a row. This is a stored form, with tagged fields from feature level 11.
 #[derive(Debug, Serialize, Deserialize)]
 enum Value<Row> {
     Group(Row),
@@ -38,6 +38,8 @@ pub(super) struct ClassicRow {
     pub(super) protocol_type: String,
     pub(super) protocol: String,
     pub(super) leader: String,
+    /// The limits on profiles and assignments leave no room in the row for names of fields.
+    #[serde(with = "wire::tagged::compact")]
     pub(super) members: BTreeMap<String, StoredMember>,
 }
 
@@ -61,12 +63,12 @@ impl ClassicRow {
     /// Encodes the row. If the subscriptions do not fit, it has none and is in a rebalance, so that
     /// the members send them to the next coordinator. If the parsed partitions do not fit, that
     /// coordinator parses the assignments again.
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(super) fn encode(&self, level: u32) -> Vec<u8> {
         let assigned_bytes: usize = self.members.values().map(|one| one.assignment.bytes()).sum();
         let has_partitions = assigned_bytes <= ASSIGNMENTS_BYTES_MAX;
         let has_subscriptions = self.profile_bytes() <= PROFILES_BYTES_MAX;
         if has_partitions && has_subscriptions {
-            return wire::encode(&Value::Group(self));
+            return wire::encode_at(level, &Value::Group(self));
         }
         let members = self.members.iter().map(|(id, member)| {
             let profile = match has_subscriptions {
@@ -79,7 +81,7 @@ impl ClassicRow {
             }
             (id.clone(), StoredMember { profile, assignment })
         });
-        wire::encode(&Value::Group(Self {
+        wire::encode_at(level, &Value::Group(Self {
             created: self.created,
             generation: self.generation,
             state: if has_subscriptions { self.state } else { ClassicState::PreparingRebalance },
@@ -92,7 +94,7 @@ impl ClassicRow {
 
     pub(super) fn decode(key: &[u8], value: &[u8]) -> Option<(SubscriptionId, Self)> {
         let group = std::str::from_utf8(key.strip_prefix(&[PREFIX])?).ok()?.parse().ok()?;
-        let Value::Group(mut row) = wire::decode::<Value<Self>>(value).ok()?;
+        let Value::Group(mut row) = wire::decode_any::<Value<Self>>(value).ok()?;
         for StoredMember { assignment, .. } in row.members.values_mut() {
             if assignment.partitions.is_empty() {
                 assignment.partitions = parse_assignment(&assignment.data).unwrap_or_default();

@@ -13,7 +13,6 @@ use std::time::Duration;
 use super::classic_members::protocol_names;
 use super::group::ConsumerGroup;
 use super::rows::{self, PREFIX, TargetRow, Value};
-use crate::broker::command::TaskReply;
 use crate::broker::event::Freshness;
 use crate::cluster::metadata::View;
 use crate::error::Refused;
@@ -51,7 +50,7 @@ impl ConsumerGroups {
         let mut loaded = Self::default();
         for (key, value) in ctx.scan(&[PREFIX]) {
             let Some((group, member)) = rows::parse_key(key) else { continue };
-            let (Ok(id), Ok(value)) = (group.parse(), wire::decode(value)) else { continue };
+            let (Ok(id), Ok(value)) = (group.parse(), wire::decode_any(value)) else { continue };
             let (group, _) = loaded.by_id.entry(id).or_default();
             match value {
                 Value::Group(row) => group.row = row,
@@ -160,7 +159,7 @@ impl ConsumerGroups {
         // A replaced coordinator must not declare a member gone.
         let freshness = if result.is_ok() { Freshness::Recent } else { Freshness::Current };
         let reply = GroupReply::Consumer(result.unwrap_or_else(ConsumerReply::Refused));
-        ctx.reply_from(&key, call, TaskReply(wire::encode(&reply).into()), freshness);
+        ctx.reply_from(&key, call, &reply, freshness);
         Ok(())
     }
 
@@ -217,12 +216,12 @@ impl ConsumerGroups {
         }
         self.flush(id, ctx)?;
         let is_report = must_join || answer == ClassicReply::Done;
-        let reply = TaskReply(wire::encode(&GroupReply::Classic(answer)).into());
+        let reply = GroupReply::Classic(answer);
         if is_report {
-            ctx.reply_from(&rows::key(id, ""), call, reply, Freshness::Recent);
+            ctx.reply_from(&rows::key(id, ""), call, &reply, Freshness::Recent);
         } else {
             // A replaced coordinator must not hand out partitions or declare a member gone.
-            ctx.reply(call, reply);
+            ctx.reply(call, &reply);
         }
         Ok(())
     }
@@ -242,8 +241,10 @@ impl ConsumerGroups {
             Ok(reply) => reply,
             Err(error) => return Ok(ConsumerReply::Refused(error)),
         };
-        let row_bytes =
-            |member: &String| rows::key(id, member).len() + wire::length(&group.stored(member));
+        let row_bytes = |member: &String| {
+            let row = wire::encode_at(ctx.view.level, &group.stored(member));
+            rows::key(id, member).len() + row.len()
+        };
         let bytes: usize = group.dirty.iter().map(row_bytes).sum();
         if bytes > UPGRADE_BYTES_MAX {
             return Ok(ConsumerReply::Refused(ConsumerError::GroupFull));
@@ -335,7 +336,7 @@ impl ConsumerGroups {
             let key = rows::key(id, member);
             let written = match group.stored(member) {
                 Some(Value::Member(_)) if is_planted("assignment-not-stored") => Ok(()),
-                Some(row) => ctx.put(&key, wire::encode(&row)),
+                Some(row) => ctx.put(&key, wire::encode_at(ctx.view.level, &row)),
                 None => ctx.delete(&key),
             };
             if written.is_err() {

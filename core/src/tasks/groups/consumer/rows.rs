@@ -9,11 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{ChangeIndex, SubscriptionId};
 use crate::tasks::groups::consumer_protocol::{ConsumerMember, PartitionSet};
+use crate::wire;
 
 /// The first byte of each key. No name contains it.
 pub(super) const PREFIX: u8 = 3;
 
-/// The value of a row. This is a stored form: append new variants at the end.
+/// The value of a row. This is a stored form, with tagged fields from feature level 11.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Value {
     Group(TargetRow),
@@ -33,6 +34,7 @@ pub(super) struct TargetRow {
     /// In a share group, all targets are empty: each member reads every partition.
     pub(super) is_shared: bool,
     /// The partitions that each member should have. Only these members exist.
+    #[serde(with = "wire::tagged::compact")]
     pub(super) targets: BTreeMap<String, PartitionSet>,
 }
 

@@ -25,7 +25,6 @@ pub(super) use settled::Vacancy;
 use transactions::TransactionalOffsets;
 
 use super::protocol::GroupReply;
-use crate::broker::command::TaskReply;
 use crate::broker::event::Freshness;
 use crate::broker::log::{
     CommittedOffset, MarkerKind, OFFSET_METADATA_BYTES_MAX, TransactionMarker,
@@ -54,7 +53,7 @@ pub(super) struct Offsets {
 #[derive(Debug)]
 struct PendingReply {
     call: CallId,
-    reply: TaskReply,
+    reply: GroupReply,
     deadline: Time,
     /// The number of the call's last commit, and the partitions that may lack theirs.
     number: u64,
@@ -164,13 +163,13 @@ impl Offsets {
     pub(super) fn reply(
         &mut self,
         call: CallId,
-        reply: TaskReply,
+        reply: GroupReply,
         group: GroupId,
         partitions: WrittenPartitions,
         ctx: &mut TaskContext<'_>,
     ) {
         if partitions.is_empty() {
-            return ctx.reply(call, reply);
+            return ctx.reply(call, &reply);
         }
         let deadline = ctx.now.since_start + APPLY_WAIT;
         let number = self.commits.last_number();
@@ -192,7 +191,7 @@ impl Offsets {
         };
         for PendingReply { call, reply, .. } in held.extract_if(.., is_applied) {
             // A cursor gets only committed rows, so this waits for no further write.
-            ctx.reply_from(rows::COMMIT_PREFIX, call, reply, Freshness::Recent);
+            ctx.reply_from(rows::COMMIT_PREFIX, call, &reply, Freshness::Recent);
         }
     }
 
@@ -201,7 +200,7 @@ impl Offsets {
         while let Some((_, group)) = self.deadlines.pop_front_if(|(at, _)| *at <= now) {
             let Some(held) = self.held.get_mut(&group) else { continue };
             for PendingReply { call, reply, .. } in held.extract_if(.., |one| one.deadline <= now) {
-                ctx.reply(call, reply);
+                ctx.reply(call, &reply);
             }
             if held.is_empty() {
                 self.held.remove(&group);

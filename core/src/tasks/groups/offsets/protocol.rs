@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::broker::log::CommittedOffset;
 use crate::ids::{ChangeIndex, KafkaProducer, PartitionId};
 use crate::tasks::groups::classic_protocol::{ClassicError, Committer};
+use crate::wire;
 
 /// The maximum number of partitions in one request.
 pub const OFFSETS_PER_REQUEST_MAX: usize = 256;
@@ -28,6 +29,7 @@ pub enum OffsetsAction {
         /// If set, the offsets take effect when this producer's open transaction commits.
         producer: Option<KafkaProducer>,
         /// The offsets.
+        #[serde(with = "wire::tagged::compact")]
         offsets: Vec<(PartitionId, CommittedOffset)>,
     },
     /// Deletes the offsets of partitions of one topic, and replies with [`OffsetsReply::Stored`].
@@ -50,7 +52,7 @@ pub enum OffsetsReply {
     /// The change is committed.
     Stored,
     /// The state of each partition, in the order of the request.
-    Pending(Vec<PendingOffset>),
+    Pending(#[serde(with = "wire::tagged::compact")] Vec<PendingOffset>),
     /// The request was rejected, and has no effect.
     Rejected(OffsetsError),
 }

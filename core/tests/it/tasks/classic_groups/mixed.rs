@@ -4,6 +4,7 @@ use sprawl_core::tasks::groups::{
     ClassicState, ConsumerAction, ConsumerError, ConsumerHeartbeat, ConsumerReply, OffsetsAction,
     OffsetsError, OffsetsReply, OffsetsRequest, encode_assignment,
 };
+use sprawl_core::wire;
 
 use super::*;
 
@@ -79,6 +80,41 @@ fn owning(mut join: ClassicJoin, owned: &[u32]) -> ClassicJoin {
 
 fn given(numbers: &[u32]) -> ClassicReply {
     ClassicReply::Assigned(encode_assignment(&[(name("t"), numbers.to_vec())]))
+}
+
+#[test]
+fn rows_of_level_10_are_read_and_become_tagged_when_they_change() {
+    // The first byte of each row of classic groups (1) or of consumer groups (3).
+    let formats = |fixture: &mut Fixture, prefix: u8| -> Vec<u8> {
+        let table = fixture.cluster.table(GROUPS_TOPIC, GroupRequest::partition_of(&fixture.group));
+        let rows = table.iter().filter(|(key, _)| key.starts_with(&[b't', prefix]));
+        rows.map(|(_, value)| value[0]).collect()
+    };
+    let at_level_10 = || {
+        let cluster = BrokerCluster::with_tasks_at_level(3, builtin_task, 10);
+        Fixture::on(cluster).with_owner(request("a", JoinKind::New))
+    };
+    let raise = |fixture: &mut Fixture| {
+        fixture.cluster.commit(Change::Raise { level: 11 });
+        fixture.replace_coordinator();
+    };
+
+    let mut classic = at_level_10();
+    assert_eq!(formats(&mut classic, 1), [wire::FORMAT]);
+    raise(&mut classic);
+    assert_eq!(classic.heartbeat("a", 1), ClassicReply::Done);
+    let next = joined(classic.join(owning(request("a", JoinKind::Known), &[0])));
+    classic.assign(next.generation, &[1]);
+    assert_eq!(formats(&mut classic, 1), [wire::tagged::FORMAT]);
+
+    let mut mixed = at_level_10();
+    assert_eq!(mixed.beat("b", 0, &[]), Ok((2, vec![])));
+    assert_eq!(formats(&mut mixed, 3), [wire::FORMAT; 3]);
+    raise(&mut mixed);
+    assert_eq!(mixed.rejoin("a", &[]), (2, given(&[1])));
+    assert_eq!(formats(&mut mixed, 3)[1], wire::tagged::FORMAT);
+    mixed.replace_coordinator();
+    assert_eq!(mixed.beat("b", 2, &[]), Ok((2, vec![0])));
 }
 
 #[test]

@@ -148,7 +148,7 @@ fn large_transactions_do_not_rewind_a_later_commit_after_a_failover() {
     let created = fixture.cluster.view(disk).subscriptions[&fixture.group].created;
     let action = GroupAction::Offsets(OffsetsRequest { view, action: commit(None, &[first], 2) });
     let later = GroupRequest { group: fixture.group.clone(), created, action };
-    fixture.cluster.send(disk, later.to_request());
+    fixture.cluster.send(disk, later.to_request(FEATURE_LEVEL));
     fixture.cluster.advance(SECOND / 10);
     fixture.cluster.release(is_commit);
     fixture.cluster.advance(SECOND / 10);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use sprawl_core::cluster::metadata::FEATURE_LEVEL;
 use sprawl_core::broker::request::Request;
 use sprawl_core::tasks::mqtt::{
     MqttMessage, RETAINED_PARTITION, ReadRetained, RetainedWrite, SESSIONS_TOPIC, SessionReply,
@@ -89,7 +90,7 @@ fn new_leader_reads_only_the_tail_of_the_log() {
 fn task_that_has_lost_a_page_answers_nothing() {
     let (mut fixture, pages) = filled(1, 20);
     pages.wipe();
-    let id = fixture.cluster.send(1, read("a/0").to_request());
+    let id = fixture.cluster.send(1, read("a/0").to_request(FEATURE_LEVEL));
     fixture.cluster.advance(MOMENT);
     assert!(fixture.cluster.has_damaged_host());
     assert!(!fixture.cluster.env.responses.contains_key(&id));

@@ -13,7 +13,6 @@ use sprawl_core::tasks::transactions::{
     TRANSACTIONS_PARTITIONS, TransactionAction, TransactionRequest, TransactionSummary,
     transactions_topic,
 };
-use sprawl_core::wire;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::groups::commands::{CHANGE_WAIT, bad_reply};
 use sprawl_server_service::{Caller, ServiceError, response};
@@ -30,7 +29,7 @@ impl Kafka {
     ) -> Result<Option<TransactionSummary>, ServiceError> {
         let id = self.transactional_id(caller, id, Operation::Describe)?;
         let request = TransactionRequest { id, action: TransactionAction::Describe };
-        Ok(self.summaries(|| request.to_request()).await?.pop())
+        Ok(self.summaries(|level| request.to_request(level)).await?.pop())
     }
 
     /// Lists the visible transactional ids that this broker coordinates.
@@ -131,8 +130,8 @@ impl Kafka {
         let mut all: Vec<TransactionSummary> = Vec::new();
         loop {
             let after: Option<SubscriptionId> = all.last().map(|last| last.id.clone());
-            let page =
-                self.summaries(|| TransactionRequest::listing(partition, after.clone())).await?;
+            let listing = |level| TransactionRequest::listing(partition, after.clone(), level);
+            let page = self.summaries(listing).await?;
             if page.is_empty() {
                 return Ok(all);
             }
@@ -142,7 +141,7 @@ impl Kafka {
 
     async fn summaries(
         &self,
-        request: impl Fn() -> Request + Sync,
+        request: impl Fn(u32) -> Request + Sync,
     ) -> Result<Vec<TransactionSummary>, ServiceError> {
         let exists = |view: &View| view.topics.contains_key(&transactions_topic());
         if !exists(&self.service.view()) {
@@ -153,11 +152,11 @@ impl Kafka {
         }
         let decode = |response| {
             let CommandResponse::Task(reply) = response else { return Err(bad_reply()) };
-            wire::decode(&reply.0).map_err(|_| bad_reply())
+            reply.decode().map_err(|_| bad_reply())
         };
         self.service
             .groups()
-            .run_command(Instant::now() + CHANGE_WAIT, &|_: &View| Ok(request()), decode)
+            .run_command(Instant::now() + CHANGE_WAIT, &|view: &View| Ok(request(view.level)), decode)
             .await
     }
 }

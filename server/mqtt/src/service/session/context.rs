@@ -115,7 +115,6 @@ impl SessionContext {
             return Ok(());
         }
         let barrier = SessionRequest::Barrier { client: self.client.clone(), epoch: self.epoch };
-        let barrier = barrier.at_level(self.mqtt.service.view().level);
         let mut retries = Retries::starting_with(BARRIER_PAUSE);
         loop {
             let reply = self.call(barrier.clone()).await?;

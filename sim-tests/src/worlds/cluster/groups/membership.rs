@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::broker::request::Response;
 use sprawl_core::cluster::group::GROUPS_TOPIC;
@@ -154,11 +155,11 @@ impl Client {
     ) -> (Option<GroupReply>, Exchange) {
         let created = self.created(group).unwrap_or_default();
         let request = GroupRequest { group: group.id(), created, action };
-        let (response, exchange) = self.request(request.to_request()).await;
+        let (response, exchange) = self.request(request.to_request(OLDEST_LEVEL)).await;
         let reply = if let Response::Command(response) = response
             && let CommandResponse::Task(reply) = *response
         {
-            Some(GroupReply::decode(&reply).expect("the coordinator's reply is valid"))
+            Some(reply.decode::<GroupReply>().expect("the coordinator's reply is valid"))
         } else {
             None
         };

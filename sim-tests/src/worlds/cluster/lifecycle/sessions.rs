@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::broker::request::{AckToken, Response, Settlement};
 use sprawl_core::cluster::event::ControlRequest;
@@ -174,11 +175,11 @@ impl Client {
     /// Sends a request to the group's coordinator once.
     async fn call(&mut self, created: ChangeIndex, action: GroupAction) -> Option<GroupReply> {
         let request = GroupRequest { group: self.subscription(), created, action };
-        let response = self.request(request.to_request()).await;
+        let response = self.request(request.to_request(OLDEST_LEVEL)).await;
         let reply = if let Response::Command(response) = response
             && let CommandResponse::Task(reply) = *response
         {
-            Some(GroupReply::decode(&reply).expect("the coordinator's reply is valid"))
+            Some(reply.decode::<GroupReply>().expect("the coordinator's reply is valid"))
         } else {
             None
         };

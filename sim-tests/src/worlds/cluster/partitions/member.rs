@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::broker::request::{AckToken, Delivered, Request, Response, Settlement};
 use sprawl_core::cluster::event::ControlRequest;
@@ -42,7 +43,7 @@ impl World {
             // The default session outlasts the faults, so the member sends no heartbeats.
             let action =
                 GroupAction::Join { member: MEMBER, instance: None, session_timeout: None };
-            GroupRequest { group: group(), created: found.created, action }.to_request()
+            GroupRequest { group: group(), created: found.created, action }.to_request(OLDEST_LEVEL)
         };
         self.send_request(Operation::Member(Box::new(request)));
     }
@@ -55,7 +56,7 @@ impl World {
         } else if let Response::Command(response) = response
             && let CommandResponse::Task(reply) = *response
         {
-            let reply = GroupReply::decode(&reply).expect("the coordinator's reply is valid");
+            let reply = reply.decode::<GroupReply>().expect("the coordinator's reply is valid");
             self.clients.member.has_joined |= matches!(reply, GroupReply::Member(..));
         }
     }

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::broker::request::{Request, Response, Settlement};
 use sprawl_core::cluster::event::ControlRequest;
@@ -151,11 +152,11 @@ impl Consumer {
 /// Repeats a join or a heartbeat until the coordinator confirms the membership.
 async fn call_coordinator(probe: &mut Probe, request: &GroupRequest) {
     loop {
-        let response = probe.request(&request.to_request()).await;
+        let response = probe.request(&request.to_request(OLDEST_LEVEL)).await;
         let reply = if let Response::Command(response) = response
             && let CommandResponse::Task(reply) = *response
         {
-            GroupReply::decode(&reply).ok()
+            reply.decode::<GroupReply>().ok()
         } else {
             None
         };

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::broker::command::{CommandResponse, TaskReply};
 use sprawl_core::broker::log::CommittedOffset;
 use sprawl_core::broker::request::{Request, Response};
@@ -115,12 +116,12 @@ impl AgeingWorld {
             will: None,
         });
         let open = SessionRequest::Open { connect, owner: None, sessions_max: 1_000 };
-        let epoch = match SessionReply::decode(&self.call(open.to_request())?) {
+        let epoch = match self.call(open.to_request(OLDEST_LEVEL))?.decode::<SessionReply>() {
             Ok(SessionReply::Opened(opened)) => opened.connected.epoch,
             other => return self.unexpected(other),
         };
         let end = Disconnect { client: id.to_string(), epoch, is_normal: false, expiry_secs: None };
-        match SessionReply::decode(&self.call(SessionRequest::Disconnect(end).to_request())?) {
+        match self.call(SessionRequest::Disconnect(end).to_request(OLDEST_LEVEL))?.decode::<SessionReply>() {
             Ok(SessionReply::Done) => Some(DAY),
             other => self.unexpected(other),
         }
@@ -130,7 +131,7 @@ impl AgeingWorld {
         let timeout = Duration::from_secs(60);
         let init = InitProducer { timeout, current: None, fresh_id: number, nonce: number };
         let request = TransactionRequest { id, action: TransactionAction::Init(init) };
-        match TransactionReply::decode(&self.call(request.to_request())?) {
+        match self.call(request.to_request(OLDEST_LEVEL))?.decode::<TransactionReply>() {
             Ok(TransactionReply::Producer(..)) => Some(ID_EXPIRY),
             other => self.unexpected(other),
         }
@@ -138,8 +139,8 @@ impl AgeingWorld {
 
     fn call_group(&mut self, group: SubscriptionId, action: GroupAction) -> Option<GroupReply> {
         let created = self.world.metadata.view().subscriptions[&group].created;
-        let reply = self.call(GroupRequest { group, created, action }.to_request())?;
-        Some(GroupReply::decode(&reply).expect("the coordinator's reply decodes"))
+        let reply = self.call(GroupRequest { group, created, action }.to_request(OLDEST_LEVEL))?;
+        Some(reply.decode::<GroupReply>().expect("the coordinator's reply decodes"))
     }
 
     fn call(&mut self, request: Request) -> Option<TaskReply> {

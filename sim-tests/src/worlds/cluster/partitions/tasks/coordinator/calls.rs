@@ -13,7 +13,6 @@ use sprawl_core::tasks::groups::{
     GroupAction, GroupReply,
 };
 use sprawl_core::tasks::transactions::{TransactionAction, TransactionReply, TransactionSummary};
-use sprawl_core::wire;
 
 use super::recorder::{CoordinatorRequest, RecordedCall, Recorder, Term};
 
@@ -170,7 +169,7 @@ impl Recorder {
     fn reply<Reply: DeserializeOwned>(&self, place: usize) -> Option<Reply> {
         match &self.answers[place].as_ref()?.outcome {
             TaskOutcome::Written(reply) | TaskOutcome::Read(reply, _) => {
-                wire::decode(&reply.0).ok()
+                reply.decode().ok()
             }
             TaskOutcome::Refused(_) | TaskOutcome::Unknown => None,
         }

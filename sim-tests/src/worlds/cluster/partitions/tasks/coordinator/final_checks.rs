@@ -93,7 +93,7 @@ async fn list_transactions(context: &ClientContext) -> Option<Vec<TransactionSum
     loop {
         let after = all.last().map(|last| last.id.clone());
         let page: Vec<TransactionSummary> =
-            context.call(TransactionRequest::listing(0, after)).await?;
+            context.call(TransactionRequest::listing(0, after, context.cluster.view().level)).await?;
         if page.is_empty() {
             return Some(all);
         }

@@ -158,9 +158,9 @@ impl Recorder {
             *self.terms.iter().rfind(|(on, it)| *on == machine && it.partition == partition)?;
         let view = self.views.get(&machine)?.clone();
         let request = if view.partitions.get(&partition)?.topic.as_str() == GROUPS_TOPIC {
-            CoordinatorRequest::Group(wire::decode(&call.request).ok()?)
+            CoordinatorRequest::Group(wire::decode_any(&call.request).ok()?)
         } else {
-            CoordinatorRequest::Transaction(wire::decode(&call.request).ok()?)
+            CoordinatorRequest::Transaction(wire::decode_any(&call.request).ok()?)
         };
         // Otherwise a timer could fire between the probes, and its effect be blamed on the call.
         for _ in 0..WAKEUPS_MAX {
@@ -293,7 +293,7 @@ fn marker_in(request: &Request) -> Option<TransactionMarker> {
         return Some(*marker);
     }
     let Command::Task(call) = &request.command else { return None };
-    let request: GroupRequest = wire::decode(&call.request).ok()?;
+    let request: GroupRequest = wire::decode_any(&call.request).ok()?;
     let GroupAction::Marker(marker) = request.action else { return None };
     Some(marker)
 }

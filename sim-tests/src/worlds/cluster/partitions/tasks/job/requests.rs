@@ -98,13 +98,13 @@ pub(super) async fn call(cluster: &Cluster, job: &str, task: u32, request: JobRe
     let reply = |response| {
         let Response::Command(response) = response else { return None };
         let CommandResponse::Task(reply) = *response else { return None };
-        JobReply::decode(&reply).ok().filter(|reply| *reply != JobReply::Invalid)
+        reply.decode::<JobReply>().ok().filter(|reply| *reply != JobReply::Invalid)
     };
-    repeat(cluster, request.to_request(&job_topic(job), task), reply).await
+    repeat(cluster, request.to_request(&job_topic(job), task, cluster.view().level), reply).await
 }
 
 pub(super) async fn status(cluster: &Cluster, job: &str, task: u32) -> JobProgress {
-    let (JobReply::Status(progress) | JobReply::Waiting(progress, _)) =
+    let JobReply::Status { progress, .. } =
         call(cluster, job, task, JobRequest::Status).await
     else {
         panic!("a task does not answer with its status");
@@ -126,11 +126,6 @@ pub(super) async fn scan(cluster: &Cluster, task: u32, from: Vec<u8>, count_max:
     match call(cluster, "results", task, request).await {
         JobReply::Page { rows, next, inputs, stale } => {
             Page { rows: values(rows), next, inputs, stale }
-        }
-        JobReply::Rows { rows, has_more, inputs } => {
-            let next =
-                if has_more { rows.last().map(|(key, _)| [&key[..], &[0]].concat()) } else { None };
-            Page { rows: values(rows), next, inputs, stale: None }
         }
         other => panic!("a scan is answered with {other:?}"),
     }

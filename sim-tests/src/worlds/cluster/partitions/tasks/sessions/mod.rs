@@ -223,7 +223,7 @@ impl Run {
     /// Sends a request once.
     async fn try_call(&self, request: &SessionRequest) -> Result<SessionReply, Failure> {
         self.cluster.log(|| format!("sends {request:?}"));
-        let response = self.cluster.request(request.to_request()).await;
+        let response = self.cluster.request(request.to_request(self.cluster.view().level)).await;
         let Some(reply) = reply_in(&response) else {
             self.cluster.log(|| format!("gets {response:?}"));
             let is_rejected = matches!(response, Response::Refused(_));
@@ -318,5 +318,5 @@ impl Run {
 fn reply_in(response: &Response) -> Option<SessionReply> {
     let Response::Command(command) = response else { return None };
     let CommandResponse::Task(reply) = &**command else { return None };
-    Some(SessionReply::decode(reply).expect("the task's reply decodes"))
+    Some(reply.decode::<SessionReply>().expect("the task's reply decodes"))
 }

@@ -147,7 +147,7 @@ impl Run {
             let gone = Vec::from_iter(self.nodes.borrow().hubs[&node].gone.iter().copied());
             let topics = (0..self.plan.topics.len()).map(topic_name).collect();
             let watch = Watch { partition: PARTITION, node, cursor, topics, gone: gone.clone() };
-            let request = SessionRequest::Watch(watch).to_request();
+            let request = SessionRequest::Watch(watch).to_request(self.cluster.view().level);
             let response = self.cluster.request_at(machine, request).await;
             if let Some(SessionReply::Notices(notices)) = reply_in(&response) {
                 self.cluster.log(|| format!("machine {machine} reported {gone:?}: {notices:?}"));

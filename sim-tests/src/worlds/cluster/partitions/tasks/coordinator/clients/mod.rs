@@ -31,7 +31,6 @@ use sprawl_core::tasks::groups::{
 use sprawl_core::tasks::transactions::{
     TransactionRequest, transactions_topic, transactions_topic_config,
 };
-use sprawl_core::wire;
 
 pub(super) use administrator::administer;
 pub(super) use classic::ClassicClient;
@@ -106,13 +105,13 @@ impl ClientContext {
     pub(super) async fn call<Reply: DeserializeOwned>(&self, request: Request) -> Option<Reply> {
         let Response::Command(response) = self.cluster.request(request).await else { return None };
         let CommandResponse::Task(reply) = *response else { return None };
-        Some(wire::decode(&reply.0).expect("the reply suits the request"))
+        Some(reply.decode().expect("the reply suits the request"))
     }
 
     pub(super) async fn ask_group(&self, group: usize, action: GroupAction) -> Option<GroupReply> {
         let (group, created) = self.group_id(group)?;
         let request = GroupRequest { group, created, action };
-        let reply: Option<GroupReply> = self.call(request.to_request()).await;
+        let reply: Option<GroupReply> = self.call(request.to_request(self.cluster.view().level)).await;
         self.cluster.log(|| format!("{}: {:?} gets {reply:?}", request.group, request.action));
         reply
     }
