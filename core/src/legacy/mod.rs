@@ -3,6 +3,7 @@
 pub(crate) mod acl_roles;
 mod append_options;
 mod change;
+mod connector_failure;
 mod control_message;
 mod job_reply;
 mod peer_request;

@@ -4,7 +4,7 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use sprawl_core::streams::RowType;
-use sprawl_core::tasks::connectors::SourceTable;
+use sprawl_core::tasks::connectors::{SourceTable, Gap};
 
 use crate::batch::{Rejection, SinkBatch, SinkMessage};
 use crate::changes::Changes;
@@ -87,9 +87,8 @@ pub trait Connector: Send {
         Box::pin(async { Err(ConnectorError::fatal("this connector is not a source")) })
     }
 
-    /// Tells a source the failure after which an operator has resumed it. If that reported a loss
-    /// of changes, the source may continue without them.
-    fn accept_failure(&mut self, _reason: &str) {}
+    /// Lets a source continue past a gap, after which an operator has resumed it.
+    fn accept_gap(&mut self, _: Gap) {}
 
     /// Describes each table of a source that exists, and changes nothing in the outside system.
     fn describe_tables(&mut self) -> ConnectorFuture<'_, Vec<Option<SourceTable>>> {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use sprawl_core::tasks::connectors::Gap;
+
 /// The maximum length of an error's text or a rejection's reason, in bytes.
 pub const REASON_BYTES_MAX: usize = 512;
 
@@ -25,15 +27,6 @@ pub enum ConnectorError {
         /// The changes that a source lacks, if that is the cause.
         gap: Option<Gap>,
     },
-}
-
-/// The extent of the changes that a source lacks (rule F6h).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Gap {
-    /// The slot or the publication is of no more use.
-    AllTables,
-    /// Tables were outside the publication for some time.
-    SomeTables,
 }
 
 impl ConnectorError {

@@ -23,8 +23,6 @@ mod http_url;
 mod key_fields;
 mod kind;
 #[cfg(not(madsim))]
-mod legacy;
-#[cfg(not(madsim))]
 mod postgres;
 #[cfg(not(madsim))]
 mod s3;
@@ -52,7 +50,7 @@ pub use config::{ConnectorConfig, open};
 pub use connector::{Connector, ConnectorFuture, ConnectorIdentity};
 #[cfg(not(madsim))]
 pub use environment::Environment;
-pub use error::{ConfigError, ConnectorError, Gap, REASON_BYTES_MAX};
+pub use error::{ConfigError, ConnectorError, REASON_BYTES_MAX};
 pub use key_fields::KeyFields;
 pub use kind::{ConnectorKind, SinkEffect};
 #[cfg(not(madsim))]

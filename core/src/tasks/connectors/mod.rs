@@ -19,7 +19,7 @@ pub use log_position::{FailoverError, LogPosition, PartialTransaction, Timeline}
 pub use protocol::{
     CHECKPOINT_BYTES_MAX, COMMIT_BYTES_MAX, COMMIT_MESSAGES_MAX, CONNECTOR_PREFIX, ConnectorCommit,
     ConnectorFailure, ConnectorHealth, ConnectorReply, ConnectorRequest, ConnectorState,
-    FAILURE_BYTES_MAX, OUTBOX_BYTES_MAX, OutboxMessage, RejectedCommit, connector_topic,
+    FAILURE_BYTES_MAX, Gap, OUTBOX_BYTES_MAX, OutboxMessage, RejectedCommit, connector_topic,
     connector_topic_config,
 };
 pub use reload::Reload;

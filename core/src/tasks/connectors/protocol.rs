@@ -95,6 +95,7 @@ pub struct ConnectorState {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConnectorHealth {
     /// The reason why the worker makes no progress.
+    #[serde(deserialize_with = "ConnectorFailure::deserialize_with_gap")]
     pub failure: Option<ConnectorFailure>,
     /// The distance of a source from the end of its input, if it knows it.
     pub lag: Option<u64>,
@@ -109,6 +110,18 @@ pub struct ConnectorFailure {
     pub is_fatal: bool,
     /// The number of times that the connector had been resumed when the error occurred.
     pub resumes: u64,
+    /// The changes that a source lacks, if that is the cause.
+    #[serde(default, with = "wire::tagged::only")]
+    pub gap: Option<Gap>,
+}
+
+/// The extent of the changes that a source lacks (rule F6h).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Gap {
+    /// The slot or the publication is of no more use.
+    AllTables,
+    /// Tables were outside the publication for some time.
+    SomeTables,
 }
 
 /// The answer to a [`ConnectorRequest`].

@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use sprawl_core::tasks::connectors::{ConnectorFailure, ConnectorHealth, Gap};
 use sprawl_core::broker::command::Command;
 use sprawl_core::broker::request::Request;
 use sprawl_core::streams::Counters;
@@ -92,5 +93,27 @@ fn status_has_two_variants_at_level_10() {
         let status = JobReply::Status { progress, waiting_for };
         assert_eq!(wire::encode_at(10, &status)[..2], [1, variant]);
         assert_round_trips(&status);
+    }
+}
+
+#[test]
+fn gap_is_taken_from_the_text_only_at_level_10() {
+    let health = |message: &str, gap| {
+        let message = message.to_owned();
+        let failure = ConnectorFailure { message, is_fatal: true, resumes: 3, gap };
+        ConnectorHealth { failure: Some(failure), lag: None }
+    };
+    let start = "the slot is gone; resume the connector to accept the loss and start";
+    for (message, gap) in [
+        (format!("{start} all tables anew"), Some(Gap::AllTables)),
+        (format!("{start} the table anew"), Some(Gap::SomeTables)),
+        ("the slot is in use".to_owned(), None),
+    ] {
+        let released = [&[1, 1, message.len() as u8], message.as_bytes(), &[1, 3, 0]].concat();
+        assert_eq!(wire::encode_at(10, &health(&message, gap)), released);
+        assert_round_trips(&health(&message, gap));
+        for tagged in [health(&message, None), health("another text", gap)] {
+            assert_eq!(wire::decode_any(&wire::encode_at(11, &tagged)), Ok(tagged));
+        }
     }
 }

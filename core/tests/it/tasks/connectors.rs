@@ -207,7 +207,7 @@ fn report_survives_a_failover_and_is_fenced_by_the_version() {
     let mut fixture = Fixture::new();
     let partition = fixture.state().partition;
     let report = |expected_version, message: String| {
-        let failure = Some(ConnectorFailure { message, is_fatal: true, resumes: 3 });
+        let failure = Some(ConnectorFailure { message, is_fatal: true, resumes: 3, gap: None });
         let health = ConnectorHealth { failure, lag: Some(9) };
         ConnectorRequest::Report { partition, expected_version, health }
     };

@@ -8,13 +8,14 @@
 //! *Without it:* a slot is lost, a new snapshot makes the topic look right, and an outbox lacks
 //! events.
 
-use crate::error::{ConnectorError, Gap, REASON_BYTES_MAX, one_line};
-use crate::legacy::gap_remedy;
+use sprawl_core::tasks::connectors::Gap;
 
-impl Gap {
-    pub(super) fn error(self, cause: &str) -> ConnectorError {
-        let remedy = gap_remedy(self);
+use crate::error::{ConnectorError, REASON_BYTES_MAX, one_line};
+
+impl ConnectorError {
+    pub(super) fn gap(gap: Gap, cause: &str) -> Self {
+        let remedy = gap.remedy();
         let cause = &cause[..cause.floor_char_boundary(REASON_BYTES_MAX - remedy.len())];
-        ConnectorError::Fatal { reason: one_line(&format!("{cause}{remedy}")), gap: Some(self) }
+        Self::Fatal { reason: one_line(&format!("{cause}{remedy}")), gap: Some(gap) }
     }
 }

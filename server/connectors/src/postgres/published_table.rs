@@ -1,6 +1,6 @@
 //! A table of a source: its description, and the checks that the log has all of its changes.
 
-use sprawl_core::tasks::connectors::SourceTable;
+use sprawl_core::tasks::connectors::{SourceTable, Gap};
 
 use super::change::ROW_ID_FIELD;
 use super::checkpoint::{PublicationVersion, TableIdentity, TableProgress};
@@ -12,7 +12,7 @@ use super::selection::{PublishedPart, Selection};
 use super::session::Session;
 use super::source_config::WantedTable;
 use super::table::Table;
-use crate::error::{ConnectorError, Gap};
+use crate::error::{ConnectorError};
 
 /// The size of the enum labels in a table's description. SQL cannot order further enums.
 const LABEL_BYTES_MAX: usize = 8 << 10;
@@ -231,10 +231,11 @@ impl PublishedTable {
         }
         progress.identity = progress.identity.or(identity);
         if identity.is_none() || identity != progress.identity {
-            return Err(Gap::SomeTables.error(&format!(
+            let cause = format!(
                 "table {name} was created again, or the publication stopped including all of its \
                  changes, so some may be missing"
-            )));
+            );
+            return Err(ConnectorError::gap(Gap::SomeTables, &cause));
         }
         Ok(())
     }

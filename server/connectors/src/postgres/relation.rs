@@ -1,5 +1,7 @@
 //! Converts the rows in the log to messages.
 
+use sprawl_core::tasks::connectors::Gap;
+
 use super::cascade::KEY_CHANGED_HEADER;
 use super::change::{ChangeContext, Field, ROW_BYTES_MAX};
 use super::fingerprint::{Fingerprint, was_never_renamed};
@@ -9,7 +11,7 @@ use super::row_id::{content_id, has_equal_row};
 use super::session::Session;
 use super::table::{Table, ValueKind, text_array};
 use crate::batch::SourceMessage;
-use crate::error::{ConnectorError, Gap};
+use crate::error::{ConnectorError};
 
 /// A table as it was at the current position of the log.
 pub(super) struct Relation {
@@ -187,7 +189,7 @@ impl Relation {
             let index = self.columns.iter().position(|(name, _)| *name == column.name);
             match index.and_then(|index| row.get(index)) {
                 Some(Value::Text(text)) => Ok(*text),
-                Some(Value::Null | Value::Unchanged) | None => Err(Gap::AllTables.error(&format!(
+                Some(Value::Null | Value::Unchanged) | None => Err(ConnectorError::gap(Gap::AllTables, &format!(
                     "a change of table {} lacks key column {}",
                     table.quoted, column.quoted
                 ))),

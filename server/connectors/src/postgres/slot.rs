@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tokio_postgres::types::PgLsn;
+use sprawl_core::tasks::connectors::Gap;
 
 use super::publication::Publication;
 use super::published_table::{PublishedTable, identify};
@@ -10,7 +11,7 @@ use super::replication::Replication;
 use super::session::{Session, timed_for};
 use super::table::{IDENTIFIER_BYTES_MAX, Identifier, quote};
 use crate::connector::ConnectorIdentity;
-use crate::error::{ConnectorError, Gap};
+use crate::error::{ConnectorError};
 
 /// The attempts to drop a slot that a session still uses, and the wait between them.
 const DROP_ATTEMPTS_MAX: u32 = 50;
@@ -182,17 +183,17 @@ impl Slot {
         let ended = Publication(&self.own_publication).repair(session).await?;
         if self.is_given {
             let Some(reason) = ended else { return Ok(()) };
-            return Err(Gap::AllTables.error(&format!(
+            let cause = format!(
                 "stopped publishing: {reason}; replication slot \"{}\" still retains the log",
                 self.name
-            )));
+            );
+            return Err(ConnectorError::gap(Gap::AllTables, &cause));
         }
         if ended.is_some() || session.query_value::<bool>(IS_ORPHAN, &[&self.name]).await? {
             self.drop_slot(session).await?;
         }
         let Some(reason) = ended else { return Ok(()) };
-        Err(Gap::AllTables
-            .error(&format!("stopped publishing and dropped the replication slot: {reason}")))
+        Err(ConnectorError::gap(Gap::AllTables, &format!("stopped publishing and dropped the replication slot: {reason}")))
     }
 
     /// Checks that the slot and its publication can still be read.
@@ -342,7 +343,7 @@ impl Slot {
     }
 
     fn gap(&self, problem: &str) -> ConnectorError {
-        Gap::AllTables.error(&format!(
+        ConnectorError::gap(Gap::AllTables, &format!(
             "replication slot \"{}\" {problem}, so changes may be missing",
             self.name
         ))

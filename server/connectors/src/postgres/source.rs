@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use sprawl_core::tasks::connectors::SourceTable;
+use sprawl_core::tasks::connectors::{SourceTable, Gap};
 
 use super::baseline::Baseline;
 use super::checkpoint::{Checkpoint, SnapshotProgress, TableIdentity, TableProgress};
@@ -22,8 +22,7 @@ use crate::batch::{CHECKPOINT_BYTES_MAX, SourceBatch};
 use crate::changes::Changes;
 use crate::connector::{Connector, ConnectorFuture, ConnectorIdentity};
 use crate::environment::Environment;
-use crate::error::{ConnectorError, Gap};
-use crate::legacy::stored_gap;
+use crate::error::{ConnectorError};
 
 /// The time for which added tables wait for older transactions, before the status says so.
 const BARRIER_WAIT: Duration = Duration::from_secs(2);
@@ -280,8 +279,8 @@ impl Connector for PostgresSource {
         })
     }
 
-    fn accept_failure(&mut self, reason: &str) {
-        self.accepted = stored_gap(reason);
+    fn accept_gap(&mut self, gap: Gap) {
+        self.accepted = Some(gap);
     }
 
     fn describe_tables(&mut self) -> ConnectorFuture<'_, Vec<Option<SourceTable>>> {

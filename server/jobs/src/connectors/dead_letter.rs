@@ -28,7 +28,7 @@ pub(super) fn dead_letter(
     view: &View,
 ) -> Result<OutboxMessage, Interruption> {
     let topic = definition.settings.dead_letter_topic.clone();
-    check_accepts_any_payload(view, &topic).map_err(Interruption::Fatal)?;
+    check_accepts_any_payload(view, &topic).map_err(Interruption::fatal)?;
     let mut headers = vec![header("Reason", reason), header("Connector", definition.name())];
     if let Some((partition, offset)) = origin {
         let topic = header("Topic", &definition.settings.topic);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sprawl_connectors::ConnectorError;
-use sprawl_core::tasks::connectors::RejectedCommit;
+use sprawl_core::tasks::connectors::{RejectedCommit, Gap};
 use sprawl_server_service::{ErrorKind, ServiceError};
 
 /// The reason why a step did not complete. The texts hold no payloads or secrets.
@@ -14,7 +14,7 @@ pub(super) enum Interruption {
     /// The step is repeated after a backoff, and not before `wait_min` has passed.
     Retry { reason: String, wait_min: Duration },
     /// The connector stops until an operator resumes it.
-    Fatal(String),
+    Fatal { reason: String, gap: Option<Gap> },
     /// The step is repeated once the owner's grants and quotas allow it.
     Suspended,
 }
@@ -22,6 +22,10 @@ pub(super) enum Interruption {
 impl Interruption {
     pub(super) fn retry(reason: impl ToString) -> Self {
         Self::Retry { reason: reason.to_string(), wait_min: Duration::ZERO }
+    }
+
+    pub(super) fn fatal(reason: impl ToString) -> Self {
+        Self::Fatal { reason: reason.to_string(), gap: None }
     }
 }
 
@@ -31,7 +35,7 @@ impl From<ConnectorError> for Interruption {
             ConnectorError::Retryable { reason, retry_after } => {
                 Self::Retry { reason, wait_min: retry_after.unwrap_or_default() }
             }
-            ConnectorError::Fatal { reason, .. } => Self::Fatal(reason),
+            ConnectorError::Fatal { reason, gap } => Self::Fatal { reason, gap },
         }
     }
 }
@@ -39,7 +43,7 @@ impl From<ConnectorError> for Interruption {
 impl From<ServiceError> for Interruption {
     fn from(error: ServiceError) -> Self {
         match error.kind() == ErrorKind::Corrupt {
-            true => Self::Fatal(error.to_string()),
+            true => Self::fatal(error),
             false => Self::retry(error),
         }
     }

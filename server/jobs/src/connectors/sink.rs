@@ -116,7 +116,7 @@ impl<'a> Sink<'a> {
         let mut positions = match state.checkpoint.is_empty() {
             true => start.clone(),
             false => SinkPositions::decode(&state.checkpoint).map_err(|error| {
-                Interruption::Fatal(format!("this version cannot read the checkpoint: {error}"))
+                Interruption::fatal(format!("this version cannot read the checkpoint: {error}"))
             })?,
         };
         let view = connectors.service.view();
@@ -512,7 +512,7 @@ impl<'a> Sink<'a> {
         let next = SinkPositions { has_lost_input: true, ..self.positions.clone() };
         let committed = store.commit(next.encode(), Output::default()).await;
         committed.err().unwrap_or_else(|| {
-            Interruption::Fatal(format!("{loss}; resume the connector to accept the loss"))
+            Interruption::fatal(format!("{loss}; resume the connector to accept the loss"))
         })
     }
 }
@@ -520,7 +520,7 @@ impl<'a> Sink<'a> {
 /// Fails a sink that makes no dead letters. What follows a colon in a reason may quote the message.
 fn stop_at(partition: u32, offset: u64, reason: &str) -> Interruption {
     let cause = reason.split(':').next().unwrap_or_default();
-    Interruption::Fatal(format!(
+    Interruption::fatal(format!(
         "offset {offset} of partition {partition} cannot be written ({cause}); correct the table \
          and resume, or change on_error"
     ))

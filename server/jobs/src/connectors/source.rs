@@ -192,7 +192,7 @@ impl Destinations<'_> {
         let view = service.view();
         let mut output = Output::default();
         for topic in &self.topics {
-            check_accepts_any_payload(&view, topic).map_err(Interruption::Fatal)?;
+            check_accepts_any_payload(&view, topic).map_err(Interruption::fatal)?;
         }
         for (change, table) in changes.batch.messages.iter().zip(&changes.targets) {
             let topic = self.topics[*table].clone();

@@ -52,7 +52,7 @@ impl Sweeper<'_> {
                 SweepStep::ReadBounds => self.read_bounds(&mut sweep).await?,
                 SweepStep::Read(partition, from) => self.read(partition, from, &mut sweep).await?,
                 SweepStep::Delete(keys) => self.delete(keys, store).await?,
-                _ => return Err(Interruption::Fatal("a sweep has an unknown step".to_owned())),
+                _ => return Err(Interruption::fatal("a sweep has an unknown step")),
             }
         }
         Ok(sweep.is_complete())

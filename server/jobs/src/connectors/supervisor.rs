@@ -181,7 +181,7 @@ impl Connectors {
         let checked = timeout(PROTECT_INTERVAL, source.protect()).await.unwrap_or(Ok(None));
         let (lag, fatal) = match checked.map_err(Interruption::from) {
             Ok(lag) => (lag, None),
-            Err(Interruption::Fatal(message)) => (None, Some(message)),
+            Err(Interruption::Fatal { reason, gap }) => (None, Some((reason, gap))),
             Err(error) => {
                 tracing::debug!(connector, ?error, "failed to check an idle source");
                 (None, None)
@@ -190,12 +190,12 @@ impl Connectors {
         let mut store =
             CheckpointStore::load(self.clone(), definition.log.clone(), definition.actor()).await;
         let mut failure = store.state().health.failure.clone();
-        if let Some(message) = fatal
+        if let Some((message, gap)) = fatal
             && !definition.has_failed(store.state())
         {
             tracing::error!(connector, error = message, "connector failed");
             let resumes = definition.resumes;
-            failure = Some(ConnectorFailure { message, is_fatal: true, resumes });
+            failure = Some(ConnectorFailure { message, is_fatal: true, resumes, gap });
         }
         // A conflict means that the worker is reading again, and reports for itself.
         drop(store.report(ConnectorHealth { failure, lag }).await);

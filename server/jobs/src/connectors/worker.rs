@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use sprawl_core::backoff::Backoff;
-use sprawl_core::tasks::connectors::{ConnectorFailure, ConnectorHealth};
+use sprawl_core::tasks::connectors::{ConnectorFailure, ConnectorHealth, Gap};
 use tokio::time::{Instant, sleep};
 
 use super::checkpoint::CheckpointStore;
@@ -59,8 +59,8 @@ impl Worker {
             }
             let Err(end) = self.transfer(&mut store).await;
             let is_reported = match end {
-                Interruption::Fatal(why) => {
-                    self.report_failure(&mut store, why, true).await.is_ok()
+                Interruption::Fatal { reason, gap } => {
+                    self.report_failure(&mut store, reason, true, gap).await.is_ok()
                 }
                 Interruption::Superseded | Interruption::Retry { .. } | Interruption::Suspended => {
                     false
@@ -121,21 +121,21 @@ impl Worker {
                     store.report(ConnectorHealth { failure: None, lag }).await?;
                 }
                 Err(Interruption::Retry { reason, wait_min }) => {
-                    self.report_failure(store, reason, false).await?;
+                    self.report_failure(store, reason, false, None).await?;
                     pause = STEP_BACKOFF.after(pause);
                     sleep(pause.max(wait_min.min(RETRY_AFTER_MAX))).await;
                 }
                 Err(Interruption::Suspended) => {
                     self.connectors.service.actors().admitted(&self.definition.actor()).await;
                 }
-                Err(end @ (Interruption::Superseded | Interruption::Fatal(_))) => return Err(end),
+                Err(end @ (Interruption::Superseded | Interruption::Fatal { .. })) => return Err(end),
             }
         }
     }
 
     async fn open(&self, store: &mut CheckpointStore) -> Result<Transfer<'_>, Interruption> {
         let Self { connectors, definition, .. } = self;
-        let config = definition.config().map_err(|error| Interruption::Fatal(error.to_string()))?;
+        let config = definition.config().map_err(Interruption::fatal)?;
         if let Some(start) = &definition.start {
             let sink = Sink::open(connectors, definition, &config, start, store).await?;
             return Ok(Transfer::Sink(Box::new(sink)));
@@ -143,9 +143,9 @@ impl Worker {
         let mut connector = definition.open(&config, 0, &connectors.service.security().connectors);
         let state = store.state();
         if definition.accepted_version == Some(state.version)
-            && let Some(failure) = &state.health.failure
+            && let Some(ConnectorFailure { gap: Some(gap), .. }) = state.health.failure
         {
-            connector.accept_failure(&failure.message);
+            connector.accept_gap(gap);
         }
         Ok(Transfer::Source(Box::new(Source::new(connectors, definition, connector))))
     }
@@ -155,13 +155,14 @@ impl Worker {
         store: &mut CheckpointStore,
         message: String,
         is_fatal: bool,
+        gap: Option<Gap>,
     ) -> Result<(), Interruption> {
         self.flags.set_reason(&message);
         self.connectors.state.counters.errors.fetch_add(1, Relaxed);
         let connector = self.definition.name();
         let known = store.state().health.clone();
         let resumes = self.definition.resumes;
-        let failure = Some(ConnectorFailure { message: message.clone(), is_fatal, resumes });
+        let failure = Some(ConnectorFailure { message: message.clone(), is_fatal, resumes, gap });
         store.report(ConnectorHealth { failure, lag: known.lag }).await?;
         if is_fatal {
             tracing::error!(connector, error = message, "connector failed");
