@@ -10,8 +10,12 @@ impl Gap {
     #[must_use]
     pub fn remedy(self) -> &'static str {
         match self {
-            Self::AllTables => "; resume the connector to accept the loss and start all tables anew",
-            Self::SomeTables => "; resume the connector to accept the loss and start the table anew",
+            Self::AllTables => {
+                "; resume the connector to accept the loss and start all tables anew"
+            }
+            Self::SomeTables => {
+                "; resume the connector to accept the loss and start the table anew"
+            }
         }
     }
 }

@@ -4,7 +4,7 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use sprawl_core::streams::RowType;
-use sprawl_core::tasks::connectors::{SourceTable, Gap};
+use sprawl_core::tasks::connectors::{Gap, SourceTable};
 
 use crate::batch::{Rejection, SinkBatch, SinkMessage};
 use crate::changes::Changes;

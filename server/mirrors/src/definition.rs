@@ -147,6 +147,7 @@ pub(crate) struct TopicLink {
     pub(crate) source_partitions: Vec<PartitionId>,
     /// A version of the source's metadata that has them. An older one proves no deletion.
     pub(crate) seen: ChangeIndex,
+    #[serde(with = "crate::legacy")]
     pub(crate) failure: Option<TopicFailure>,
     /// The time until which offsets that the source has removed are passed over, after a resume.
     pub(crate) skips_until: WallTime,
@@ -158,7 +159,6 @@ pub(crate) struct TopicLink {
 
 /// The reason why a topic is no longer copied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[serde(into = "String", from = "String")]
 pub(crate) enum TopicFailure {
     /// The source ends before the copy. It may reuse those offsets, so this is never cleared.
     #[error("the source has lost messages: {0}")]

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::tasks::runtime::call_request;
 use crate::broker::log::ExtendedMessage;
 use crate::broker::request::Request;
 use crate::cluster::metadata::View;
 use crate::cluster::topic::TopicConfig;
 use crate::ids::{BadName, PartitionId, TopicName};
+use crate::tasks::runtime::call_request;
 use crate::wire;
 
 /// The start of the name of each connector's topic, and of the setting that defines it.

@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 use super::classic_protocol::{ClassicAction, ClassicReply};
 use super::consumer_protocol::{ConsumerAction, ConsumerReply};
 use super::offsets::{OffsetsReply, OffsetsRequest};
-use crate::tasks::runtime::call_request;
 use crate::broker::log::TransactionMarker;
 use crate::broker::request::Request;
 pub use crate::cluster::group::{GROUPS_PARTITIONS, GROUPS_TOPIC};
 use crate::error::GroupError;
 use crate::ids::{ChangeIndex, Generation, IdHash, MemberId, SubscriptionId, TopicName};
+use crate::tasks::runtime::call_request;
 use crate::wire;
 
 /// A request to the coordinator of a group. Every request is idempotent.

@@ -72,7 +72,7 @@ pub struct JobControl {
     pub state_bytes_max: u64,
 }
 
-/// The part of a definition that needs feature level 9. This is a stored form.
+/// The part of a definition with a setting of its own. This is a stored form.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct JobRevision {

@@ -5,11 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::tasks::runtime::call_request;
 use crate::broker::log::ExtendedMessage;
 use crate::broker::request::Request;
 use crate::ids::{ChangeIndex, Offset, TopicName};
 use crate::streams::{Counters, Floors, InputMessage};
+use crate::tasks::runtime::call_request;
 use crate::time::WallTime;
 use crate::wire;
 

@@ -264,7 +264,8 @@ impl Upstream {
                 (Phase::Reports, Writer::Source { .. }) => Some(ends_of(&self.topic, ctx)),
                 (Phase::Reports, Writer::Job(job, tasks)) => {
                     let level = ctx.view.level;
-                    let calls = (0..*tasks).map(|task| JobRequest::Report.to_request(job, task, level));
+                    let calls =
+                        (0..*tasks).map(|task| JobRequest::Report.to_request(job, task, level));
                     let reports: Option<Vec<_>> =
                         self.exchange.poll(calls, ctx)?.iter().map(report_in).collect();
                     let report = reports.and_then(|all| all.into_iter().reduce(JobReport::merge));

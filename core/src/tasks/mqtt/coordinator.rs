@@ -89,9 +89,9 @@ impl Task for SessionCoordinator {
             }
             TaskEvent::Responded { .. } => {}
         }
-            let interest = &self.sessions.index.interest;
-            let filters = self.retained_filter.as_ref().unwrap_or(interest.filters());
-            ctx.filter_inputs(interest.version(), filters);
+        let interest = &self.sessions.index.interest;
+        let filters = self.retained_filter.as_ref().unwrap_or(interest.filters());
+        ctx.filter_inputs(interest.version(), filters);
     }
 
     fn layout(&self) -> TableLayout {

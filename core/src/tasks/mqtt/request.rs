@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 use super::message::MqttMessage;
 use super::progress::Progress;
 use super::subscription::{LogPosition, MqttSubscription};
-use crate::tasks::runtime::call_request;
 use crate::broker::request::Request;
 use crate::cluster::access::Owner;
 use crate::cluster::topic::TopicConfig;
 use crate::ids::{Boot, DiskId, Epoch, IdHash, Offset, TopicName};
 use crate::mqtt_topic::{MqttTopic, TopicFilter};
+use crate::tasks::runtime::call_request;
 use crate::wire;
 
 /// The topic whose partitions hold MQTT sessions and retained messages.

@@ -141,10 +141,7 @@ impl Session {
         }
     }
 
-    fn exceeds_filter_limits(
-        &self,
-        changed: &BTreeMap<&TopicFilter, bool>,
-    ) -> bool {
+    fn exceeds_filter_limits(&self, changed: &BTreeMap<&TopicFilter, bool>) -> bool {
         let kept = self.subscriptions.keys().filter(|filter| !changed.contains_key(filter));
         let all = kept.chain(changed.iter().filter(|(_, is)| **is).map(|(filter, _)| *filter));
         let (count, bytes) = all.fold((0, 0), |sum, it| (sum.0 + 1, sum.1 + it.as_str().len()));

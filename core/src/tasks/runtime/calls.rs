@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use super::journal::BatchNumber;
 use crate::broker::command::{Command, PartitionCommand, TaskCall, TaskReply};
-use crate::broker::request::Request;
 use crate::broker::event::{Freshness, TaskOutcome};
+use crate::broker::request::Request;
 use crate::error::Refused;
 use crate::ids::{RequestId, ShardId, TopicName};
 use crate::time::Time;

@@ -200,7 +200,13 @@ impl TaskContext<'_> {
         self.hold(call, reply, freshness, batch);
     }
 
-    fn hold(&mut self, call: CallId, reply: &impl Serialize, freshness: Freshness, batch: BatchNumber) {
+    fn hold(
+        &mut self,
+        call: CallId,
+        reply: &impl Serialize,
+        freshness: Freshness,
+        batch: BatchNumber,
+    ) {
         let reply = TaskReply(wire::encode_at(self.view.level, reply).into());
         self.state.calls.hold(call, reply, freshness, batch, self.now.since_start);
     }

@@ -148,7 +148,10 @@ impl PendingMarker {
             }
             Participant::Group { id, created } => {
                 let action = GroupAction::Marker(self.marker);
-                Some(GroupRequest { group: id.clone(), created: *created, action }.to_request(view.level))
+                Some(
+                    GroupRequest { group: id.clone(), created: *created, action }
+                        .to_request(view.level),
+                )
             }
         }
     }

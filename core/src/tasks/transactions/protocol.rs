@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::tasks::runtime::call_request;
 use crate::broker::request::Request;
 use crate::cluster::metadata::View;
 use crate::cluster::topic::TopicConfig;
 use crate::ids::{ChangeIndex, IdHash, KafkaProducer, PartitionId, SubscriptionId, TopicName};
+use crate::tasks::runtime::call_request;
 use crate::time::WallTime;
 use crate::wire;
 

@@ -68,7 +68,8 @@ impl Fixture {
     fn send(&mut self, action: GroupAction) -> Response {
         let disk = self.coordinator();
         let created = self.cluster.view(disk).subscriptions[&self.group].created;
-        let request = GroupRequest { group: self.group.clone(), created, action }.to_request(FEATURE_LEVEL);
+        let request =
+            GroupRequest { group: self.group.clone(), created, action }.to_request(FEATURE_LEVEL);
         self.cluster.request(disk, request)
     }
 

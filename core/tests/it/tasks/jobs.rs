@@ -77,8 +77,11 @@ fn fail_over(cluster: &mut BrokerCluster) {
 }
 
 fn status(cluster: &mut BrokerCluster) -> JobProgress {
-    let reply = reply_of(cluster.request(1, JobRequest::Status.to_request(&name(JOB), 0, FEATURE_LEVEL)));
-    let Ok(JobReply::Status { progress, .. }) = reply.decode::<JobReply>() else { panic!("{reply:?}") };
+    let reply =
+        reply_of(cluster.request(1, JobRequest::Status.to_request(&name(JOB), 0, FEATURE_LEVEL)));
+    let Ok(JobReply::Status { progress, .. }) = reply.decode::<JobReply>() else {
+        panic!("{reply:?}")
+    };
     progress
 }
 

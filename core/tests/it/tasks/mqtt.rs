@@ -8,7 +8,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::access::Action;
-use sprawl_core::cluster::metadata::{Change, View, FEATURE_LEVEL};
+use sprawl_core::cluster::metadata::{Change, FEATURE_LEVEL, View};
 use sprawl_core::cluster::subscription::{Condition, Filter};
 use sprawl_core::ids::{Boot, DiskId, Offset};
 use sprawl_core::level::{MQTT_LEVEL, Versioned};

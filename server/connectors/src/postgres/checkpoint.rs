@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use sprawl_core::tasks::connectors::{LogPosition, PartialTransaction, Reload, Timeline, Gap};
+use sprawl_core::tasks::connectors::{Gap, LogPosition, PartialTransaction, Reload, Timeline};
 use tokio_postgres::types::PgLsn;
 
 use super::fingerprint::Fingerprint;
-use crate::error::{ConnectorError};
+use crate::error::ConnectorError;
 
 /// The id of the table in the option `table`.
 pub(super) const MAIN_TABLE: &str = "";
@@ -196,7 +196,8 @@ impl Checkpoint {
         });
         let fork = self.log.follow(new, &ancestors.collect::<Vec<_>>());
         let fork = fork.map_err(|_| {
-            ConnectorError::gap(Gap::AllTables, 
+            ConnectorError::gap(
+                Gap::AllTables,
                 "the server lacks transactions that were already published: it is another system, \
                  was restored, or was promoted while it was behind",
             )

@@ -1,6 +1,6 @@
 //! A table of a source: its description, and the checks that the log has all of its changes.
 
-use sprawl_core::tasks::connectors::{SourceTable, Gap};
+use sprawl_core::tasks::connectors::{Gap, SourceTable};
 
 use super::change::ROW_ID_FIELD;
 use super::checkpoint::{PublicationVersion, TableIdentity, TableProgress};
@@ -12,7 +12,7 @@ use super::selection::{PublishedPart, Selection};
 use super::session::Session;
 use super::source_config::WantedTable;
 use super::table::Table;
-use crate::error::{ConnectorError};
+use crate::error::ConnectorError;
 
 /// The size of the enum labels in a table's description. SQL cannot order further enums.
 const LABEL_BYTES_MAX: usize = 8 << 10;

@@ -11,7 +11,7 @@ use super::row_id::{content_id, has_equal_row};
 use super::session::Session;
 use super::table::{Table, ValueKind, text_array};
 use crate::batch::SourceMessage;
-use crate::error::{ConnectorError};
+use crate::error::ConnectorError;
 
 /// A table as it was at the current position of the log.
 pub(super) struct Relation {
@@ -189,10 +189,13 @@ impl Relation {
             let index = self.columns.iter().position(|(name, _)| *name == column.name);
             match index.and_then(|index| row.get(index)) {
                 Some(Value::Text(text)) => Ok(*text),
-                Some(Value::Null | Value::Unchanged) | None => Err(ConnectorError::gap(Gap::AllTables, &format!(
-                    "a change of table {} lacks key column {}",
-                    table.quoted, column.quoted
-                ))),
+                Some(Value::Null | Value::Unchanged) | None => Err(ConnectorError::gap(
+                    Gap::AllTables,
+                    &format!(
+                        "a change of table {} lacks key column {}",
+                        table.quoted, column.quoted
+                    ),
+                )),
             }
         });
         values.collect()

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tokio_postgres::types::PgLsn;
 use sprawl_core::tasks::connectors::Gap;
+use tokio_postgres::types::PgLsn;
 
 use super::publication::Publication;
 use super::published_table::{PublishedTable, identify};
@@ -11,7 +11,7 @@ use super::replication::Replication;
 use super::session::{Session, timed_for};
 use super::table::{IDENTIFIER_BYTES_MAX, Identifier, quote};
 use crate::connector::ConnectorIdentity;
-use crate::error::{ConnectorError};
+use crate::error::ConnectorError;
 
 /// The attempts to drop a slot that a session still uses, and the wait between them.
 const DROP_ATTEMPTS_MAX: u32 = 50;
@@ -193,7 +193,10 @@ impl Slot {
             self.drop_slot(session).await?;
         }
         let Some(reason) = ended else { return Ok(()) };
-        Err(ConnectorError::gap(Gap::AllTables, &format!("stopped publishing and dropped the replication slot: {reason}")))
+        Err(ConnectorError::gap(
+            Gap::AllTables,
+            &format!("stopped publishing and dropped the replication slot: {reason}"),
+        ))
     }
 
     /// Checks that the slot and its publication can still be read.
@@ -343,10 +346,10 @@ impl Slot {
     }
 
     fn gap(&self, problem: &str) -> ConnectorError {
-        ConnectorError::gap(Gap::AllTables, &format!(
-            "replication slot \"{}\" {problem}, so changes may be missing",
-            self.name
-        ))
+        ConnectorError::gap(
+            Gap::AllTables,
+            &format!("replication slot \"{}\" {problem}, so changes may be missing", self.name),
+        )
     }
 }
 

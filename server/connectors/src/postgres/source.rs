@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use sprawl_core::tasks::connectors::{SourceTable, Gap};
+use sprawl_core::tasks::connectors::{Gap, SourceTable};
 
 use super::baseline::Baseline;
 use super::checkpoint::{Checkpoint, SnapshotProgress, TableIdentity, TableProgress};
@@ -22,7 +22,7 @@ use crate::batch::{CHECKPOINT_BYTES_MAX, SourceBatch};
 use crate::changes::Changes;
 use crate::connector::{Connector, ConnectorFuture, ConnectorIdentity};
 use crate::environment::Environment;
-use crate::error::{ConnectorError};
+use crate::error::ConnectorError;
 
 /// The time for which added tables wait for older transactions, before the status says so.
 const BARRIER_WAIT: Duration = Duration::from_secs(2);

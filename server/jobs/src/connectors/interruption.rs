@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use sprawl_connectors::ConnectorError;
-use sprawl_core::tasks::connectors::{RejectedCommit, Gap};
+use sprawl_core::tasks::connectors::{Gap, RejectedCommit};
 use sprawl_server_service::{ErrorKind, ServiceError};
 
 /// The reason why a step did not complete. The texts hold no payloads or secrets.

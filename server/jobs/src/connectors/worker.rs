@@ -128,7 +128,9 @@ impl Worker {
                 Err(Interruption::Suspended) => {
                     self.connectors.service.actors().admitted(&self.definition.actor()).await;
                 }
-                Err(end @ (Interruption::Superseded | Interruption::Fatal { .. })) => return Err(end),
+                Err(end @ (Interruption::Superseded | Interruption::Fatal { .. })) => {
+                    return Err(end);
+                }
             }
         }
     }

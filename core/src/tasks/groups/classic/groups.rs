@@ -392,7 +392,8 @@ impl ClassicGroups {
         let group = &mut entry.group;
         let now = ctx.now.since_start;
         if group.is_dirty {
-            group.is_dirty = ctx.put(&ClassicRow::key(id), group.row.encode(ctx.view.level)).is_err();
+            group.is_dirty =
+                ctx.put(&ClassicRow::key(id), group.row.encode(ctx.view.level)).is_err();
         }
         entry.held.retain(|held| {
             let answer = match (group.is_dirty, held.is_join) {

@@ -81,15 +81,22 @@ impl ClassicRow {
             }
             (id.clone(), StoredMember { profile, assignment })
         });
-        wire::encode_at(level, &Value::Group(Self {
-            created: self.created,
-            generation: self.generation,
-            state: if has_subscriptions { self.state } else { ClassicState::PreparingRebalance },
-            protocol_type: self.protocol_type.clone(),
-            protocol: self.protocol.clone(),
-            leader: self.leader.clone(),
-            members: members.collect(),
-        }))
+        wire::encode_at(
+            level,
+            &Value::Group(Self {
+                created: self.created,
+                generation: self.generation,
+                state: if has_subscriptions {
+                    self.state
+                } else {
+                    ClassicState::PreparingRebalance
+                },
+                protocol_type: self.protocol_type.clone(),
+                protocol: self.protocol.clone(),
+                leader: self.leader.clone(),
+                members: members.collect(),
+            }),
+        )
     }
 
     pub(super) fn decode(key: &[u8], value: &[u8]) -> Option<(SubscriptionId, Self)> {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sprawl_core::cluster::metadata::FEATURE_LEVEL;
 use sprawl_core::broker::request::Request;
+use sprawl_core::cluster::metadata::FEATURE_LEVEL;
 use sprawl_core::tasks::mqtt::{
     MqttMessage, RETAINED_PARTITION, ReadRetained, RetainedWrite, SESSIONS_TOPIC, SessionReply,
     SessionRequest, Watch,

@@ -156,7 +156,11 @@ impl Kafka {
         };
         self.service
             .groups()
-            .run_command(Instant::now() + CHANGE_WAIT, &|view: &View| Ok(request(view.level)), decode)
+            .run_command(
+                Instant::now() + CHANGE_WAIT,
+                &|view: &View| Ok(request(view.level)),
+                decode,
+            )
             .await
     }
 }

@@ -3,12 +3,12 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::broker::request::Response;
 use sprawl_core::cluster::group::GROUPS_TOPIC;
 use sprawl_core::error::GroupError;
 use sprawl_core::ids::{ChangeIndex, Generation, MemberId, PartitionId, SubscriptionId};
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::tasks::groups::{GroupAction, GroupReply, GroupRequest};
 
 use super::Consumer;

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::broker::request::{AckToken, Response, Settlement};
 use sprawl_core::cluster::event::ControlRequest;
@@ -11,6 +10,7 @@ use sprawl_core::cluster::group::{GroupConfig, groups_topic};
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
 use sprawl_core::error::GroupError;
 use sprawl_core::ids::{ChangeIndex, MemberId};
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::tasks::groups::{GroupAction, GroupReply, GroupRequest};
 
 use super::client::{Client, Leaders, Timer, pull_request};

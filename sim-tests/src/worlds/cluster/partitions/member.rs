@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::broker::request::{AckToken, Delivered, Request, Response, Settlement};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::group::GroupConfig;
 use sprawl_core::cluster::subscription::StartFrom;
 use sprawl_core::ids::{MemberId, Offset, PartitionId, SubscriptionId};
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::tasks::groups::{GroupAction, GroupReply, GroupRequest};
 
 use super::World;

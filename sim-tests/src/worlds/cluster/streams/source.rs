@@ -1,10 +1,10 @@
 //! The workers of a source connector. They all run at once, as a deposed worker and its successor
 //! can. The source is the sequence of numbers, and the checkpoint is the next one to read.
 
-use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::broker::request::Response;
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::tasks::connectors::{
     ConnectorCommit, ConnectorReply, ConnectorRequest, ConnectorState, OutboxMessage,
 };
@@ -84,7 +84,8 @@ impl Client {
     }
 
     async fn call(&mut self, request: ConnectorRequest) -> Option<ConnectorReply> {
-        let response = self.request(request.to_request(&topic_name(CONNECTOR_TOPIC), OLDEST_LEVEL)).await;
+        let response =
+            self.request(request.to_request(&topic_name(CONNECTOR_TOPIC), OLDEST_LEVEL)).await;
         let Response::Command(response) = response? else { return None };
         let CommandResponse::Task(reply) = *response else { return None };
         let reply = reply.decode::<ConnectorReply>().expect("the task's reply is valid");

@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::broker::request::{Request, Response, Settlement};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::group::{GROUPS_TOPIC, GroupConfig};
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
 use sprawl_core::ids::{MemberId, Offset, PartitionId, SubscriptionId, TopicName};
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::tasks::groups::{GroupAction, GroupReply, GroupRequest};
 
 use super::client::{Probe, name_for_coordinator, partition};

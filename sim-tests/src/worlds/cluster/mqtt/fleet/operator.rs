@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rmqtt_codec::types::QoS;
-use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::broker::command::CommandResponse;
 use sprawl_core::broker::request::Response;
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::tasks::mqtt::{SESSIONS_PARTITIONS, SessionReply, SessionRequest};
 use tokio::time::{sleep, timeout};
 
@@ -92,7 +92,8 @@ impl Client {
         let node = self.pick_running()?.handle()?;
         let mut totals = (0, 0);
         for partition in 0..SESSIONS_PARTITIONS {
-            let request = node.request(SessionRequest::Statistics(partition).to_request(OLDEST_LEVEL));
+            let request =
+                node.request(SessionRequest::Statistics(partition).to_request(OLDEST_LEVEL));
             let response = timeout(RESPONSE_TIMEOUT, request).await.ok()?;
             let Response::Command(response) = response else { return None };
             let CommandResponse::Task(reply) = *response else { return None };

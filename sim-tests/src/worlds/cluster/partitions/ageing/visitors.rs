@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::broker::command::{CommandResponse, TaskReply};
 use sprawl_core::broker::log::CommittedOffset;
 use sprawl_core::broker::request::{Request, Response};
@@ -10,6 +9,7 @@ use sprawl_core::cluster::group::GroupConfig;
 use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::subscription::{Delivery, Expires, StartFrom};
 use sprawl_core::ids::{Boot, MemberId, Offset, SubscriptionId};
+use sprawl_core::level::OLDEST_LEVEL;
 use sprawl_core::tasks::groups::{
     Committer, GroupAction, GroupReply, GroupRequest, OffsetsAction, OffsetsReply, OffsetsRequest,
 };
@@ -121,7 +121,10 @@ impl AgeingWorld {
             other => return self.unexpected(other),
         };
         let end = Disconnect { client: id.to_string(), epoch, is_normal: false, expiry_secs: None };
-        match self.call(SessionRequest::Disconnect(end).to_request(OLDEST_LEVEL))?.decode::<SessionReply>() {
+        match self
+            .call(SessionRequest::Disconnect(end).to_request(OLDEST_LEVEL))?
+            .decode::<SessionReply>()
+        {
             Ok(SessionReply::Done) => Some(DAY),
             other => self.unexpected(other),
         }

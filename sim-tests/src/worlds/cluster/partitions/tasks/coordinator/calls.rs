@@ -168,9 +168,7 @@ impl Recorder {
 
     fn reply<Reply: DeserializeOwned>(&self, place: usize) -> Option<Reply> {
         match &self.answers[place].as_ref()?.outcome {
-            TaskOutcome::Written(reply) | TaskOutcome::Read(reply, _) => {
-                reply.decode().ok()
-            }
+            TaskOutcome::Written(reply) | TaskOutcome::Read(reply, _) => reply.decode().ok(),
             TaskOutcome::Refused(_) | TaskOutcome::Unknown => None,
         }
     }

@@ -92,8 +92,9 @@ async fn list_transactions(context: &ClientContext) -> Option<Vec<TransactionSum
     let mut all: Vec<TransactionSummary> = Vec::new();
     loop {
         let after = all.last().map(|last| last.id.clone());
-        let page: Vec<TransactionSummary> =
-            context.call(TransactionRequest::listing(0, after, context.cluster.view().level)).await?;
+        let page: Vec<TransactionSummary> = context
+            .call(TransactionRequest::listing(0, after, context.cluster.view().level))
+            .await?;
         if page.is_empty() {
             return Some(all);
         }

@@ -104,8 +104,7 @@ pub(super) async fn call(cluster: &Cluster, job: &str, task: u32, request: JobRe
 }
 
 pub(super) async fn status(cluster: &Cluster, job: &str, task: u32) -> JobProgress {
-    let JobReply::Status { progress, .. } =
-        call(cluster, job, task, JobRequest::Status).await
+    let JobReply::Status { progress, .. } = call(cluster, job, task, JobRequest::Status).await
     else {
         panic!("a task does not answer with its status");
     };

@@ -111,7 +111,8 @@ impl ClientContext {
     pub(super) async fn ask_group(&self, group: usize, action: GroupAction) -> Option<GroupReply> {
         let (group, created) = self.group_id(group)?;
         let request = GroupRequest { group, created, action };
-        let reply: Option<GroupReply> = self.call(request.to_request(self.cluster.view().level)).await;
+        let reply: Option<GroupReply> =
+            self.call(request.to_request(self.cluster.view().level)).await;
         self.cluster.log(|| format!("{}: {:?} gets {reply:?}", request.group, request.action));
         reply
     }

@@ -110,7 +110,11 @@ impl<'a> ProducerClient<'a> {
                 for _ in 0..6 {
                     let id = coordinated_name(&format!("once{}", self.context.next_number()));
                     let request = TransactionRequest { id, action: self.draw_init(None) };
-                    self.context.call::<TransactionReply>(request.to_request(self.context.cluster.view().level)).await;
+                    self.context
+                        .call::<TransactionReply>(
+                            request.to_request(self.context.cluster.view().level),
+                        )
+                        .await;
                 }
             }
             _ => {
@@ -184,7 +188,11 @@ impl<'a> ProducerClient<'a> {
             context.cluster.sleep(delay).await;
             self.end(producer).await;
         };
-        let (reply, ()) = join(context.call::<TransactionReply>(add.to_request(self.context.cluster.view().level)), end).await;
+        let (reply, ()) = join(
+            context.call::<TransactionReply>(add.to_request(self.context.cluster.view().level)),
+            end,
+        )
+        .await;
         context.cluster.log(|| format!("{}: {:?} gets {reply:?}", add.id, add.action));
     }
 
@@ -300,7 +308,8 @@ impl<'a> ProducerClient<'a> {
 
     async fn send(&self, action: TransactionAction) -> Option<TransactionReply> {
         let request = TransactionRequest { id: self.id.clone(), action };
-        let reply: Option<TransactionReply> = self.context.call(request.to_request(self.context.cluster.view().level)).await;
+        let reply: Option<TransactionReply> =
+            self.context.call(request.to_request(self.context.cluster.view().level)).await;
         self.context.cluster.log(|| format!("{}: {:?} gets {reply:?}", self.id, request.action));
         reply
     }
