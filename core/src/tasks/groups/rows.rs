@@ -13,7 +13,7 @@ use crate::wire;
 /// a name, so a group's rows are adjacent.
 const SEPARATOR: u8 = 0;
 
-/// The value of a row. This is a stored form: append new variants at the end.
+/// The value of a row. This is a stored form, with tagged fields from feature level 11.
 #[derive(Debug, Serialize, Deserialize)]
 enum Value {
     Group(GroupRow),

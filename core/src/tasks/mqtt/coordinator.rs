@@ -180,11 +180,8 @@ impl SessionCoordinator {
         let Self { sessions, retained, inherited, inherited_epoch, .. } = self;
         let done = |()| SessionReply::Done;
         let result = match request {
-            SessionRequest::Connect(connect) => {
-                sessions.connect(&connect, None, ctx).map(SessionReply::Connected)
-            }
-            SessionRequest::ConnectAs(connect, owner) => {
-                sessions.connect(&connect, Some(&owner), ctx).map(SessionReply::Connected)
+            SessionRequest::Connect(connect, owner) => {
+                sessions.connect(&connect, owner.as_deref(), ctx).map(SessionReply::Connected)
             }
             SessionRequest::Open { connect, owner, sessions_max } => {
                 sessions.limit = Some(sessions_max as usize);
@@ -324,21 +321,18 @@ fn admit(
 ) -> Result<SessionRequest, Refused> {
     let request = request.upgrade();
     match &request {
-        SessionRequest::Connect(connect) | SessionRequest::ConnectAs(connect, _)
+        SessionRequest::Connect(connect, _)
             if sessions.find(&connect.client).is_some_and(|one| one.cursors.is_some()) =>
         {
             return Err(Refused::NotReady);
         }
         // The connection would count as broken at once.
-        SessionRequest::Connect(connect)
-        | SessionRequest::ConnectAs(connect, _)
-        | SessionRequest::Open { connect, .. }
+        SessionRequest::Connect(connect, _) | SessionRequest::Open { connect, .. }
             if has_ended(connect.connection.node, ctx.view) =>
         {
             return Err(Refused::NotReady);
         }
-        SessionRequest::Connect(_)
-        | SessionRequest::ConnectAs(..)
+        SessionRequest::Connect(..)
         | SessionRequest::Open { .. }
         | SessionRequest::Update(_)
         | SessionRequest::Disconnect(_)

@@ -37,8 +37,9 @@ pub const CALL_WAIT: Duration = Duration::from_secs(3);
 /// A request to the task of one partition of [`SESSIONS_TOPIC`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum SessionRequest {
-    /// Opens or resumes a session. It must not be repeated after an unknown outcome (rule H2).
-    Connect(Box<Connect>),
+    /// Like `Open`, but gives the session no cursors. No node sends it: tests use it to create the
+    /// sessions that the tables of old releases hold.
+    Connect(Box<Connect>, Option<Box<Owner>>),
     /// Changes a session, and reads its queue.
     Update(Update),
     /// Ends a connection.
@@ -66,15 +67,21 @@ pub enum SessionRequest {
     DeleteSession(String),
     /// Reads the statistics of this partition.
     Statistics(u32),
-    /// A `Connect` whose will needs a grant of this owner (rule Z11).
-    ConnectAs(Box<Connect>, Box<Owner>),
+    /// Changes nothing, and is refused as lagging while the session has messages in the outbox
+    /// (rule H15).
+    Barrier {
+        /// The client id.
+        client: String,
+        /// The connection's epoch.
+        epoch: SessionEpoch,
+    },
     /// Asks why the will of the session with this client id waits.
     ExplainWill(String),
-    /// A `Connect` for a node that moves the session's cursors.
+    /// Opens or resumes a session. It must not be repeated after an unknown outcome (rule H2).
     Open {
         /// The connection.
         connect: Box<Connect>,
-        /// The owner of the will, as in `ConnectAs`.
+        /// The owner whose grant the will needs (rule Z11).
         owner: Option<Box<Owner>>,
         /// The maximum number of sessions of one principal in the partition.
         sessions_max: u32,
@@ -85,14 +92,6 @@ pub enum SessionRequest {
     FindShare(u32, TopicFilter),
     /// Asks which writes keep the retained messages within this size in bytes.
     AdmitRetained(u64, #[serde(with = "wire::tagged::compact")] Vec<RetainedWrite>),
-    /// Changes nothing, and is refused as lagging while the session has messages in the outbox
-    /// (rule H15).
-    Barrier {
-        /// The client id.
-        client: String,
-        /// The connection's epoch.
-        epoch: SessionEpoch,
-    },
 }
 
 /// A part of a partition in which a session may have missed messages.
@@ -155,7 +154,7 @@ pub struct ConnectionId {
     pub number: u64,
 }
 
-/// The arguments of [`SessionRequest::Connect`].
+/// The connection in a [`SessionRequest::Open`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Connect {
     /// The client id, of 1 to [`CLIENT_ID_BYTES_MAX`] bytes.
@@ -322,7 +321,7 @@ impl SessionRequest {
     #[must_use]
     pub fn partition(&self) -> u32 {
         match self {
-            Self::Connect(connect) | Self::ConnectAs(connect, _) | Self::Open { connect, .. } => {
+            Self::Connect(connect, _) | Self::Open { connect, .. } => {
                 Self::partition_of(&connect.client)
             }
             Self::Update(Update { client, .. })
@@ -347,8 +346,7 @@ impl SessionRequest {
     pub fn to_request(&self, level: u32) -> Request {
         let is_idempotent = !matches!(
             self,
-            Self::Connect(_)
-                | Self::ConnectAs(..)
+            Self::Connect(..)
                 | Self::Open { .. }
                 | Self::DeleteSession(_)
                 | Self::DeleteRetained(_)

@@ -27,7 +27,7 @@ pub const ID_EXPIRY: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// The highest epoch that a producer gets. The one above it is left for the abort that fences it.
 const EPOCH_MAX: u16 = i16::MAX as u16 - 1;
 
-/// The value of a row. This is a stored form: append new variants at the end.
+/// The value of a row. This is a stored form, with tagged fields from feature level 11.
 #[derive(Debug, Serialize, Deserialize)]
 enum Value {
     Transaction(TransactionRow),

@@ -72,7 +72,7 @@ impl Fixture {
             will: None,
         };
         change(&mut connect);
-        self.ask(SessionRequest::Connect(connect.into()))
+        self.ask(SessionRequest::Connect(connect.into(), None))
     }
 
     fn connect(&mut self, will: Option<Will>) -> Connected {
@@ -257,7 +257,7 @@ fn will_without_a_grant_waits_until_its_client_returns() {
             expiry_secs: 60,
             will: will("w", 0),
         };
-        fixture.ask(SessionRequest::ConnectAs(connect.into(), owner().into()));
+        fixture.ask(SessionRequest::Connect(connect.into(), Some(owner().into())));
         fixture.watch(None, vec![9]);
         assert_eq!(fixture.stored(), [""; 0]);
         fixture.fail_over();

@@ -390,10 +390,8 @@ pub(super) fn connect_request(connect: &Connect, run: &Run) -> SessionRequest {
     let owner = run.plan.will_owner();
     if run.cluster.now() >= Duration::from_millis(run.plan.queues_until_ms) {
         SessionRequest::Open { connect, owner, sessions_max: SESSIONS_MAX }
-    } else if let Some(owner) = owner {
-        SessionRequest::ConnectAs(connect, owner)
     } else {
-        SessionRequest::Connect(connect)
+        SessionRequest::Connect(connect, owner)
     }
 }
 
