@@ -19,8 +19,6 @@ use crate::restore_catalog::restore_catalog;
 use crate::restore_copy::await_copies;
 use crate::{models, output, show};
 
-/// Time for which a request is retried while the object store is unavailable.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time that a node may take to scan all objects of a topic.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -96,17 +94,13 @@ pub(crate) async fn archive(
     command: Option<Command>,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let client = client.with_retries(RETRY_TIMEOUT);
+    let client = client.retrying();
     if matches!(command, Some(Command::Adopt)) {
         let adopted =
             client.request(Method::POST, "/store/archives/adopt", None, SCAN_TIMEOUT).await?;
-        output::line(&match format {
-            Format::Json => adopted.to_string(),
-            Format::Text => format!(
-                "cluster {} now archives to this object store",
-                plain(&models::Adopted::read(&adopted).cluster_id)
-            ),
-        })?;
+        let cluster = plain(&models::Adopted::read(&adopted).cluster_id);
+        let done = format!("cluster {cluster} now archives to this object store");
+        output::result(&adopted, &done, format)?;
         return Ok(true);
     }
     let archives = list_archives(&client).await?;
@@ -126,7 +120,7 @@ pub(crate) async fn restore(
     format: Format,
 ) -> anyhow::Result<bool> {
     let Arguments { check, lost, access, catalog, archive, ref from, ref topics, .. } = arguments;
-    let client = client.with_retries(RETRY_TIMEOUT);
+    let client = client.retrying();
     let mut options =
         Options { retention: arguments.retention.as_deref(), has_access: true, format };
     if let Some(name) = arguments.backup.clone() {

@@ -21,6 +21,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delays between attempts, unless a node sends `Retry-After`.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+/// The time for which most commands retry a failed request.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time after which a request that is still being retried prints the cause of its failures.
 const RETRY_NOTICE_AFTER: Duration = Duration::from_secs(2);
 /// Upper limit on a node's `Retry-After`.
@@ -207,6 +209,11 @@ impl Client {
     fn url(&self, node: &str, path: &str) -> String {
         let known = self.nodes.iter().zip(self.urls.iter()).find(|(name, _)| *name == node);
         format!("{}{path}", known.map_or(node, |(_, url)| url))
+    }
+
+    /// Returns a client that retries each request for the usual time.
+    pub(crate) fn retrying(&self) -> RetryingClient {
+        self.with_retries(RETRY_TIMEOUT)
     }
 
     /// Returns a client that retries each request for up to `retry_timeout`.

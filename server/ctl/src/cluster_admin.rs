@@ -11,9 +11,6 @@ use crate::client::Client;
 use crate::output::{Format, plain, row};
 use crate::{defaults, models, output, recover, show};
 
-/// Time for which a request is retried while the cluster cannot commit it.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// The subcommands of `cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -63,15 +60,12 @@ pub(crate) async fn run(client: &Client, command: Command, format: Format) -> an
         }
         Command::Rebalance => return rebalance(client, format).await,
         Command::Defaults(arguments) => {
-            return defaults::run(&client.with_retries(RETRY_TIMEOUT), *arguments, format).await;
+            return defaults::run(&client.retrying(), *arguments, format).await;
         }
         Command::Recover(arguments) => return recover::run(arguments, format).await,
     };
     let path = format!("{path}?at_once={at_once}");
-    let response = client
-        .with_retries(RETRY_TIMEOUT)
-        .request(Method::POST, &path, None, Duration::ZERO)
-        .await?;
+    let response = client.retrying().request(Method::POST, &path, None, Duration::ZERO).await?;
     let departure = models::Departure::read(&response);
     output::line(&match format {
         Format::Json => response.to_string(),
@@ -90,7 +84,7 @@ pub(crate) async fn run(client: &Client, command: Command, format: Format) -> an
 }
 
 async fn rebalance(client: &Client, format: Format) -> anyhow::Result<bool> {
-    let client = client.with_retries(RETRY_TIMEOUT);
+    let client = client.retrying();
     let response = client.request(Method::POST, "/cluster/rebalance", None, Duration::ZERO).await?;
     match format {
         Format::Json => output::line(&response.to_string())?,

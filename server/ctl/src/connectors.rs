@@ -13,8 +13,6 @@ use crate::client::Client;
 use crate::output::{self, Format, plain, row};
 use crate::{input_file, models, show, values};
 
-/// The time for which a failed request is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time that a node may need to drop the replication slot of a deleted source.
 const RELEASE_WAIT: Duration = Duration::from_secs(40);
 
@@ -116,7 +114,7 @@ pub(crate) async fn connectors(
         Command::Pause(ConnectorName { name }) => (name, "pause"),
         Command::Resume(ConnectorName { name }) => (name, "resume"),
     };
-    let node = client.with_retries(RETRY_TIMEOUT);
+    let node = client.retrying();
     let path = format!("/connectors/{name}/{action}");
     let response = node.request(Method::POST, &path, None, Duration::ZERO).await?;
     let text = format!("connector {name} is {}", plain(&models::Connector::read(&response).status));
@@ -164,7 +162,7 @@ async fn edit(client: &Client, changes: Changes, format: Format) -> anyhow::Resu
         ("config", read_config(config, config_file)?),
         ("dead_letter_topic", dead_letter_topic.map(|topic| topic.as_str().into())),
     ]));
-    let node = client.with_retries(RETRY_TIMEOUT);
+    let node = client.retrying();
     let path = format!("/connectors/{name}");
     let response = node.request(Method::PATCH, &path, Some(&body), Duration::ZERO).await?;
     output::result(&response, &format!("changed connector {name}"), format)?;

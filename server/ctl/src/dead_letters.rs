@@ -19,8 +19,6 @@ use crate::reader::Reader;
 use crate::topics::TopicArgument;
 use crate::{models, output};
 
-/// The time for which a failed request is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The extra time for a redrive of chosen messages, which reads each of them.
 const MOVE_WAIT: Duration = Duration::from_secs(300);
 /// The most messages that one redrive request takes.
@@ -98,7 +96,7 @@ pub(crate) async fn dead_letters(
     command: Command,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let node = &client.with_retries(RETRY_TIMEOUT);
+    let node = &client.retrying();
     match command {
         Command::List { selection, max, decryption, decode } => {
             let mut decryptor = decryption.load()?;

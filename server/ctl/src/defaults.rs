@@ -10,7 +10,7 @@ use crate::client::RetryingClient;
 use crate::deletion::Consent;
 use crate::output::{Format, plain};
 use crate::topic_limit::TopicLimit;
-use crate::{models, output, units, values};
+use crate::{models, output, show, units, values};
 
 const PATH: &str = "/cluster/defaults";
 /// The defaults whose lowering deletes messages or offsets.
@@ -67,11 +67,7 @@ pub(crate) async fn run(
         }
         defaults = node.request(Method::PATCH, PATH, Some(&change), Duration::ZERO).await?;
     }
-    match format {
-        Format::Json => output::line(&defaults.to_string())?,
-        Format::Text => print_table(&defaults)?,
-    }
-    Ok(true)
+    show::print(&defaults, print_table, format)
 }
 
 impl Arguments {

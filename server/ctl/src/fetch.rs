@@ -15,9 +15,6 @@ use crate::models;
 use crate::output::Format;
 use crate::reader::{LAST_MESSAGES_MAX, Reader};
 
-/// The time for which a failed request is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// The arguments of `fetch`.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -61,7 +58,7 @@ pub(crate) async fn fetch(
 ) -> anyhow::Result<bool> {
     let format = arguments.format.unwrap_or(output);
     let mut decryptor = arguments.decryption.load()?;
-    let node = client.with_retries(RETRY_TIMEOUT);
+    let node = client.retrying();
     let topic = &arguments.topic;
     let mut wait = arguments.wait;
     let mut left = arguments.max.unwrap_or(u64::MAX);

@@ -14,8 +14,6 @@ use crate::client::Client;
 use crate::output::{self, Format, row};
 use crate::{input_file, models, show};
 
-/// The time for which a failed request is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The types of parameters and results.
 const TYPES: [&str; 4] = ["int", "float", "text", "bool"];
 /// The first bytes of a module in the binary format.
@@ -113,7 +111,7 @@ async fn create(client: &Client, definition: Definition, format: Format) -> anyh
     } else {
         body["wat"] = input_file::to_text(&file, &module)?.into();
     }
-    let node = client.with_retries(RETRY_TIMEOUT);
+    let node = client.retrying();
     let path = format!("/functions/{name}");
     let response = node.request(Method::PUT, &path, Some(&body), Duration::ZERO).await?;
     output::result(&response, &format!("created function {name}"), format)?;

@@ -13,8 +13,6 @@ use crate::client::{Client, RetryingClient};
 use crate::output::{Format, plain, row};
 use crate::{models, output, show, subscriptions, units, values};
 
-/// The time for which a failed request is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The fields of a group that have one entry per member.
 const MEMBER_FIELDS: [&str; 2] = ["members", "assignments"];
 
@@ -120,10 +118,12 @@ pub(crate) async fn groups(
     command: Option<Command>,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let node = client.with_retries(RETRY_TIMEOUT);
+    let node = client.retrying();
     let (method, path, body, done) = match command.unwrap_or(Command::List) {
-        Command::List => return list(client, format).await,
-        Command::Show { group } => return describe(&get(&node, &group).await?, format),
+        Command::List => return show::one(client, "/consumer-groups", list, format).await,
+        Command::Show { group } => {
+            return show::print(&get(&node, &group).await?, describe, format);
+        }
         Command::Create { group, topics, from, settings } => {
             let mut fields = settings.fields(topics, BTreeMap::new());
             fields.extend(values::object([("id", Some(json!(group))), ("from", from)]));
@@ -181,13 +181,8 @@ fn find_member(group: &models::Group, name: &str) -> Option<String> {
     by_id.or_else(|| instance_member(group, name)).map(str::to_owned)
 }
 
-async fn list(client: &Client, format: Format) -> anyhow::Result<bool> {
-    let response = client.get("/consumer-groups").await?;
-    if format == Format::Json {
-        output::line(&response.to_string())?;
-        return Ok(true);
-    }
-    let Some(groups) = models::GroupList::read(&response).groups else {
+fn list(response: &Value) -> anyhow::Result<()> {
+    let Some(groups) = models::GroupList::read(response).groups else {
         anyhow::bail!("the node's response has no groups");
     };
     let titles = ["GROUP", "TOPICS", "STATE", "MEMBERS", "GENERATION", "LAG", "PROTOCOL"];
@@ -196,15 +191,10 @@ async fn list(client: &Client, format: Format) -> anyhow::Result<bool> {
         let topics = if group.topics.is_empty() { None } else { Some(&group.topics) };
         let members = group.members.as_ref().map(Vec::len);
         row![group.id, topics, group.state, members, group.generation, group.lag, group.protocol]
-    })?;
-    Ok(true)
+    })
 }
 
-fn describe(group: &Value, format: Format) -> anyhow::Result<bool> {
-    if format == Format::Json {
-        output::line(&group.to_string())?;
-        return Ok(true);
-    }
+fn describe(group: &Value) -> anyhow::Result<()> {
     let fields = group.as_object().into_iter().flatten();
     let fields = fields.map(|(name, value)| (name.as_str(), value));
     show::settings(fields.filter(|(name, _)| !MEMBER_FIELDS.contains(name)))?;
@@ -218,8 +208,7 @@ fn describe(group: &Value, format: Format) -> anyhow::Result<bool> {
             partition_list(&member.partitions),
             member.host
         ]
-    })?;
-    Ok(true)
+    })
 }
 
 /// Formats the partitions of a member, such as `orders/0,2 refunds/1`.

@@ -13,9 +13,6 @@ use crate::client::{self, Client, OpenResponse};
 use crate::output::{self, Format, plain, row};
 use crate::{models, rows, show, url_path};
 
-/// The time for which a failed request is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// The subcommands of `jobs`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -98,7 +95,7 @@ pub(crate) async fn jobs(
             (job.name, "resume", state_limit.map(|bytes| json!({"state_limit": bytes})))
         }
     };
-    let node = client.with_retries(RETRY_TIMEOUT);
+    let node = client.retrying();
     let path = format!("/jobs/{name}/{action}");
     let job = node.request(Method::POST, &path, body.as_ref(), Duration::ZERO).await?;
     output::result(&job, &status_line(&models::Job::read(&job)), format)?;

@@ -14,8 +14,6 @@ use crate::client::{Client, RequestError};
 use crate::output::{self, Format, plain, row};
 use crate::{input_file, models, show, units, values};
 
-/// The time for which a failed request is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time that a node may need to make topics writable, or to undo a failed switchover.
 const PROMOTION_WAIT: Duration = Duration::from_mins(5);
 /// The time that a node may need for a failback, which may copy diverged messages.
@@ -179,7 +177,7 @@ pub(crate) async fn mirror(
             (Method::POST, format!("/mirrors/{name}/resume"), None)
         }
     };
-    let node = client.with_retries(RETRY_TIMEOUT);
+    let node = client.retrying();
     let response = node.request(method, &path, body.as_ref(), Duration::ZERO).await?;
     output::result(&response, &summary(&models::Mirror::read(&response)), format)?;
     Ok(true)

@@ -12,9 +12,6 @@ use crate::client::{Client, RetryingClient};
 use crate::output::{Format, plain, row};
 use crate::{models, output, show, units, values};
 
-/// The time for which a failed request is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// The arguments of `offsets`. Without a subcommand, it lists.
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -126,7 +123,7 @@ pub(crate) async fn offsets(
     arguments: Arguments,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let node = client.with_retries(RETRY_TIMEOUT);
+    let node = client.retrying();
     let Arguments { selection, command } = arguments;
     // Ignoring `--partition` before `reset` would move all partitions.
     anyhow::ensure!(

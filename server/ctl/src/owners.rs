@@ -11,9 +11,6 @@ use crate::client::Client;
 use crate::output::{self, Format, plain, row};
 use crate::{models, show};
 
-/// The time for which a failed request is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// The subcommands of `owners`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -45,7 +42,7 @@ pub(crate) async fn owners(
             show::one(client, &format!("/owners{query}"), list, format).await
         }
         Command::Take { kind, name } => {
-            let node = client.with_retries(RETRY_TIMEOUT);
+            let node = client.retrying();
             let path = format!("/{kind}s/{name}/take-ownership");
             let response = node.request(Method::POST, &path, None, Duration::ZERO).await?;
             let owner = plain(&models::Actor::read(&response).owner);

@@ -11,8 +11,6 @@ use crate::client::Client;
 use crate::output::{Format, row};
 use crate::{models, output, show, values};
 
-/// The time for which a failed request is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The field of each limit, and its flag.
 const LIMITS: [(&str, &str); 7] = [
     ("publish_messages_per_second", "publish-messages"),
@@ -112,7 +110,7 @@ pub(crate) async fn quotas(
     command: Option<Command>,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let node = client.with_retries(RETRY_TIMEOUT);
+    let node = client.retrying();
     let path = |name: &AccessName| format!("/quotas/{name}");
     let (method, path, body, done) = match command.unwrap_or(Command::List) {
         Command::List => return show::one(client, "/quotas", list, format).await,

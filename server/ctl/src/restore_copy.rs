@@ -69,7 +69,7 @@ async fn remaining(
     for topic in topics {
         let body = json!({"topic": topic});
         let left = match client.request(Method::POST, path, Some(&body), REQUEST_TIMEOUT).await {
-            // The topic was deleted meanwhile, or the node is of a release that copies nothing.
+            // The topic was deleted meanwhile.
             Err(RequestError::NotFound(_)) => continue,
             other => models::CopyProgress::read(&other?),
         };

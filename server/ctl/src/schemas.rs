@@ -12,9 +12,6 @@ use crate::client::{Client, RequestError};
 use crate::output::{self, Format, plain, row};
 use crate::{input_file, models, show, url_path};
 
-/// The time for which a failed request is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// The subcommands of `schemas`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -185,7 +182,7 @@ async fn send(
     path: &str,
     body: Option<&Value>,
 ) -> Result<Value, RequestError> {
-    client.with_retries(RETRY_TIMEOUT).request(method, path, body, Duration::ZERO).await
+    client.retrying().request(method, path, body, Duration::ZERO).await
 }
 
 /// Prints the items of an array, one per line.

@@ -10,9 +10,6 @@ use crate::client::Client;
 use crate::output::{Format, plain, row};
 use crate::{models, output, units};
 
-/// The time for which a failed deletion is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// Lists the topics.
 pub(crate) async fn topics(client: &Client, format: Format) -> anyhow::Result<bool> {
     one(client, "/topics", topic_table, format).await
@@ -75,22 +72,18 @@ fn node_table(nodes: &[models::Node]) -> anyhow::Result<()> {
 
 /// Shows which nodes hold each partition.
 pub(crate) async fn dht(client: &Client, format: Format) -> anyhow::Result<bool> {
-    let response = client.get("/dht").await?;
-    match format {
-        Format::Json => output::line(&response.to_string())?,
-        Format::Text => {
-            let titles = ["KEY", "TOPIC", "PARTITION", "EPOCH", "OWNERS"];
-            let mut rows = vec![titles.map(str::to_owned).to_vec()];
-            for (key, placements) in models::Dht::read(&response).topic_map {
-                let key: String = key.chars().take(KEY_CHARS).collect();
-                for models::Placement { topic, partition, epoch, owners } in placements {
-                    rows.push(row![key, topic, partition, epoch, owners]);
-                }
-            }
-            output::table(&rows)?;
+    one(client, "/dht", dht_table, format).await
+}
+
+fn dht_table(response: &Value) -> anyhow::Result<()> {
+    let mut rows = vec![row!["KEY", "TOPIC", "PARTITION", "EPOCH", "OWNERS"]];
+    for (key, placements) in models::Dht::read(response).topic_map {
+        let key: String = key.chars().take(KEY_CHARS).collect();
+        for models::Placement { topic, partition, epoch, owners } in placements {
+            rows.push(row![key, topic, partition, epoch, owners]);
         }
     }
-    Ok(true)
+    output::table(&rows)
 }
 
 /// The number of digits of a hash key in the table, which is enough to tell keys apart.
@@ -103,10 +96,18 @@ pub(crate) async fn one(
     describe: impl FnOnce(&Value) -> anyhow::Result<()>,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let response = client.get(path).await?;
+    print(&client.get(path).await?, describe, format)
+}
+
+/// Prints a response: as JSON, or as text with `describe`.
+pub(crate) fn print(
+    response: &Value,
+    describe: impl FnOnce(&Value) -> anyhow::Result<()>,
+    format: Format,
+) -> anyhow::Result<bool> {
     match format {
         Format::Json => output::line(&response.to_string())?,
-        Format::Text => describe(&response)?,
+        Format::Text => describe(response)?,
     }
     Ok(true)
 }
@@ -118,7 +119,7 @@ pub(crate) async fn delete(
     done: &str,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let node = client.with_retries(RETRY_TIMEOUT);
+    let node = client.retrying();
     let response = node.request(Method::DELETE, path, None, Duration::ZERO).await?;
     output::result(&response, &output::cell(done), format)?;
     Ok(true)
@@ -180,26 +181,23 @@ pub(crate) fn echo_units(body: Option<&Value>, format: Format) {
 
 /// Shows a node and its cluster.
 pub(crate) async fn status(client: &Client, format: Format) -> anyhow::Result<bool> {
-    let response = client.get("/status").await?;
-    match format {
-        Format::Json => output::line(&response.to_string())?,
-        Format::Text => {
-            let mut rows = Vec::new();
-            let fields = response.as_object().into_iter().flatten();
-            for (name, value) in fields.filter(|(name, _)| *name != MEMBERS) {
-                let title = match name.as_str() {
-                    "leader" => "controller",
-                    "is_leader" => "is_controller",
-                    other => other,
-                };
-                rows.push(vec![title.to_owned(), format_field(value)]);
-            }
-            output::table(&rows)?;
-            output::line("")?;
-            node_table(&models::NodeStatus::read(&response).cluster_members)?;
-        }
+    one(client, "/status", status_tables, format).await
+}
+
+fn status_tables(response: &Value) -> anyhow::Result<()> {
+    let mut rows = Vec::new();
+    let fields = response.as_object().into_iter().flatten();
+    for (name, value) in fields.filter(|(name, _)| *name != MEMBERS) {
+        let title = match name.as_str() {
+            "leader" => "controller",
+            "is_leader" => "is_controller",
+            other => other,
+        };
+        rows.push(vec![title.to_owned(), format_field(value)]);
     }
-    Ok(true)
+    output::table(&rows)?;
+    output::line("")?;
+    node_table(&models::NodeStatus::read(response).cluster_members)
 }
 
 /// The field of the `/status` response that lists the nodes.

@@ -11,9 +11,6 @@ use crate::client::Client;
 use crate::output::Format;
 use crate::{offsets, output, show, values};
 
-/// The time for which a failed request is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// The subcommands of `subscriptions`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -102,7 +99,7 @@ pub(crate) async fn subscriptions(
     command: Option<Command>,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let node = client.with_retries(RETRY_TIMEOUT);
+    let node = client.retrying();
     let (method, id, body, done) = match command.unwrap_or(Command::List) {
         Command::List => return show::subscriptions(client, format).await,
         Command::Describe { id } => (Method::GET, id, None, None),

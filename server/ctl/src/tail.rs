@@ -30,8 +30,6 @@ const WAIT: Duration = Duration::from_secs(20);
 const TURN_WAIT: Duration = Duration::from_millis(200);
 /// The time between checks for partitions that the topic has gained.
 const GROWTH_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The time for which a failed request is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The arguments of `tail`.
 #[derive(Debug, Args)]
@@ -73,7 +71,7 @@ pub(crate) async fn tail(
     output: Format,
 ) -> anyhow::Result<bool> {
     let mut decryptor = arguments.decryption.load()?;
-    let node = client.with_retries(RETRY_TIMEOUT);
+    let node = client.retrying();
     let mut is_complete = true;
     tokio::select! {
         biased;

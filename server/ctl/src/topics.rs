@@ -8,14 +8,11 @@ use reqwest::Method;
 use serde_json::{Map, Value, json};
 use sprawl_core::ids::TopicName;
 
-use crate::client::{Client, RetryingClient};
+use crate::client::Client;
 use crate::deletion::{Consent, Deletion};
 use crate::output::{Format, plain, row};
 use crate::topic_limit::TopicLimit;
 use crate::{models, output, show, values};
-
-/// The time for which a failed request is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A topic, named by position or with `--topic` as for `publish`.
 #[derive(Debug, Args)]
@@ -210,10 +207,14 @@ pub(crate) async fn topics(
     command: Option<Command>,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let node = client.with_retries(RETRY_TIMEOUT);
+    let node = client.retrying();
     let (method, topic, suffix, body, done) = match command.unwrap_or(Command::List) {
         Command::List => return show::topics(client, format).await,
-        Command::Describe(topic) => return describe(&node, &topic.name()?, format).await,
+        Command::Describe(topic) => {
+            let path = format!("/topics/{}", topic.name()?);
+            let described = node.request(Method::GET, &path, None, Duration::ZERO).await?;
+            return show::print(&described, describe, format);
+        }
         Command::Create { topic, routing, settings } => {
             let topic = topic.name()?;
             // PUT would change the settings of an existing topic.
@@ -306,18 +307,8 @@ fn key_range(range: &models::KeyRange) -> String {
     ends.map_or_else(|| "-".to_owned(), |(first, last)| format!("{first}-{last}"))
 }
 
-async fn describe(
-    node: &RetryingClient,
-    topic: &TopicName,
-    format: Format,
-) -> anyhow::Result<bool> {
-    let described =
-        node.request(Method::GET, &format!("/topics/{topic}"), None, Duration::ZERO).await?;
-    if format == Format::Json {
-        output::line(&described.to_string())?;
-        return Ok(true);
-    }
-    let topic = models::Topic::read(&described);
+fn describe(described: &Value) -> anyhow::Result<()> {
+    let topic = models::Topic::read(described);
     let mut rows = vec![
         row!["name", topic.name],
         row!["message_count", topic.message_count],
@@ -365,5 +356,5 @@ async fn describe(
     for range_move in &topic.moves {
         output::line(&format!("moving {}", describe_move(range_move)))?;
     }
-    Ok(true)
+    Ok(())
 }

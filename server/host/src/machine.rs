@@ -34,20 +34,19 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Creates a reader for the given data directory and its configured size limit.
+    /// Creates a reader for the given data directory and its configured size limit. It measures the
+    /// process against at most the cores of `cpu_allowance`.
     #[must_use]
-    pub fn new(data: &Path, data_bytes_max: Option<u64>) -> Self {
+    pub fn new(
+        data: &Path,
+        data_bytes_max: Option<u64>,
+        cpu_allowance: Option<CpuAllowance>,
+    ) -> Self {
         let mut system = System::new();
         // CPU usage is measured between two readings, so take the first one now.
         system.refresh_cpu_usage();
         let data = fs::canonicalize(data).unwrap_or_else(|_| data.to_owned());
-        Self { system: Mutex::new(system), data, data_bytes_max, cpu_allowance: None }
-    }
-
-    /// Measures the process against at most this many cores.
-    #[must_use]
-    pub fn with_cpu_allowance(self, cpu_allowance: Option<CpuAllowance>) -> Self {
-        Self { cpu_allowance, ..self }
+        Self { system: Mutex::new(system), data, data_bytes_max, cpu_allowance }
     }
 }
 
@@ -116,8 +115,8 @@ mod tests {
     #[test]
     fn disk_size_is_read_for_virtual_file_systems() {
         // Like tmpfs and NFS, procfs is in no list of disks. Unlike `/`, it has no blocks.
-        assert_eq!(Machine::new(Path::new("/proc/sys/vm"), None).read().disk_total_bytes, 0);
-        assert!(Machine::new(Path::new("/dev/shm"), None).read().disk_total_bytes > 0);
+        assert_eq!(Machine::new(Path::new("/proc/sys/vm"), None, None).read().disk_total_bytes, 0);
+        assert!(Machine::new(Path::new("/dev/shm"), None, None).read().disk_total_bytes > 0);
     }
 
     #[test]
@@ -126,7 +125,7 @@ mod tests {
         fs::create_dir(folder.path().join("db"))?;
         fs::write(folder.path().join("db/1.log"), [0; 1_000])?;
         fs::write(folder.path().join("identity"), [0; 24])?;
-        let reading = Machine::new(folder.path(), Some(1 << 30)).read();
+        let reading = Machine::new(folder.path(), Some(1 << 30), None).read();
         assert!((1_024..1 << 20).contains(&reading.data_bytes), "{reading:?}");
         let full = Reading { data_bytes_max: Some(reading.data_bytes), ..reading.clone() };
         assert!((0.0..=1.0).contains(&reading.disk_fullness()), "{reading:?}");

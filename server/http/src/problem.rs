@@ -190,6 +190,11 @@ impl Problem {
         Self { kind, status: kind.describe().0, detail, publish: None, retry_after }
     }
 
+    /// Creates the problem of an invalid value of `field`.
+    pub(crate) fn invalid(field: &str, reason: impl std::fmt::Display) -> Self {
+        Self::new(Kind::Impossible, format!("{field}: {reason}"))
+    }
+
     /// Creates the conflict of a conditional request whose condition is false.
     pub(crate) fn precondition_failed(detail: String) -> Self {
         Self { status: StatusCode::PRECONDITION_FAILED, ..Self::new(Kind::Conflict, detail) }

@@ -2,6 +2,8 @@
 
 use std::{fmt, thread};
 
+use serde::{Deserialize, Serialize};
+
 use crate::avro::AvroSchema;
 use crate::columns::{Columns, of_json_schema};
 use crate::error::{SchemaError, Violation};
@@ -18,7 +20,9 @@ use crate::{json::JsonSchema, protobuf::ProtobufSchema};
 const PARSER_STACK_BYTES: usize = 64 << 20;
 
 /// A schema language.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+///
+/// This is a stored form: append new variants at the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Format {
     /// Apache Avro, with its binary encoding.
     Avro,

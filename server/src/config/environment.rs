@@ -150,7 +150,7 @@ pub(super) fn closest(name: &str) -> Option<&'static OptionSpec> {
     let similarity = |option: &OptionSpec| {
         let variable = option.variable.trim_start_matches(PREFIX).to_ascii_lowercase();
         let to = |known: &str| strsim::normalized_damerau_levenshtein(&name, known);
-        to(option.key_name).max(to(&variable))
+        to(&option.key_name()).max(to(&variable))
     };
     // No option is this long, and the comparison takes quadratic memory.
     if name.len() > 100 {

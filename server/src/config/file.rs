@@ -34,7 +34,7 @@ pub(super) fn read(
             (None, _) => return Err(unknown_key(path, key)),
         };
         if values.iter().any(|(earlier, _)| earlier.key == option.key) {
-            return Err(invalid(format!("the key '{}' is given twice", option.key_name)));
+            return Err(invalid(format!("the key '{}' is given twice", option.key_name())));
         }
         let converted = as_text(value).ok_or_else(|| {
             invalid(format!(
@@ -43,7 +43,7 @@ pub(super) fn read(
         })?;
         let is_number = value.is_integer() || value.is_float();
         if option.key.is_verbatim() && is_number && text.get(spanned.span()) != Some(&converted) {
-            let source = Source::Key(option.key_name);
+            let source = Source::Key(option.key_name());
             warnings
                 .push(format!("{source} is read as a number, not as written; put it in quotes"));
         }
@@ -60,13 +60,13 @@ fn keys() -> impl Iterator<Item = &'static OptionSpec> {
 fn option_named(key: &str) -> Option<&'static OptionSpec> {
     let letters = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
     let wanted = letters(key);
-    keys().find(|option| letters(option.key_name) == wanted)
+    keys().find(|option| letters(option.flag) == wanted)
 }
 
 fn unknown_key(path: &Path, key: &str) -> ConfigError {
-    let mut known: Vec<&str> = keys().map(|option| option.key_name).collect();
-    let closest = environment::closest(key).map(|option| option.key_name);
-    known.sort_by_key(|name| Some(*name) != closest);
+    let mut known: Vec<String> = keys().map(OptionSpec::key_name).collect();
+    let closest = environment::closest(key).map(OptionSpec::key_name);
+    known.sort_by_key(|name| Some(name) != closest.as_ref());
     let file = path.to_owned();
     let key = key.escape_debug().to_string();
     ConfigError::UnknownKey { file, key, known: known.join(", ") }
@@ -90,7 +90,7 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> String {
     let (line, column) = text::line_and_column(text.as_bytes(), offset);
     let content = text.lines().nth(line - 1).unwrap_or_default();
     let key = content.split(['=', ':']).next().and_then(|key| option_named(key.trim()));
-    let key = key.map(|option| format!(", in {}", option.key_name)).unwrap_or_default();
+    let key = key.map(|option| format!(", in {}", option.key_name())).unwrap_or_default();
     // The parser puts backticks around expected tokens, but also around numbers that overflow.
     let parts = error.message().split('`').enumerate();
     let parts = parts.map(|(at, part)| if at % 2 == 1 && part.len() > 3 { "…" } else { part });

@@ -11,7 +11,7 @@ const fn threshold(
     help: &'static str,
 ) -> OptionSpec {
     let value = if key.is_switch() { "true|false" } else { "NUMBER" };
-    option(OptionId::Threshold(key), flag, variable, key.name(), value, help)
+    option(OptionId::Threshold(key), flag, variable, value, help)
 }
 
 /// The options, in the order of `--help`.
@@ -22,7 +22,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
             OptionId::DataDir,
             "data-dir",
             "SPRAWL_DATA_DIR",
-            "data_dir",
             "DIR",
             "Directory for all of the node's data [default: ./data/node-<bind port>]",
         )
@@ -31,7 +30,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::NodeId,
         "node-id",
         "SPRAWL_NODE_ID",
-        "node_id",
         "NAME",
         "Node name; must match the name stored in an existing data directory [default: the \
          advertised address at the first start]",
@@ -40,7 +38,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::Seeds,
         "seeds",
         "SPRAWL_CLUSTER_SEEDS",
-        "seeds",
         "HOST:PORT,...",
         "Seed nodes, which may include this one. A new node joins their cluster, or bootstraps \
          one with them. Use the same list on all nodes [default: none, which bootstraps a new \
@@ -52,7 +49,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
             OptionId::Bootstrap,
             "found",
             "SPRAWL_FOUND",
-            "found",
             "",
             "Bootstrap a new cluster even if the seeds do not respond. Set this on one node only",
         )
@@ -61,7 +57,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::ClusterKey,
         "cluster-key",
         "SPRAWL_CLUSTER_KEY",
-        "cluster_key",
         "SECRET",
         "Secret shared by all nodes of the cluster. Prefer the environment variable, which does \
          not appear in the process list [default: none]",
@@ -72,7 +67,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
             OptionId::CompressPeers,
             "compress-peers",
             "SPRAWL_COMPRESS_PEERS",
-            "compress_peers",
             "",
             "Compress traffic to other nodes; useful on slow or metered links",
         )
@@ -81,7 +75,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::Zone,
         "zone",
         "SPRAWL_ZONE",
-        "zone",
         "NAME",
         "Failure domain of this node, such as a rack or availability zone. Raft voters and \
          replicas are spread across zones [default: none]",
@@ -90,7 +83,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::Capacity,
         "capacity",
         "SPRAWL_CAPACITY",
-        "capacity",
         "NUMBER",
         "Placement weight: a node with 200 gets twice as many replicas as a node with 100 \
          [default: 100]",
@@ -99,7 +91,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::Config,
         "config",
         "SPRAWL_CONFIG",
-        "config",
         "FILE",
         "TOML configuration file; its keys are these options in snake_case",
     ),
@@ -107,7 +98,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::StorageType,
         "storage-type",
         "SPRAWL_STORAGE_TYPE",
-        "storage_type",
         "TYPE",
         "Storage for messages: disk (local disk only), s3 or folder (also archive to an object \
          store that all nodes share), or memory (lost when the node stops) [default: disk]",
@@ -116,7 +106,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::ArchiveFolder,
         "archive-folder",
         "SPRAWL_STORAGE_ARCHIVE_FOLDER",
-        "archive_folder",
         "DIR",
         "Directory for --storage-type folder, on a file system that all nodes share",
     ),
@@ -124,7 +113,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::DiskToCloudAge,
         "disk-to-cloud-age",
         "SPRAWL_STORAGE_DISK_TO_CLOUD_AGE",
-        "disk_to_cloud_age",
         "DURATION",
         "Age at which archived messages are evicted from the local disk; a full disk evicts them \
          immediately [default: 24h]",
@@ -133,7 +121,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::SegmentSize,
         "segment-size",
         "SPRAWL_STORAGE_SEGMENT_SIZE",
-        "segment_size",
         "SIZE",
         "Size at which a partition's messages are uploaded to the object store as one segment \
          [default: 32MiB]",
@@ -142,7 +129,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::SegmentAge,
         "segment-age",
         "SPRAWL_STORAGE_SEGMENT_AGE",
-        "segment_age",
         "DURATION",
         "Age at which a partly filled segment is uploaded [default: 10m]",
     ),
@@ -150,7 +136,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::DiskMaxSize,
         "disk-max-size",
         "SPRAWL_STORAGE_DISK_MAX_SIZE",
-        "disk_max_size",
         "SIZE",
         "Size limit of the database, such as 20GiB; publishes are rejected near the limit \
          [default: the whole disk]",
@@ -159,7 +144,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::MemoryMaxSize,
         "memory-max-size",
         "SPRAWL_STORAGE_MEMORY_MAX_SIZE",
-        "memory_max_size",
         "SIZE",
         "Size of the read cache for the newest messages [default: 64MiB]",
     ),
@@ -167,7 +151,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::MemoryToDiskAge,
         "memory-to-disk-age",
         "SPRAWL_STORAGE_MEMORY_TO_DISK_AGE",
-        "memory_to_disk_age",
         "DURATION",
         "Age at which messages are evicted from the read cache; they stay on disk [default: only \
          when the cache is full]",
@@ -176,7 +159,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::ArchiveRate,
         "archive-rate",
         "SPRAWL_STORAGE_ARCHIVE_RATE",
-        "archive_rate",
         "SIZE",
         "Rate limit for uploads to the object store, in bytes per second: at least 64KiB, or 0 \
          for no limit [default: 0]",
@@ -185,7 +167,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::CopyRate,
         "copy-rate",
         "SPRAWL_STORAGE_COPY_RATE",
-        "copy_rate",
         "SIZE",
         "Rate limit for backfilling new replicas, in bytes per second: at least 64KiB, or 0 for \
          no limit [default: 64MiB]",
@@ -194,7 +175,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::ScrubRate,
         "scrub-rate",
         "SPRAWL_STORAGE_SCRUB_RATE",
-        "scrub_rate",
         "SIZE",
         "Rate at which stored entries are verified, in bytes per second: at least 64KiB, or 0 to \
          verify only on request [default: 8MiB]",
@@ -203,7 +183,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::MemoryLimit,
         "memory-limit",
         "SPRAWL_MEMORY_LIMIT",
-        "memory_limit",
         "SIZE",
         "Memory that the node stays within, by sizing its buffers and rejecting work: at least \
          128MiB [default: the cgroup limit or the machine's memory]",
@@ -212,7 +191,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::DedupMaxSize,
         "dedup-max-size",
         "SPRAWL_STORAGE_DEDUP_MAX_SIZE",
-        "dedup_max_size",
         "SIZE",
         "Memory for the message ids that detect duplicates [default: 64MiB per shard, and at \
          most an eighth of --memory-limit]",
@@ -223,7 +201,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
             OptionId::AdaptivePlacement,
             "adaptive-placement",
             "SPRAWL_STORAGE_ADAPTIVE_PLACEMENT",
-            "adaptive_placement",
             "",
             "Copy from the nearest replica, bypass congested links, place messages in tiers by \
              access, and read ahead for sequential readers [default: true]",
@@ -233,7 +210,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::BodyMaxSize,
         "body-max-size",
         "SPRAWL_BODY_MAX_SIZE",
-        "body_max_size",
         "SIZE",
         "Maximum size of a request body [default: 10MiB]",
     ),
@@ -241,7 +217,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::TrustedProxies,
         "trusted-proxies",
         "SPRAWL_TRUSTED_PROXIES",
-        "trusted_proxies",
         "NETWORK,...",
         "Addresses or CIDR networks of the proxies that may report a client's address, in \
          X-Forwarded-For or a PROXY header [default: none]",
@@ -250,7 +225,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::ProxyProtocol,
         "proxy-protocol",
         "SPRAWL_PROXY_PROTOCOL",
-        "proxy_protocol",
         "PORT,...",
         "Ports for clients on which trusted proxies must send a PROXY header [default: none]",
     ),
@@ -258,7 +232,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::CorsOrigins,
         "cors-origins",
         "SPRAWL_CORS_ORIGINS",
-        "cors_origins",
         "ORIGIN,...",
         "Web origins whose pages may use the API from a browser, such as https://app.example; * \
          allows all [default: none]",
@@ -267,7 +240,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::AllowedHosts,
         "allowed-hosts",
         "SPRAWL_ALLOWED_HOSTS",
-        "allowed_hosts",
         "NAME,...",
         "Host names that requests without TLS may use besides localhost, IP addresses and \
          --advertise-addr, such as that of a proxy; * allows all [default: none on loopback \
@@ -277,7 +249,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::MaxTopics,
         "max-topics",
         "SPRAWL_MAX_TOPICS",
-        "max_topics",
         "N",
         "Maximum number of topics in the cluster [default: 1000000]",
     ),
@@ -285,7 +256,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::MaxSubscriptions,
         "max-subscriptions",
         "SPRAWL_MAX_SUBSCRIPTIONS",
-        "max_subscriptions",
         "N",
         "Maximum number of subscriptions in the cluster [default: 1000000]",
     ),
@@ -293,7 +263,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::AutoCreateTopics,
         "auto-create-topics",
         "SPRAWL_AUTO_CREATE_TOPICS",
-        "auto_create_topics",
         "true|false",
         "Create a missing topic when a client publishes or subscribes to it [default: true]",
     ),
@@ -301,7 +270,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::HistorySize,
         "metrics-history-size",
         "SPRAWL_METRICS_HISTORY_SIZE",
-        "metrics_history_size",
         "SIZE",
         "Memory for the history of metrics, 1MiB to 512MiB [default: 32MiB]",
     ),
@@ -309,7 +277,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::Interfaces,
         "metrics-interfaces",
         "SPRAWL_METRICS_INTERFACES",
-        "metrics_interfaces",
         "NAME,...",
         "Network interfaces that are measured [default: all]",
     ),
@@ -317,7 +284,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::CpuAllowance,
         "cpu-allowance",
         "SPRAWL_CPU_ALLOWANCE",
-        "cpu_allowance",
         "CORES",
         "Cores against which CPU use is measured, such as 4 or 500m [default: all usable]",
     ),
@@ -325,7 +291,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::TopicSeries,
         "metrics-topic-limit",
         "SPRAWL_METRICS_TOPIC_LIMIT",
-        "metrics_topic_limit",
         "N",
         "Maximum number of topics with their own Prometheus series [default: 100]",
     ),
@@ -333,7 +298,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::BalanceBy,
         "balance-by",
         "SPRAWL_BALANCE_BY",
-        "balance_by",
         "load|count",
         "Balance partitions by traffic and stored bytes, or only by count [default: load]",
     ),
@@ -341,7 +305,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::NodePrice,
         "node-price",
         "SPRAWL_NODE_PRICE",
-        "node_price",
         "NUMBER",
         "Monthly price of one node, for the cost of advice [default: none]",
     ),
@@ -349,7 +312,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::AdviceWebhook,
         "advice-webhook",
         "SPRAWL_ADVICE_WEBHOOK",
-        "advice_webhook",
         "URL",
         "HTTP or HTTPS URL to which advice is posted [default: none]",
     ),
@@ -435,7 +397,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::Shards,
         "shards",
         "SPRAWL_SHARDS",
-        "shards",
         "N",
         "Number of shards over which the node's partitions are spread [default: one per CPU]",
     ),
@@ -443,7 +404,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::LogLevel,
         "log-level",
         "SPRAWL_LOG_LEVEL",
-        "log_level",
         "LEVEL",
         "Log level (off, error, warn, info, debug or trace), or tracing filter directives \
          [default: info]",
@@ -452,7 +412,6 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         OptionId::LogFormat,
         "log-format",
         "SPRAWL_LOG_FORMAT",
-        "log_format",
         "FORMAT",
         "Format of the log on standard error: text or json [default: text]",
     ),

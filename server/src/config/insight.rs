@@ -79,7 +79,7 @@ impl LocalThresholds {
         let mut raw = RawOptions::default();
         if let Some(path) = &self.file {
             for (option, value) in file::read(path, &mut Vec::new())? {
-                raw.set_if_absent(option.key, Source::Key(option.key_name), value);
+                raw.set_if_absent(option.key, Source::Key(option.key_name()), value);
             }
         }
         raw.add_thresholds(self.fixed.clone(), |_| true)

@@ -1,7 +1,7 @@
 //! Node configuration. Flags override environment variables, which override the configuration file,
 //! which overrides the defaults.
 //!
-//! Each option is defined once, with its flag, its variable and its file key.
+//! Each option is defined once, with its flag and its variable.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -238,7 +238,7 @@ pub enum Source {
     /// An environment variable.
     Variable(&'static str),
     /// A key in the configuration file.
-    Key(&'static str),
+    Key(String),
 }
 
 impl std::fmt::Display for Source {
@@ -307,8 +307,8 @@ pub fn read(
     let mut from_file = RawOptions::default();
     if let Some((_, path)) = raw.0.get(&OptionId::Config) {
         for (option, value) in file::read(&PathBuf::from(path), &mut warnings)? {
-            from_file.set_if_absent(option.key, Source::Key(option.key_name), value.clone());
-            raw.set_if_absent(option.key, Source::Key(option.key_name), value);
+            from_file.set_if_absent(option.key, Source::Key(option.key_name()), value.clone());
+            raw.set_if_absent(option.key, Source::Key(option.key_name()), value);
         }
     }
     raw.reject_empty_secrets()?;

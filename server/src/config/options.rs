@@ -141,8 +141,6 @@ pub(super) struct OptionSpec {
     pub(super) alias: Option<&'static str>,
     /// The environment variable.
     pub(super) variable: &'static str,
-    /// The key in the configuration file.
-    pub(super) key_name: &'static str,
     /// The name of the value in `--help`.
     pub(super) value: &'static str,
     /// The description in `--help`.
@@ -151,13 +149,19 @@ pub(super) struct OptionSpec {
     pub(super) is_switch: bool,
 }
 
+impl OptionSpec {
+    /// Returns the key in the configuration file, which is the flag in snake case.
+    pub(super) fn key_name(&self) -> String {
+        self.flag.replace('-', "_")
+    }
+}
+
 pub(super) const fn option(
     key: OptionId,
     flag: &'static str,
     variable: &'static str,
-    key_name: &'static str,
     value: &'static str,
     help: &'static str,
 ) -> OptionSpec {
-    OptionSpec { key, flag, alias: None, variable, key_name, value, help, is_switch: false }
+    OptionSpec { key, flag, alias: None, variable, value, help, is_switch: false }
 }

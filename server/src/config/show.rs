@@ -23,13 +23,13 @@ impl RawOptions {
         let set = all_options().filter_map(|option| {
             let (source, value) = self.0.get(&option.key)?;
             let value = (!is_hidden(option, value)).then(|| value.clone());
-            Some(StartOption::new(option.key_name.to_owned(), value, source.to_string()))
+            Some(StartOption { name: option.key_name(), value, source: source.to_string() })
         });
         set.collect()
     }
 
     fn line(&self, option: &OptionSpec) -> String {
-        let key = option.key_name;
+        let key = option.key_name();
         let Some((source, value)) = self.0.get(&option.key) else {
             let default = option.help.split_once("[default: ").and_then(|it| it.1.rsplit_once(']'));
             return match default {

@@ -177,7 +177,7 @@ fn empty_secret_is_an_error_from_every_source() {
     }
     for option in secrets {
         for value in ["", " "] {
-            let file = file(&format!("{} = '{value}'", option.key_name));
+            let file = file(&format!("{} = '{value}'", option.key_name()));
             for result in [
                 with_s3(&[&format!("--{}={value}", option.flag)], &[]),
                 with_s3(&[], &[(option.variable, value)]),

@@ -13,8 +13,6 @@ use crate::client::{Client, RetryingClient};
 use crate::output::{self, Format, plain, row};
 use crate::{models, show, url_path, values};
 
-/// Time for which a request is retried while no node completes it.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time that a node may take. It exceeds the node's own limit, whose error says more.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(660);
 
@@ -124,7 +122,7 @@ pub(crate) async fn run(
     arguments: Arguments,
     format: Format,
 ) -> anyhow::Result<bool> {
-    let client = client.with_retries(RETRY_TIMEOUT);
+    let client = client.retrying();
     let schedule = |name: &str| url_path::build(&["backup-schedules", name], &[]);
     match arguments.command {
         None => back_up(&client, &arguments, format).await,

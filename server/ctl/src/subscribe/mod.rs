@@ -5,8 +5,6 @@ mod plain;
 mod printer;
 mod unknown_topics;
 
-use std::time::Duration;
-
 use anyhow::Context as _;
 use clap::Args;
 use serde_json::{Value, json};
@@ -20,9 +18,6 @@ use crate::output::Format;
 use crate::{random, spellings, subscriptions, values};
 use member::Member;
 use printer::Printer;
-
-/// The time for which a failed request is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The arguments of `subscribe`.
 #[derive(Debug, Args)]
@@ -74,7 +69,7 @@ pub(crate) async fn subscribe(
     let decryptor = arguments.decryption.load()?;
     let format = arguments.format.unwrap_or(output);
     let mut printer = Printer::new(format, arguments.max, decryptor, arguments.decode);
-    let node = client.with_retries(RETRY_TIMEOUT);
+    let node = client.retrying();
     for problem in unknown_topics::describe(&client, &arguments.topics).await {
         // Subscribing creates the topic, which would stay behind.
         anyhow::ensure!(!arguments.temporary, "{problem}");

@@ -9,6 +9,7 @@ use sprawl_server_service::{Caller, Service, ServiceError};
 use utoipa::ToSchema;
 
 use crate::api::codec::query::Query;
+use crate::api::codec::texts;
 use crate::api::json;
 use crate::problem::Problem;
 
@@ -88,8 +89,4 @@ pub(crate) async fn list_owners(
     });
     let authentication = service.access().checks_permissions();
     Ok(json(StatusCode::OK, &ActorList { authentication, actors: actors.collect() }))
-}
-
-fn texts(names: &[impl ToString]) -> Vec<String> {
-    names.iter().map(ToString::to_string).collect()
 }

@@ -27,19 +27,15 @@ use crate::problem::{Kind, Problem, Stored};
 #[serde(deny_unknown_fields)]
 pub(super) struct QuotaSettings {
     /// Quota name. Required for POST; for PUT, it must match the path.
-    #[serde(default)]
     #[schema(pattern = "^[A-Za-z0-9][A-Za-z0-9_.@+-]{0,127}$")]
     name: Option<String>,
     /// The principals or external group, such as `user:ann` or `oidc-group:dev`. A final `*`
     /// stands for any text. Defaults to `*`.
-    #[serde(default)]
     principal: Option<String>,
     /// Topic patterns, in which a level may be `{principal}`. Defaults to `>`.
-    #[serde(default)]
     #[schema(value_type = Option<Vec<String>>, min_items = 1, max_items = 100)]
     topics: Option<BoundedList<String, QUOTA_TOPICS_MAX>>,
     /// Whether the principals share one budget, instead of having one each.
-    #[serde(default)]
     shared: Option<bool>,
     /// Published messages per second, on each node.
     #[serde(default, deserialize_with = "integer::nullable")]

@@ -12,7 +12,7 @@ use sprawl_schemas::{Format, REFERENCES_MAX, Reference, Schema, Violation};
 
 use super::error::RegistryError;
 use super::readers::IndexCache;
-use super::store::{Registry, SchemaReference, SchemaType};
+use super::store::{Registry, SchemaReference};
 use crate::ServiceError;
 
 /// The maximum number of cached schemas.
@@ -179,19 +179,14 @@ fn split(payload: &[u8]) -> Result<(u32, &[u8]), DecodeError> {
 /// Parses a schema, and returns it with the size of all the texts that it consists of.
 pub(super) fn parse(
     registry: Registry<'_>,
-    schema_type: SchemaType,
+    schema_type: Format,
     text: &str,
     references: &[SchemaReference],
 ) -> Result<(Schema, usize), RegistryError> {
     let mut resolver =
         Resolver { registry, names: BTreeSet::new(), texts: Vec::new(), bytes: text.len() };
     resolver.resolve(references)?;
-    let format = match schema_type {
-        SchemaType::Avro => Format::Avro,
-        SchemaType::Json => Format::Json,
-        SchemaType::Protobuf => Format::Protobuf,
-    };
-    Schema::parse(format, text, &resolver.texts)
+    Schema::parse(schema_type, text, &resolver.texts)
         .map(|schema| (schema, resolver.bytes))
         .map_err(|error| RegistryError::InvalidSchema(error.to_string()))
 }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use sprawl_core::broker::log::{ExtendedMessage, PublishRequest};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
-use sprawl_schemas::Schema;
 use sprawl_schemas::wire::schema_id;
+use sprawl_schemas::{Format, Schema};
 
 use super::Schemas;
 use super::cache::{DecodeError, SchemaCache};
@@ -17,7 +17,7 @@ use super::error::RegistryError;
 use super::guid::{VALUE_SCHEMA_HEADER, value_header, with_schema_id};
 use super::requirement::required_subject;
 use super::runner::Lane;
-use super::store::{Registry, SchemaType};
+use super::store::Registry;
 use super::subject::{Subject, Version};
 use crate::ServiceError;
 
@@ -233,7 +233,7 @@ impl<'a> Validator<'a> {
         let subject = self.registry.subject(&name.parse()?)?;
         let mut plain = Vec::new();
         for version in subject.live().rev().take(PLAIN_VERSIONS_MAX) {
-            if self.registry.schema(version.id)?.schema_type == SchemaType::Json {
+            if self.registry.schema(version.id)?.schema_type == Format::Json {
                 plain.push(version);
             }
         }

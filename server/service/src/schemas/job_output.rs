@@ -12,7 +12,6 @@ use super::error::RegistryError;
 use super::registration::NewSchema;
 use super::requirement::required_subject;
 use super::rows::{data_type, value_subject};
-use super::store::SchemaType;
 use crate::{Caller, ServiceError};
 
 /// The reason why a job's results cannot have a schema.
@@ -76,10 +75,10 @@ impl Schemas<'_> {
             (Some((id, schema)), _) if is_required => {
                 return check_fit(row, format, &schema).map(|()| Some(id)).map_err(refused);
             }
-            (_, Some(Format::Avro)) => (SchemaType::Avro, avro(row)),
+            (_, Some(Format::Avro)) => (Format::Avro, avro(row)),
             (newest, Some(Format::Protobuf)) => {
                 let older = newest.and_then(|(_, schema)| schema.columns()).map(|one| one.columns);
-                (SchemaType::Protobuf, protobuf(row, &older.unwrap_or_default()))
+                (Format::Protobuf, protobuf(row, &older.unwrap_or_default()))
             }
             (_, None | Some(Format::Json)) => {
                 return Err(ServiceError::Conflict(Mismatch::NoVersion.to_string()));

@@ -37,8 +37,7 @@ pub use requirement::required_subject;
 pub(super) use requirement::{check_requirement, missing_subject_warning, requirement_update};
 pub(super) use runner::SchemaState;
 pub use search::VersionFilter;
-pub use sprawl_schemas::Metadata;
-pub use store::SchemaType;
+pub use sprawl_schemas::{Format, Metadata};
 pub use subject::{Compatibility, Mode, SubjectName, VersionSelector};
 
 use crate::Service;

@@ -1,13 +1,13 @@
 //! The operations of the registry that clients can request.
 
-use sprawl_schemas::Metadata;
+use sprawl_schemas::{Format, Metadata};
 
 use super::cache::SchemaCache;
 use super::error::RegistryError;
 use super::guid::Guid;
 use super::registration::{self, Candidate, NewSchema};
 use super::runner::Lane;
-use super::store::{Registry, SchemaReference, SchemaType};
+use super::store::{Registry, SchemaReference};
 use super::subject::{Compatibility, Mode, SubjectName, Version, VersionSelector};
 use super::{Schemas, deletion, policy};
 use crate::authorization::Need;
@@ -24,7 +24,7 @@ pub struct SchemaInfo {
     /// The tags and properties of the schema.
     pub metadata: Option<Metadata>,
     /// The language of the schema.
-    pub schema_type: SchemaType,
+    pub schema_type: Format,
     /// The source text of the schema.
     pub text: String,
     /// The schemas that this one imports.

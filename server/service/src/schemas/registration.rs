@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use sprawl_core::ids::IdHash;
 use sprawl_core::wire;
-use sprawl_schemas::{Metadata, REFERENCES_MAX, Schema, can_read};
+use sprawl_schemas::{Format, Metadata, REFERENCES_MAX, Schema, can_read};
 
 use super::cache::{self, SchemaCache};
 use super::error::RegistryError;
-use super::store::{Edit, Registry, SchemaReference, SchemaType, StoredSchema};
+use super::store::{Edit, Registry, SchemaReference, StoredSchema};
 use super::subject::{
     Mode, NAME_BYTES_MAX, NUMBER_MAX, Subject, SubjectName, Version, VersionSelector,
 };
@@ -22,7 +22,7 @@ const REASONS_MAX: usize = 20;
 #[derive(Clone, Debug)]
 pub struct NewSchema {
     /// The language of the schema.
-    pub schema_type: SchemaType,
+    pub schema_type: Format,
     /// The source text of the schema.
     pub text: String,
     /// The schemas that this one imports.
@@ -94,7 +94,7 @@ impl Candidate {
                 return Ok(Some(*version));
             }
         }
-        let normalizes = new.normalize && new.schema_type == SchemaType::Protobuf;
+        let normalizes = new.normalize && new.schema_type == Format::Protobuf;
         let identify = |schema: &Schema, stored: &StoredSchema| {
             let text = if normalizes { schema.normalized() } else { schema.canonical().into() };
             digest(stored.schema_type, &text, &stored.references)
@@ -209,7 +209,7 @@ pub(super) fn register(
     Ok(id)
 }
 
-fn digest(schema_type: SchemaType, text: &str, references: &[SchemaReference]) -> u128 {
+fn digest(schema_type: Format, text: &str, references: &[SchemaReference]) -> u128 {
     let named: BTreeSet<_> =
         references.iter().map(|one| (&one.name, &one.subject, one.version, one.id)).collect();
     IdHash::of(&wire::encode(&(schema_type, text, named))).0

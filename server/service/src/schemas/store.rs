@@ -18,7 +18,7 @@ use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, Se
 use sprawl_core::fair_share::FairShare;
 use sprawl_core::ids::IdHash;
 use sprawl_core::wire;
-use sprawl_schemas::Metadata;
+use sprawl_schemas::{Format, Metadata};
 
 use super::error::RegistryError;
 use super::subject::{Policy, Subject, SubjectName};
@@ -38,33 +38,6 @@ const CHUNK_BYTES: usize = 60 << 10;
 const STATE: &str = "schemas.state";
 const SUBJECT_PREFIX: &str = "schemas.subject.";
 
-/// The language of a schema.
-///
-/// This is a stored form: append new variants at the end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum SchemaType {
-    /// Apache Avro.
-    Avro,
-    /// JSON Schema.
-    Json,
-    /// Protocol Buffers.
-    Protobuf,
-}
-
-impl SchemaType {
-    /// Every variant.
-    pub const ALL: [Self; 3] = [Self::Avro, Self::Json, Self::Protobuf];
-
-    /// Returns the name that the API uses.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Avro => "AVRO",
-            Self::Json => "JSON",
-            Self::Protobuf => "PROTOBUF",
-        }
-    }
-}
-
 /// A reference of a schema to a version of a subject. This is a stored form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SchemaReference {
@@ -78,7 +51,7 @@ pub struct SchemaReference {
 /// A schema without its text. It never changes. This is a stored form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoredSchema {
-    pub(super) schema_type: SchemaType,
+    pub(super) schema_type: Format,
     pub(super) references: Vec<SchemaReference>,
     /// A hash that is equal for equal schemas with equal references.
     pub(super) digest: u128,

@@ -1,12 +1,13 @@
 //! Tests of the registry's rules, on a view without a node.
 
 use sprawl_core::cluster::metadata::View;
+use sprawl_schemas::Format;
 
 use super::cache::{DecodeError, SchemaCache};
 use super::enforcement::{Rejection, Validator};
 use super::error::RegistryError;
 use super::registration::{self, NewReference, NewSchema, TEXT_BYTES_MAX};
-use super::store::{Edit, Registry, SchemaType};
+use super::store::{Edit, Registry};
 use super::subject::VersionSelector::{self, Latest, Number};
 use super::subject::{Compatibility, Mode, Policy, Subject, SubjectName};
 use super::{deletion, policy};
@@ -67,7 +68,7 @@ fn name(subject: &str) -> SubjectName {
     subject.parse().expect("a valid subject")
 }
 
-fn schema(schema_type: SchemaType, text: &str) -> NewSchema {
+fn schema(schema_type: Format, text: &str) -> NewSchema {
     NewSchema {
         schema_type,
         text: text.to_owned(),
@@ -81,13 +82,13 @@ fn schema(schema_type: SchemaType, text: &str) -> NewSchema {
 
 fn record(fields: &[&str]) -> NewSchema {
     let text = format!(r#"{{"type":"record","name":"Order","fields":[{}]}}"#, fields.join(","));
-    schema(SchemaType::Avro, &text)
+    schema(Format::Avro, &text)
 }
 
 /// Returns a schema that is an array of the record in the latest version of `subject`.
 fn referrer(subject: &str) -> NewSchema {
     let reference = NewReference { name: "Order".into(), subject: name(subject), version: Latest };
-    let array = schema(SchemaType::Avro, r#"{"type":"array","items":"Order"}"#);
+    let array = schema(Format::Avro, r#"{"type":"array","items":"Order"}"#);
     NewSchema { references: vec![reference], ..array }
 }
 
@@ -204,7 +205,7 @@ fn largest_schema_is_stored_in_chunks() {
     let mut fixture = Fixture::default();
     let of_size = |bytes: usize| {
         let text = format!(r#"{{"title":"x{}"}}"#, "é".repeat((bytes - 13) / 2));
-        schema(SchemaType::Json, &text)
+        schema(Format::Json, &text)
     };
     let largest = of_size(TEXT_BYTES_MAX);
     let too_large = of_size(TEXT_BYTES_MAX + 2);
@@ -233,7 +234,7 @@ fn plain_json_may_fit_any_version_and_the_error_describes_the_newest() {
     fixture.set_level(None, Compatibility::None);
     for kind in ["string", "integer"] {
         let text = format!(r#"{{"properties":{{"amount":{{"type":"{kind}"}}}}}}"#);
-        fixture.register("a", &schema(SchemaType::Json, &text)).expect("a new version");
+        fixture.register("a", &schema(Format::Json, &text)).expect("a new version");
     }
     assert!(fixture.validate(br#"{"amount":1}"#).is_ok());
     assert!(fixture.validate(br#"{"amount":"1"}"#).is_ok());

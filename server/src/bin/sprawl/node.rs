@@ -158,7 +158,7 @@ async fn run_node(
     start_observers(&node, &config);
     crate::self_repair::start(&node, data.clone(), config.scrub_rate);
     announce(&config, &node, &listeners, &data)?;
-    let host = Machine::new(&data, config.disk_max_bytes).with_cpu_allowance(config.cpu_allowance);
+    let host = Machine::new(&data, config.disk_max_bytes, config.cpu_allowance);
     let settings = Settings {
         address: advertised(&config),
         entropy: entropy()?,

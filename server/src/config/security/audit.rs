@@ -8,14 +8,14 @@ use crate::config::{Config, ConfigError, RawOptions, boolean, path};
 
 const AUDIT: OptionSpec = security_option(
     ValueKind::Text,
-    ["audit", "SPRAWL_AUDIT", "audit"],
+    ["audit", "SPRAWL_AUDIT"],
     "true|false",
     "Record administrative actions, logins and denials in the topic _audit [default: true with \
      authentication or --audit-file]",
 );
 const AUDIT_FILE: OptionSpec = security_option(
     ValueKind::Path,
-    ["audit-file", "SPRAWL_AUDIT_FILE", "audit_file"],
+    ["audit-file", "SPRAWL_AUDIT_FILE"],
     "FILE",
     "Also append this node's audit events to a file, one JSON object per line",
 );

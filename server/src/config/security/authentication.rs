@@ -22,14 +22,14 @@ const SESSION_TTLS: RangeInclusive<Duration> =
 
 const ADMIN_TOKEN: OptionSpec = security_option(
     ValueKind::Secret,
-    ["admin-token", "SPRAWL_ADMIN_TOKEN", "admin_token"],
+    ["admin-token", "SPRAWL_ADMIN_TOKEN"],
     "SECRET",
     "Turn authentication on, with this random token of 16 or more characters as the first admin. \
      Prefer the variable or --admin-token-file, which do not appear in the process list",
 );
 const ADMIN_TOKEN_FILE: OptionSpec = security_option(
     ValueKind::Path,
-    ["admin-token-file", "SPRAWL_ADMIN_TOKEN_FILE", "admin_token_file"],
+    ["admin-token-file", "SPRAWL_ADMIN_TOKEN_FILE"],
     "FILE",
     "Read the admin token from a file at startup",
 );
@@ -37,7 +37,7 @@ const NO_AUTHENTICATION: OptionSpec = OptionSpec {
     is_switch: true,
     ..security_option(
         ValueKind::Text,
-        ["no-authentication", "SPRAWL_NO_AUTHENTICATION", "no_authentication"],
+        ["no-authentication", "SPRAWL_NO_AUTHENTICATION"],
         "BOOL",
         "Turn authentication off in a cluster that has used it. Otherwise its nodes do not start \
          without an admin token [default: false]",
@@ -45,7 +45,7 @@ const NO_AUTHENTICATION: OptionSpec = OptionSpec {
 };
 const SESSION_TTL: OptionSpec = security_option(
     ValueKind::Text,
-    ["session-ttl", "SPRAWL_SESSION_TTL", "session_ttl"],
+    ["session-ttl", "SPRAWL_SESSION_TTL"],
     "DURATION",
     "Lifetime of the session token that a login creates [default: 12h]",
 );

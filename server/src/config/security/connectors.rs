@@ -14,14 +14,14 @@ const DESTINATIONS_MAX: usize = 1_000;
 
 const ALLOW: OptionSpec = security_option(
     ValueKind::List,
-    ["connector-allow", "SPRAWL_CONNECTOR_ALLOW", "connector_allow"],
+    ["connector-allow", "SPRAWL_CONNECTOR_ALLOW"],
     "HOST:PORT",
     "A destination that connectors may reach; repeat the flag, or separate several by commas \
      [default: none]",
 );
 const SECRETS_DIR: OptionSpec = security_option(
     ValueKind::Path,
-    ["connector-secrets-dir", "SPRAWL_CONNECTOR_SECRETS_DIR", "connector_secrets_dir"],
+    ["connector-secrets-dir", "SPRAWL_CONNECTOR_SECRETS_DIR"],
     "DIR",
     "Directory with one file for each secret that connectors may name [default: none]",
 );

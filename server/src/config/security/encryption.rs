@@ -10,14 +10,14 @@ use crate::config::{Config, ConfigError, RawOptions, path};
 
 const KEY_FILE: OptionSpec = security_option(
     ValueKind::Path,
-    ["encryption-key-file", "SPRAWL_ENCRYPTION_KEY_FILE", "encryption_key_file"],
+    ["encryption-key-file", "SPRAWL_ENCRYPTION_KEY_FILE"],
     "FILE",
     "Root keys, one per line, which turn on encryption at rest. The first is active; reloaded \
      when it changes",
 );
 const KEY_COMMAND: OptionSpec = security_option(
     ValueKind::Secret,
-    ["encryption-key-command", "SPRAWL_ENCRYPTION_KEY_COMMAND", "encryption_key_command"],
+    ["encryption-key-command", "SPRAWL_ENCRYPTION_KEY_COMMAND"],
     "COMMAND",
     "Shell command that prints the root keys, instead of --encryption-key-file",
 );

@@ -64,12 +64,12 @@ impl RawOptions {
     }
 }
 
-/// Defines an option by its flag, its environment variable and its file key.
+/// Defines an option by its flag and its environment variable.
 const fn security_option(
     kind: ValueKind,
-    [flag, variable, key_name]: [&'static str; 3],
+    [flag, variable]: [&'static str; 2],
     value: &'static str,
     help: &'static str,
 ) -> OptionSpec {
-    option(OptionId::Security(flag, kind), flag, variable, key_name, value, help)
+    option(OptionId::Security(flag, kind), flag, variable, value, help)
 }

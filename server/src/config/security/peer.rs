@@ -10,33 +10,33 @@ use crate::config::{Config, ConfigError, RawOptions, path};
 
 const KEY_FILE: OptionSpec = security_option(
     ValueKind::Path,
-    ["cluster-key-file", "SPRAWL_CLUSTER_KEY_FILE", "cluster_key_file"],
+    ["cluster-key-file", "SPRAWL_CLUSTER_KEY_FILE"],
     "FILE",
     "File with one cluster key per line, in place of --cluster-key. The first key is used and all \
      are accepted. Reloaded when it changes [default: none]",
 );
 const CERT: OptionSpec = security_option(
     ValueKind::Path,
-    ["peer-tls-cert", "SPRAWL_PEER_TLS_CERT", "peer_tls_cert"],
+    ["peer-tls-cert", "SPRAWL_PEER_TLS_CERT"],
     "FILE",
     "PEM certificate chain for mutual TLS between nodes, which also needs a cluster key. Reloaded \
      when it changes [default: none]",
 );
 const KEY: OptionSpec = security_option(
     ValueKind::Path,
-    ["peer-tls-key", "SPRAWL_PEER_TLS_KEY", "peer_tls_key"],
+    ["peer-tls-key", "SPRAWL_PEER_TLS_KEY"],
     "FILE",
     "PEM private key of --peer-tls-cert",
 );
 const CA: OptionSpec = security_option(
     ValueKind::Path,
-    ["peer-tls-ca", "SPRAWL_PEER_TLS_CA", "peer_tls_ca"],
+    ["peer-tls-ca", "SPRAWL_PEER_TLS_CA"],
     "FILE",
     "PEM certificates of the CAs that issue the certificates of nodes",
 );
 const MODE: OptionSpec = security_option(
     ValueKind::Text,
-    ["peer-tls-mode", "SPRAWL_PEER_TLS_MODE", "peer_tls_mode"],
+    ["peer-tls-mode", "SPRAWL_PEER_TLS_MODE"],
     "MODE",
     "Step of moving a running cluster to TLS: accept (TLS and plain connections), prefer (also \
      dial TLS) or required (only TLS) [default: required]",

@@ -9,31 +9,31 @@ use crate::config::{Config, ConfigError, RawOptions, path};
 
 const CERT: OptionSpec = security_option(
     ValueKind::Path,
-    ["tls-cert", "SPRAWL_TLS_CERT", "tls_cert"],
+    ["tls-cert", "SPRAWL_TLS_CERT"],
     "FILE",
     "Certificate chain in PEM, which turns on TLS for clients; reloaded when it changes",
 );
 const KEY: OptionSpec = security_option(
     ValueKind::Path,
-    ["tls-key", "SPRAWL_TLS_KEY", "tls_key"],
+    ["tls-key", "SPRAWL_TLS_KEY"],
     "FILE",
     "Private key of --tls-cert, in PEM",
 );
 const CLIENT_CA: OptionSpec = security_option(
     ValueKind::Path,
-    ["tls-client-ca", "SPRAWL_TLS_CLIENT_CA", "tls_client_ca"],
+    ["tls-client-ca", "SPRAWL_TLS_CLIENT_CA"],
     "FILE",
     "CAs of client certificates, in PEM, which turn on mutual TLS",
 );
 const CLIENT_AUTH: OptionSpec = security_option(
     ValueKind::Text,
-    ["tls-client-auth", "SPRAWL_TLS_CLIENT_AUTH", "tls_client_auth"],
+    ["tls-client-auth", "SPRAWL_TLS_CLIENT_AUTH"],
     "required|optional",
     "Whether every client needs a certificate from --tls-client-ca [default: required]",
 );
 const MODE: OptionSpec = security_option(
     ValueKind::Text,
-    ["tls-mode", "SPRAWL_TLS_MODE", "tls_mode"],
+    ["tls-mode", "SPRAWL_TLS_MODE"],
     "required|optional",
     "Whether every client must use TLS; optional also serves plain HTTP on the same port \
      [default: required]",

@@ -13,7 +13,7 @@ use sprawl_server_service::auth::password::Password;
 
 use crate::api::codec::decode;
 use crate::api::json;
-use crate::problem::{Kind, Problem};
+use crate::problem::Problem;
 
 /// A password in a request. The usual error for a wrong type would quote the value.
 #[derive(Debug)]
@@ -26,14 +26,9 @@ impl<'de> Deserialize<'de> for PasswordField {
     }
 }
 
-/// Creates the problem for an invalid value of `field`.
-pub(super) fn invalid(field: &str, reason: impl Display) -> Problem {
-    Problem::new(Kind::Impossible, format!("{field}: {reason}"))
-}
-
 /// Parses the value of `field`.
 pub(super) fn parse<T: FromStr<Err: Display>>(field: &str, text: &str) -> Result<T, Problem> {
-    text.parse().map_err(|error| invalid(field, format!("'{text}': {error}")))
+    text.parse().map_err(|error| Problem::invalid(field, format!("'{text}': {error}")))
 }
 
 /// Parses each item of the list `field`.
@@ -42,11 +37,6 @@ pub(super) fn parse_all<T: FromStr<Err: Display>, C: FromIterator<T>>(
     texts: &[String],
 ) -> Result<C, Problem> {
     texts.iter().map(|text| parse::<T>(field, text)).collect()
-}
-
-/// Formats each item of a list.
-pub(super) fn texts<T: ToString>(items: impl IntoIterator<Item = T>) -> Vec<String> {
-    items.into_iter().map(|item| item.to_string()).collect()
 }
 
 /// Builds a JSON response that holds a secret, and that no cache may keep.

@@ -10,10 +10,10 @@ use sprawl_core::cluster::access::{
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use super::fields::{invalid, parse, parse_all, texts};
+use super::fields::{parse, parse_all};
 use crate::api::codec::query::PathParam;
 use crate::api::codec::schema::Deleted;
-use crate::api::codec::{body, decode};
+use crate::api::codec::{body, decode, texts};
 use crate::api::json;
 use crate::problem::Problem;
 
@@ -53,17 +53,21 @@ impl RoleGrant {
         let action = |name: &String| {
             ACTIONS.into_iter().find(|action| action.name() == name.as_str()).ok_or_else(|| {
                 let rule = format!("must be publish, consume, manage or admin, got '{name}'");
-                invalid(&format!("{field}.actions"), rule)
+                Problem::invalid(&format!("{field}.actions"), rule)
             })
         };
         let actions = self.actions.iter().map(action).collect::<Result<_, _>>()?;
         if !self.mqtt_topics.is_empty() && self.actions == [Action::Manage.name()] {
-            return Err(invalid(&format!("{field}.mqtt_topics"), "needs publish or consume"));
+            return Err(Problem::invalid(
+                &format!("{field}.mqtt_topics"),
+                "needs publish or consume",
+            ));
         }
         let mut topics: Vec<GrantPattern> = parse_all(&format!("{field}.topics"), &self.topics)?;
         for filter in &self.mqtt_topics {
-            let refuse =
-                |error| invalid(&format!("{field}.mqtt_topics"), format!("'{filter}': {error}"));
+            let refuse = |error| {
+                Problem::invalid(&format!("{field}.mqtt_topics"), format!("'{filter}': {error}"))
+            };
             topics.push(GrantPattern::of_mqtt(filter).map_err(refuse)?);
         }
         Ok(Grant {
@@ -116,7 +120,7 @@ impl RoleDefinition {
 
     fn into_patch(self, name: &AccessName) -> Result<RolePatch, Problem> {
         if self.name.as_ref().is_some_and(|given| given != name.as_str()) {
-            return Err(invalid("name", "differs from the path; a role keeps its name"));
+            return Err(Problem::invalid("name", "differs from the path; a role keeps its name"));
         }
         let members = self.members.map(|members| parse_all::<Selector, _>("members", &members));
         Ok(RolePatch {
@@ -138,8 +142,9 @@ fn given_list<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
 
 fn parse_cluster_access(level: &str) -> Result<ClusterAccess, Problem> {
     let access = ACCESS_LEVELS.into_iter().find(|access| access.name() == level);
-    access
-        .ok_or_else(|| invalid("cluster", format!("must be none, monitor or admin, got '{level}'")))
+    access.ok_or_else(|| {
+        Problem::invalid("cluster", format!("must be none, monitor or admin, got '{level}'"))
+    })
 }
 
 fn parse_grants(grants: &[RoleGrant]) -> Result<Vec<Grant>, Problem> {
@@ -184,7 +189,7 @@ pub(in crate::api) async fn create_role(
     request: Request,
 ) -> Result<Response, Problem> {
     let definition: RoleDefinition = decode::parse(&body::read(&service, request).await?.bytes)?;
-    let name = definition.name.as_deref().ok_or_else(|| invalid("name", "required"))?;
+    let name = definition.name.as_deref().ok_or_else(|| Problem::invalid("name", "required"))?;
     let name: AccessName = parse("name", name)?;
     let role = definition.into_patch(&name)?.create(name);
     service.authentication().create_role(&caller, &role).await?;

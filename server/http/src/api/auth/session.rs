@@ -11,9 +11,9 @@ use sprawl_server_service::authentication::tokens::IssuedToken;
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use super::fields::{PasswordField, secret_json, texts};
+use super::fields::{PasswordField, secret_json};
 use super::roles::RoleGrant;
-use crate::api::codec::decode;
+use crate::api::codec::{decode, texts};
 use crate::api::json;
 use crate::problem::{Kind, Problem};
 

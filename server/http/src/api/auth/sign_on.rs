@@ -9,7 +9,6 @@ use sprawl_server_service::auth::sign_on::CodeGrant;
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use super::fields::invalid;
 use super::session::{LoginSession, read_login, session_response};
 use crate::api::codec::decode;
 use crate::api::json;
@@ -89,7 +88,7 @@ pub(in crate::api) async fn sign_on(
     let given: SignOnRequest = decode::parse(&body)?;
     // A provider treats an empty verifier as absent, which would turn PKCE off.
     if !(43..=128).contains(&given.code_verifier.len()) {
-        return Err(invalid("code_verifier", "must have 43 to 128 characters"));
+        return Err(Problem::invalid("code_verifier", "must have 43 to 128 characters"));
     }
     let SignOnRequest { issuer, code, code_verifier, redirect_uri, nonce } = given;
     let grant = CodeGrant { code, code_verifier, redirect_uri, nonce };

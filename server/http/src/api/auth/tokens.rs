@@ -12,10 +12,10 @@ use sprawl_server_service::authentication::tokens::{Expiry, IssuedToken, TokenDe
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use super::fields::{invalid, parse, parse_all, secret_json, texts};
+use super::fields::{parse, parse_all, secret_json};
 use crate::api::codec::query::PathParam;
 use crate::api::codec::schema::Deleted;
-use crate::api::codec::{body, decode, integer, schema};
+use crate::api::codec::{body, decode, integer, schema, texts};
 use crate::api::json;
 use crate::problem::Problem;
 
@@ -169,10 +169,12 @@ fn changed_expiry(
 
 fn expiry(lifetime: Option<Span>, time: Option<String>) -> Result<Expiry, Problem> {
     match (lifetime, time) {
-        (Some(_), Some(_)) => Err(invalid("expires_at", "cannot be used together with expires_in")),
+        (Some(_), Some(_)) => {
+            Err(Problem::invalid("expires_at", "cannot be used together with expires_in"))
+        }
         (Some(Span(lifetime)), None) => Ok(Expiry::In(lifetime)),
         (None, Some(time)) => {
-            parse_time(&time).map(Expiry::At).map_err(|error| invalid("expires_at", error))
+            parse_time(&time).map(Expiry::At).map_err(|error| Problem::invalid("expires_at", error))
         }
         (None, None) => Ok(Expiry::Never),
     }

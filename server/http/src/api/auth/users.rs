@@ -10,10 +10,10 @@ use sprawl_server_service::authentication::users::UserChange;
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
-use super::fields::{PasswordField, parse, parse_all, texts};
+use super::fields::{PasswordField, parse, parse_all};
 use crate::api::codec::query::PathParam;
 use crate::api::codec::schema::Deleted;
-use crate::api::codec::{body, decode};
+use crate::api::codec::{body, decode, texts};
 use crate::api::json;
 use crate::problem::Problem;
 

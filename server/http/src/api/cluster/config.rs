@@ -15,18 +15,11 @@ use crate::problem::Problem;
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct StartOption {
     /// The option's key in a configuration file.
-    name: String,
+    pub name: String,
     /// The value, or `null` if it may hold a secret.
-    value: Option<String>,
+    pub value: Option<String>,
     /// The flag, variable or key that set it.
-    source: String,
-}
-
-impl StartOption {
-    /// Describes an option. The caller leaves out a secret value.
-    pub fn new(name: String, value: Option<String>, source: String) -> Self {
-        Self { name, value, source }
-    }
+    pub source: String,
 }
 
 /// The configuration of a node.

@@ -8,3 +8,8 @@ pub(crate) mod format;
 pub(crate) mod integer;
 pub(crate) mod query;
 pub(crate) mod schema;
+
+/// Formats each item of a list.
+pub(crate) fn texts(items: impl IntoIterator<Item: ToString>) -> Vec<String> {
+    items.into_iter().map(|item| item.to_string()).collect()
+}

@@ -113,7 +113,6 @@ pub(crate) struct CommitOffset {
     #[schema(value_type = Option<schema::Position>, inline)]
     generation: Option<u64>,
     /// If given, the commit is rejected unless this member owns the partition.
-    #[serde(default)]
     #[schema(value_type = Option<schema::Member>, inline)]
     member_id: Option<String>,
 }
@@ -144,10 +143,8 @@ pub(crate) struct ResetOffsets {
     #[schema(value_type = Option<schema::Position>, inline)]
     offset: Option<u64>,
     /// The position as a time (RFC 3339).
-    #[serde(default)]
     time: Option<String>,
     /// Resets only this topic. It must match a topic in the path.
-    #[serde(default)]
     #[schema(value_type = Option<schema::Name>, inline)]
     topic: Option<String>,
     /// Resets only this partition.

@@ -24,13 +24,11 @@ use crate::problem::Problem;
 #[serde(deny_unknown_fields)]
 pub(crate) struct ConsumerGroupSettings {
     /// Group id. POST generates it if it is omitted; for PUT, it must match the path.
-    #[serde(default)]
     #[schema(value_type = Option<schema::Name>, inline)]
     pub(super) id: Option<String>,
     /// Topic names and patterns, as in POST /subscribe. Required for POST; PUT keeps the topics if
     /// they are omitted. The group loses its offsets in a topic that is removed. The list may be
     /// empty only for a Kafka group that has no topics yet.
-    #[serde(default)]
     #[schema(value_type = Option<Vec<schema::Pattern>>, inline, max_items = 1000)]
     topics: Option<BoundedList<String, SUBSCRIPTION_TOPICS_MAX>>,
     /// Start position: `latest` (default), `earliest`, an offset or a time. PUT ignores it.

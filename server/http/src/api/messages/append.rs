@@ -16,7 +16,7 @@ use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
 use super::publish::not_stored;
-use super::submission::{base64_field, invalid_field, json_payload};
+use super::submission::{base64_field, json_payload};
 use crate::api::codec::bounded_list::BoundedList;
 use crate::api::codec::integer::{self, JsonInteger};
 use crate::api::codec::query::{NoQuery, PartitionPath};
@@ -48,11 +48,9 @@ pub(crate) struct Append<'a> {
 #[serde(deny_unknown_fields)]
 struct AppendMessage<'a> {
     /// Message id. None is generated: a message without one is not deduplicated by id.
-    #[serde(default)]
     #[schema(value_type = Option<schema::IdOrInteger>, inline)]
     id: Option<TextOrInteger>,
     /// Message key as text.
-    #[serde(default)]
     #[schema(value_type = Option<schema::TextOrInteger>, inline)]
     key: Option<TextOrInteger>,
     /// Message key in base64.
@@ -69,10 +67,8 @@ struct AppendMessage<'a> {
     #[schema(value_type = Option<String>)]
     payload_base64: Option<&'a RawValue>,
     /// Media type of the payload.
-    #[serde(default)]
     content_type: Option<String>,
     /// Message headers with text values.
-    #[serde(default)]
     #[schema(value_type = Option<schema::Headers>, inline)]
     headers: Option<Headers>,
     /// Message headers in order, for repeated names and for binary or null values.
@@ -80,7 +76,6 @@ struct AppendMessage<'a> {
     #[schema(value_type = Option<Vec<AppendHeader>>)]
     header_list: Option<Vec<&'a RawValue>>,
     /// Time at which the producer created the message (RFC 3339).
-    #[serde(default)]
     #[schema(format = DateTime)]
     create_time: Option<String>,
 }
@@ -92,7 +87,6 @@ struct AppendHeader<'a> {
     /// Header name.
     name: String,
     /// Value as text.
-    #[serde(default)]
     #[schema(value_type = Option<schema::TextOrInteger>, inline)]
     value: Option<TextOrInteger>,
     /// Value in base64.
@@ -213,7 +207,7 @@ fn parse_message(body: &Bytes, json: &[u8]) -> Result<ExtendedMessage, Problem> 
             headers.map(|(name, value)| (name, Some(value.into()))).collect()
         }
     };
-    let id = message.id.map(|id| id.0.parse().map_err(|error| invalid_field("id", &error)));
+    let id = message.id.map(|id| id.0.parse().map_err(|error| Problem::invalid("id", error)));
     Ok(ExtendedMessage {
         id: id.transpose()?,
         key: either("key", message.key.map(|key| key.0.into()), "key_base64", message.key_base64)?,
@@ -233,7 +227,7 @@ fn parse_header(json: &[u8]) -> Result<(String, Option<Bytes>), Problem> {
 
 fn parse_writer(json: &RawValue) -> Result<WriterSequence, Problem> {
     let Writer { id, epoch, sequence } = decode::parse(json.get().as_bytes())?;
-    let id = id.parse().map_err(|error| invalid_field("id", &error))?;
+    let id = id.parse().map_err(|error| Problem::invalid("id", error))?;
     Ok(WriterSequence { id, epoch: epoch.0, sequence: sequence.0 })
 }
 
@@ -241,7 +235,7 @@ fn parse_create_time(text: &str) -> Result<WallTime, Problem> {
     let malformed = |error| Problem::new(Kind::Malformed, format!("create_time: {error}"));
     let time = duration::parse_time(text).map_err(malformed)?;
     if duration::rfc3339(time).is_empty() {
-        return Err(invalid_field("create_time", &"must be before the year 10000 in UTC"));
+        return Err(Problem::invalid("create_time", "must be before the year 10000 in UTC"));
     }
     Ok(time)
 }

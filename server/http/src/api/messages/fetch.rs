@@ -96,8 +96,7 @@ pub(crate) async fn fetch(
     if let Some(id) = query.take("id") {
         let partition = query.optional("partition")?;
         query.finish_exclusive("id", "id, partition, decode")?;
-        let id: MessageId =
-            id.parse().map_err(|error| Problem::new(Kind::Impossible, format!("id: {error}")))?;
+        let id: MessageId = id.parse().map_err(|error| Problem::invalid("id", error))?;
         let page = service.messages().find_message(&caller, &topic, &id, partition).await?;
         return page_response(&service, &caller, format, decode, &topic, &page).await;
     }

@@ -1,7 +1,5 @@
 //! Parses and validates a published message, and converts it into a request for the core.
 
-use std::fmt::Display;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD};
 use bytes::Bytes;
@@ -36,37 +34,29 @@ pub(crate) struct Publish<'a> {
     payload_base64: Option<&'a RawValue>,
     /// Message id. A second publish with the same id is treated as a duplicate. Generated if
     /// omitted.
-    #[serde(default)]
     #[schema(value_type = Option<schema::IdOrInteger>, inline)]
     id: Option<TextOrInteger>,
     /// Message key. Messages with the same key stay in order.
-    #[serde(default)]
     #[schema(value_type = Option<schema::TextOrInteger>, inline)]
     key: Option<TextOrInteger>,
     /// Media type of the payload.
-    #[serde(default)]
     content_type: Option<String>,
     /// Message headers.
-    #[serde(default)]
     #[schema(value_type = Option<schema::Headers>, inline)]
     headers: Option<Headers>,
     /// Time to live, after which the message is no longer delivered. Defaults to the topic's `ttl`.
-    #[serde(default)]
     #[schema(value_type = Option<schema::Span>, inline)]
     ttl: Option<Span>,
     /// Delay before the message is delivered to subscriptions.
-    #[serde(default)]
     #[schema(value_type = Option<schema::Span>, inline)]
     delay: Option<Span>,
     /// RFC 3339 time from which the message is delivered to subscriptions, instead of `delay`.
-    #[serde(default)]
     deliver_at: Option<String>,
     /// Delivery priority for subscriptions, from 0 to 9. Defaults to 4.
     #[serde(default, deserialize_with = "integer::optional")]
     #[schema(minimum = 0, maximum = 9)]
     priority: Option<u64>,
     /// Producer name, chosen by the client. Requires `sequence`.
-    #[serde(default)]
     #[schema(value_type = Option<schema::Name>, inline)]
     producer: Option<String>,
     /// The producer's sequence number, which must increase. A repeated number is treated as a
@@ -84,10 +74,6 @@ pub(crate) struct Publish<'a> {
 /// Deserializes a payload so that JSON `null` is a value, and differs from an omitted field.
 fn given<'de: 'a, 'a, D: Deserializer<'de>>(from: D) -> Result<Option<&'a RawValue>, D::Error> {
     <&RawValue>::deserialize(from).map(Some)
-}
-
-pub(super) fn invalid_field(field: &str, why: &dyn Display) -> Problem {
-    Problem::new(Kind::Impossible, format!("{field}: {why}"))
 }
 
 /// Parses the message in `json`, which must be a slice of `body`. A payload that needs no
@@ -179,9 +165,9 @@ pub(super) fn base64_field(field: &str, value: &RawValue) -> Result<Bytes, Probl
         base64::DecodeError::InvalidByte(_, byte) => {
             let why =
                 format!("the value is not base64: unexpected character '{}'", byte.escape_ascii());
-            invalid_field(field, &why)
+            Problem::invalid(field, why)
         }
-        _ => invalid_field(field, &"the value is not base64, or is truncated"),
+        _ => Problem::invalid(field, "the value is not base64, or is truncated"),
     })?;
     Ok(Bytes::from(bytes))
 }

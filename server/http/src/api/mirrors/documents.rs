@@ -74,7 +74,6 @@ pub(super) struct PromoteOptions {
     #[serde(default)]
     pub(super) force: bool,
     /// Time for a planned switchover, up to 1h. Defaults to 60s.
-    #[serde(default)]
     #[schema(value_type = Option<schema::Span>, inline)]
     pub(super) timeout: Option<Span>,
     /// Switch over without the things that cannot be carried over, instead of refusing.

@@ -288,7 +288,7 @@ pub(super) fn decode(
         resolution,
         since,
         node: query.take("node"),
-        topic: topic.map_err(|error| Problem::new(Kind::Impossible, format!("topic: {error}")))?,
+        topic: topic.map_err(|error| Problem::invalid("topic", error))?,
         partition: query.optional("partition")?,
         subscription: take_name(&mut query, "subscription")?,
         peer: query.take("peer"),

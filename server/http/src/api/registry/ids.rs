@@ -2,7 +2,7 @@
 
 use axum::extract::State;
 use serde::Serialize;
-use sprawl_server_service::schemas::SchemaType;
+use sprawl_server_service::schemas::Format;
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
@@ -25,7 +25,7 @@ struct RegistrySchemaUse {
     responses((status = 200, description = "The languages", body = Vec<String>))
 )]
 pub(in crate::api) async fn list_schema_types() -> Reply {
-    reply(&SchemaType::ALL.map(SchemaType::name))
+    reply(&Format::ALL.map(Format::name))
 }
 
 /// Returns a schema.

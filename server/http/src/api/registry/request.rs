@@ -9,7 +9,7 @@ use serde::de::IgnoredAny;
 use sprawl_server_formats::text;
 use sprawl_server_service::Service;
 use sprawl_server_service::schemas::{
-    Deleted, Metadata, NewReference, NewSchema, RegistryError, SchemaType, SubjectName, TextForm,
+    Deleted, Format, Metadata, NewReference, NewSchema, RegistryError, SubjectName, TextForm,
     VersionSelector,
 };
 use utoipa::ToSchema;
@@ -101,25 +101,19 @@ pub(super) struct RegistrySchemaRequest {
     /// The text of the schema. Protobuf may also be a `FileDescriptorProto` in base64.
     schema: String,
     /// The language of the schema: `AVRO` (the default), `JSON` or `PROTOBUF`.
-    #[serde(default)]
     schema_type: Option<String>,
     /// The versions to which the schema refers.
-    #[serde(default)]
     references: Option<Vec<RegistryReferenceRequest>>,
     /// The id to give to the schema. Only in import mode.
-    #[serde(default)]
     #[schema(value_type = Option<i32>)]
     id: Option<JsonSigned>,
     /// The number to give to the version. Outside import mode, it must be the next one.
-    #[serde(default)]
     #[schema(value_type = Option<i32>)]
     version: Option<JsonSigned>,
     /// `tags`, `properties` and `sensitive`. Defaults to the metadata of the latest version.
-    #[serde(default)]
     #[schema(value_type = Option<Object>)]
     metadata: Option<Metadata>,
     /// Not supported; must be empty.
-    #[serde(default)]
     #[schema(value_type = Option<Object>)]
     rule_set: Option<Unsupported>,
 }
@@ -148,8 +142,8 @@ pub(super) async fn read_schema(service: &Service, request: Request) -> Result<N
         let detail = "ruleSet: the rules of data contracts are not supported".to_owned();
         return Err(Problem::new(Kind::Impossible, detail).into());
     }
-    let name = body.schema_type.as_deref().unwrap_or(SchemaType::Avro.name());
-    let schema_type = SchemaType::ALL.into_iter().find(|known| known.name() == name);
+    let name = body.schema_type.as_deref().unwrap_or(Format::Avro.name());
+    let schema_type = Format::ALL.into_iter().find(|known| known.name() == name);
     let schema_type = schema_type.ok_or_else(|| {
         RegistryError::InvalidSchema(format!("schemaType '{name}' is not AVRO, JSON or PROTOBUF"))
     })?;

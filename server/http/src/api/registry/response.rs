@@ -8,9 +8,7 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
-use sprawl_server_service::schemas::{
-    Metadata, RegistryError, SchemaInfo, SchemaType, VersionInfo,
-};
+use sprawl_server_service::schemas::{Format, Metadata, RegistryError, SchemaInfo, VersionInfo};
 use utoipa::ToSchema;
 
 use crate::api::codec::decode;
@@ -85,7 +83,7 @@ impl From<SchemaInfo> for RegistrySchema {
             version: one.version,
         });
         Self {
-            schema_type: (schema_type != SchemaType::Avro).then(|| schema_type.name()),
+            schema_type: (schema_type != Format::Avro).then(|| schema_type.name()),
             references: references.collect(),
             schema: text,
             guid: guid.to_string(),
@@ -107,7 +105,7 @@ pub(super) fn reply(value: &impl Serialize) -> Reply {
 
 /// Builds a response whose body is only the text of a schema.
 pub(super) fn text_reply(schema: SchemaInfo) -> Reply {
-    let is_json = schema.schema_type != SchemaType::Protobuf;
+    let is_json = schema.schema_type != Format::Protobuf;
     let media_type = if is_json { MEDIA_TYPE } else { "text/plain; charset=utf-8" };
     Ok(with_media_type(schema.text.into_response(), media_type))
 }

@@ -22,7 +22,7 @@ use utoipa::ToSchema;
 
 use crate::api::codec::query::PathParam;
 use crate::api::codec::schema::{given, nullable_duration};
-use crate::api::codec::{body, decode, integer, schema};
+use crate::api::codec::{body, decode, integer, schema, texts};
 use crate::api::json;
 use crate::problem::Problem;
 
@@ -64,17 +64,13 @@ impl From<ArchiveInfo> for ArchivedCluster {
             cluster_id: cluster.to_string(),
             is_own,
             nodes: contents.nodes,
-            topics: strings(contents.topics),
-            subscriptions: strings(contents.subscriptions),
-            lost: strings(contents.lost),
+            topics: texts(contents.topics),
+            subscriptions: texts(contents.subscriptions),
+            lost: texts(contents.lost),
             problem,
             has_catalog: contents.has_catalog,
         }
     }
-}
-
-fn strings(names: impl IntoIterator<Item: Display>) -> Vec<String> {
-    names.into_iter().map(|name| name.to_string()).collect()
 }
 
 /// A request to restore a topic.
@@ -94,7 +90,6 @@ pub(crate) struct Wanted {
     retention: Option<Option<Span>>,
     /// Restores only the messages that were stored at or before this time (RFC 3339). Defaults to
     /// all archived messages.
-    #[serde(default)]
     until: Option<String>,
 }
 
@@ -278,8 +273,8 @@ pub(crate) async fn restore(
         message_count: outcome.message_count,
         lost: outcome.lost,
         newest_message: outcome.newest_message.map(duration::rfc3339),
-        subscriptions: strings(outcome.subscriptions),
-        names_taken: strings(outcome.names_taken),
+        subscriptions: texts(outcome.subscriptions),
+        names_taken: texts(outcome.names_taken),
         left_out: outcome.left_out,
         expired: outcome.expired,
         aborted: outcome.aborted,

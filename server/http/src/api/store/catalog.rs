@@ -25,7 +25,6 @@ pub(crate) struct RestoreCatalog {
     #[schema(value_type = schema::Hexadecimal, inline)]
     cluster_id: String,
     /// Leaves out the functions, jobs and connectors that were created after this time (RFC 3339).
-    #[serde(default)]
     until: Option<String>,
 }
 

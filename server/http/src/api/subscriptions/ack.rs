@@ -32,7 +32,6 @@ pub(crate) struct GiveBack {
     #[schema(value_type = Vec<schema::Token>, inline, max_items = 10_000)]
     tokens: Vec<String>,
     /// Delay before redelivery. Defaults to the subscription's `backoff`.
-    #[serde(default)]
     #[schema(value_type = Option<schema::Span>, inline)]
     delay: Option<Span>,
     /// If `true`, dead-letters the messages instead of redelivering them.
@@ -40,7 +39,6 @@ pub(crate) struct GiveBack {
     dead_letter: bool,
     /// The handler's error, which is cut to 1,024 bytes. A dead letter has the last one in its
     /// header `Sprawl-Dead-Error`.
-    #[serde(default)]
     error: Option<String>,
 }
 
@@ -61,7 +59,6 @@ pub(crate) struct Extend {
     #[schema(value_type = Vec<schema::Token>, inline, max_items = 10_000)]
     tokens: Vec<String>,
     /// Time from now to the new deadline. Defaults to the subscription's `ack_wait`.
-    #[serde(default)]
     #[schema(value_type = Option<schema::Span>, inline)]
     by: Option<Span>,
 }

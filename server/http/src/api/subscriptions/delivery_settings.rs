@@ -11,7 +11,7 @@ use super::filter::Filter;
 use crate::api::codec::bounded_list::BoundedList;
 use crate::api::codec::schema::{given, nullable_duration};
 use crate::api::codec::{integer, schema};
-use crate::problem::{Kind, Problem};
+use crate::problem::Problem;
 
 /// The delays before redeliveries.
 pub(crate) type Backoff = BoundedList<Span, BACKOFF_STEPS_MAX>;
@@ -49,7 +49,7 @@ impl TryFrom<SubscriptionPatch> for DeliverySettings {
 
     fn try_from(patch: SubscriptionPatch) -> Result<Self, Problem> {
         let filter = patch.filter.map(|filter| filter.map(TryInto::try_into).transpose());
-        let invalid = |error| Problem::new(Kind::Impossible, format!("filter: {error}"));
+        let invalid = |error| Problem::invalid("filter", error);
         let delays = |BoundedList(spans): Backoff| spans.into_iter().map(|span| span.0).collect();
         Ok(Self {
             ack_wait: nullable_duration(patch.ack_wait),

@@ -9,7 +9,7 @@ use sprawl_core::ids::Offset;
 use sprawl_server_formats::duration;
 use sprawl_server_service::messages::start_position::TIME_HINT;
 
-use crate::problem::{Kind, Problem};
+use crate::problem::Problem;
 
 /// The `from` field of a subscribe request, as text. Empty if the field has an unsupported JSON
 /// type.
@@ -83,16 +83,17 @@ impl StartText {
             return Ok(StartFrom::Earliest);
         }
         if let Ok(offset) = text.parse::<u64>() {
-            let offset = Offset::try_from(offset).map_err(|error| invalid_field(field, &error))?;
+            let offset =
+                Offset::try_from(offset).map_err(|error| Problem::invalid(field, error))?;
             return Ok(StartFrom::Offset(offset));
         }
         duration::parse_time(&text).map(StartFrom::Time).map_err(|error| {
             if text.starts_with(|first: char| first.is_ascii_digit()) {
-                return invalid_field(field, &format!("{error}; {TIME_HINT}"));
+                return Problem::invalid(field, format!("{error}; {TIME_HINT}"));
             }
             let why =
                 format!("must be \"latest\", \"earliest\", an offset, or a time; {TIME_HINT}");
-            invalid_field(field, &why)
+            Problem::invalid(field, why)
         })
     }
 }
@@ -105,8 +106,4 @@ pub(crate) fn format(position: StartFrom) -> String {
         StartFrom::Offset(offset) => offset.to_string(),
         StartFrom::Time(time) => duration::rfc3339(time),
     }
-}
-
-fn invalid_field(field: &str, why: &dyn fmt::Display) -> Problem {
-    Problem::new(Kind::Impossible, format!("{field}: {why}"))
 }

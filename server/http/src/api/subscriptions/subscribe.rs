@@ -34,12 +34,10 @@ pub(crate) struct Subscribe {
     /// levels. Named topics are created if they are missing, unless auto-creation is disabled.
     /// Patterns also match topics that are created later. Required, except to join an existing
     /// group.
-    #[serde(default)]
     #[schema(value_type = Option<Vec<schema::Pattern>>, inline, min_items = 1, max_items = 1000)]
     topics: Option<BoundedList<String, SUBSCRIPTION_TOPICS_MAX>>,
     /// Subscription id. Repeating a request with the same id returns the existing subscription.
     /// Generated if omitted. With `group`, an alias of `instance_id`.
-    #[serde(default)]
     #[schema(value_type = Option<schema::Name>, inline)]
     id: Option<String>,
     /// Start position: `latest` (default), `earliest`, an offset up to the end, or a past time (RFC
@@ -49,7 +47,6 @@ pub(crate) struct Subscribe {
     from: Option<StartText>,
     /// Time within which a delivered message must be acknowledged, or it is redelivered. Defaults
     /// to 30s.
-    #[serde(default)]
     #[schema(value_type = Option<schema::Span>, inline)]
     ack_wait: Option<Span>,
     /// Maximum number of deliveries before a message is dead-lettered. Defaults to 5.
@@ -58,11 +55,9 @@ pub(crate) struct Subscribe {
     max_deliver: Option<u64>,
     /// Delays before the second delivery, the third, and so on. The last delay repeats. Defaults to
     /// no delay.
-    #[serde(default)]
     #[schema(value_type = Option<Vec<schema::Span>>, inline)]
     backoff: Option<Backoff>,
     /// Delivers only the messages that match. Defaults to all messages.
-    #[serde(default)]
     filter: Option<Filter>,
     /// Idle time after which the subscription is deleted. `null` means never, which is the default
     /// unless the node generates the id: then it is 7d.
@@ -71,16 +66,13 @@ pub(crate) struct Subscribe {
     expires: Option<Option<Span>>,
     /// Consumer group to join. A missing group is created with this request's topics, start
     /// position and delivery settings; an existing group keeps its own.
-    #[serde(default)]
     #[schema(value_type = Option<schema::Name>, inline)]
     group: Option<String>,
     /// Name of a static member. It replaces the member of that name, and keeps its partitions.
-    #[serde(default)]
     #[schema(value_type = Option<schema::Name>, inline)]
     instance_id: Option<String>,
     /// Time without a request after which the member is removed, from 1s to 1h. Defaults to the
     /// group's.
-    #[serde(default)]
     #[schema(value_type = Option<schema::Span>, inline)]
     session_timeout: Option<Span>,
 }

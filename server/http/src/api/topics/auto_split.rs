@@ -39,12 +39,10 @@ struct RequestedLimits {
     #[schema(value_type = Option<byte_size::ByteRate>, inline)]
     split_bytes_per_second: Option<Option<u64>>,
     /// Time for which a partition must exceed a rate before it is split. Defaults to 30 s.
-    #[serde(default)]
     #[schema(value_type = Option<schema::Span>, inline)]
     sustain: Option<Span>,
     /// Time for which two neighbours must each stay below a quarter of the rates before they are
     /// merged. Defaults to ten times `sustain`.
-    #[serde(default)]
     #[schema(value_type = Option<schema::Span>, inline)]
     merge_after: Option<Span>,
 }

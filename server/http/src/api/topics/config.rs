@@ -44,7 +44,6 @@ pub(crate) struct Wishes {
     /// The point at which a publish is acknowledged: after all in-sync replicas have synced it to
     /// disk (`fsync`), after all of them have received it (`replicated`), or after the leader has
     /// received it (`leader`).
-    #[serde(default)]
     #[schema(pattern = "^(fsync|replicated|leader)$")]
     durability: Option<String>,
     /// Minimum time for which messages are retained. `null` means forever, which is the default of
@@ -72,10 +71,8 @@ pub(crate) struct Wishes {
     dead_letter_topic: Option<Option<String>>,
     /// Whether to compact the topic: only the newest message of each key is kept, and a key
     /// is removed if its newest message is a tombstone.
-    #[serde(default)]
     compaction: Option<bool>,
     /// The compression of new batches on disk. `producer` stores them as they arrive.
-    #[serde(default)]
     #[schema(pattern = "^(producer|uncompressed|gzip|snappy|lz4|zstd)$")]
     compression: Option<String>,
     /// Pins messages to a storage tier regardless of age: `memory` (while there is space), `disk`,
@@ -86,7 +83,6 @@ pub(crate) struct Wishes {
     /// The mapping of keys to partitions: by `modulo` as in Kafka, or by `range` of their hash,
     /// which allows splits and merges. It is fixed when the topic is created. The default is
     /// `modulo`, or `range` with `auto_split`.
-    #[serde(default)]
     #[schema(pattern = "^(range|modulo)$")]
     routing: Option<String>,
     /// Whether hot partitions are split and cold ones merged automatically. An object turns this on

@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 
 use super::context::SessionContext;
 use super::protocol::{ConnectRequest, SessionFailure};
-use super::{MqttSession, Registration, ResumedSession};
+use super::{MqttSession, Registration};
 use crate::Mqtt;
 use crate::service::calls::{Retries, retry};
 use crate::service::hub::Feed;
@@ -125,7 +125,7 @@ impl Mqtt {
         caller: &Caller,
         connect: Connect,
         registration: &mut Registration,
-    ) -> Result<ResumedSession, SessionFailure> {
+    ) -> Result<Opened, SessionFailure> {
         let owner = self
             .service
             .actors()
@@ -152,10 +152,7 @@ impl Mqtt {
         };
         match reply {
             SessionReply::Refused(error) => Err(error.into()),
-            SessionReply::Opened(opened) => {
-                let Opened { connected, progress, starts, has_queued, .. } = *opened;
-                Ok(ResumedSession { connected, progress, starts, has_queued })
-            }
+            SessionReply::Opened(opened) => Ok(*opened),
             _ => Err(unexpected_reply().into()),
         }
     }

@@ -29,7 +29,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use sprawl_core::ids::ChangeIndex;
 use sprawl_core::tasks::mqtt::{
-    Connected, LogPosition, OPERATIONS_MAX, Operation, Progress, Qos, TopicFilter, Updated,
+    LogPosition, OPERATIONS_MAX, Opened, Operation, Qos, TopicFilter, Updated,
 };
 use sprawl_server_service::ServiceError;
 use tokio::time::{Sleep, sleep};
@@ -72,16 +72,6 @@ pub(crate) struct MqttSession {
     registration: Registration,
 }
 
-/// A session as its task has given it to a connection.
-struct ResumedSession {
-    connected: Connected,
-    /// `None` unless the session has cursors.
-    progress: Option<Progress>,
-    /// For each partition, the latest start of any subscription.
-    starts: Vec<LogPosition>,
-    has_queued: bool,
-}
-
 /// A connection's entry in the hub.
 struct Registration {
     mqtt: Mqtt,
@@ -103,11 +93,11 @@ impl MqttSession {
     fn new(
         context: Arc<SessionContext>,
         registration: Registration,
-        resumed: ResumedSession,
+        opened: Opened,
         ends: Vec<LogPosition>,
         receive_max: usize,
     ) -> Self {
-        let ResumedSession { connected, progress, starts, has_queued } = resumed;
+        let Opened { connected, progress, starts, has_queued, .. } = opened;
         let mut subscriptions = Subscriptions::new(context.mqtt.clone(), context.number);
         connected.subscriptions.into_iter().for_each(|one| _ = subscriptions.insert(one));
         let mut outbound = Outbound::new(context.clone(), receive_max);

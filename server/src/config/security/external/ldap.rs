@@ -20,14 +20,14 @@ const GROUP_FILTER_DEFAULT: &str = "(|(member={dn})(uniqueMember={dn}))";
 
 pub(super) const LDAP_URL: OptionSpec = security_option(
     ValueKind::List,
-    ["ldap-url", "SPRAWL_LDAP_URL", "ldap_url"],
+    ["ldap-url", "SPRAWL_LDAP_URL"],
     "URLS",
     "Verify passwords with the first of these ldaps:// or ldap:// servers that works; needs \
      --admin-token [default: none]",
 );
 const TIMEOUT: OptionSpec = security_option(
     ValueKind::Text,
-    ["ldap-timeout", "SPRAWL_LDAP_TIMEOUT", "ldap_timeout"],
+    ["ldap-timeout", "SPRAWL_LDAP_TIMEOUT"],
     "DURATION",
     "Try the next address or server if a login takes this long [default: 5s]",
 );
@@ -35,7 +35,7 @@ const STARTTLS: OptionSpec = OptionSpec {
     is_switch: true,
     ..security_option(
         ValueKind::Text,
-        ["ldap-starttls", "SPRAWL_LDAP_STARTTLS", "ldap_starttls"],
+        ["ldap-starttls", "SPRAWL_LDAP_STARTTLS"],
         "BOOL",
         "Upgrade ldap:// connections to TLS [default: false]",
     )
@@ -44,7 +44,7 @@ const PLAINTEXT: OptionSpec = OptionSpec {
     is_switch: true,
     ..security_option(
         ValueKind::Text,
-        ["ldap-allow-plaintext", "SPRAWL_LDAP_ALLOW_PLAINTEXT", "ldap_allow_plaintext"],
+        ["ldap-allow-plaintext", "SPRAWL_LDAP_ALLOW_PLAINTEXT"],
         "BOOL",
         "Allow ldap:// without TLS beyond loopback, which exposes passwords to the network \
      [default: false]",
@@ -52,57 +52,57 @@ const PLAINTEXT: OptionSpec = OptionSpec {
 };
 const LDAP_CA: OptionSpec = security_option(
     ValueKind::Path,
-    ["ldap-ca", "SPRAWL_LDAP_CA", "ldap_ca"],
+    ["ldap-ca", "SPRAWL_LDAP_CA"],
     "FILE",
     "PEM file of the CAs to trust for the directory [default: the system's]",
 );
 const USER_DN: OptionSpec = security_option(
     ValueKind::Text,
-    ["ldap-user-dn", "SPRAWL_LDAP_USER_DN", "ldap_user_dn"],
+    ["ldap-user-dn", "SPRAWL_LDAP_USER_DN"],
     "TEMPLATE",
     "DN to bind as, such as uid={user},ou=people,dc=example,dc=org; or {user}@DOMAIN, with \
      --ldap-user-base [default: none]",
 );
 const USER_BASE: OptionSpec = security_option(
     ValueKind::Text,
-    ["ldap-user-base", "SPRAWL_LDAP_USER_BASE", "ldap_user_base"],
+    ["ldap-user-base", "SPRAWL_LDAP_USER_BASE"],
     "DN",
     "Search for users below this DN [default: none]",
 );
 const USER_FILTER: OptionSpec = security_option(
     ValueKind::Text,
-    ["ldap-user-filter", "SPRAWL_LDAP_USER_FILTER", "ldap_user_filter"],
+    ["ldap-user-filter", "SPRAWL_LDAP_USER_FILTER"],
     "FILTER",
     "Filter that finds a user [default: (uid={user})]",
 );
 const USERNAME_ATTRIBUTE: OptionSpec = security_option(
     ValueKind::Text,
-    ["ldap-username-attribute", "SPRAWL_LDAP_USERNAME_ATTRIBUTE", "ldap_username_attribute"],
+    ["ldap-username-attribute", "SPRAWL_LDAP_USERNAME_ATTRIBUTE"],
     "NAME",
     "Attribute that names the principal [default: the first one that is compared with {user}]",
 );
 const BIND_DN: OptionSpec = security_option(
     ValueKind::Text,
-    ["ldap-bind-dn", "SPRAWL_LDAP_BIND_DN", "ldap_bind_dn"],
+    ["ldap-bind-dn", "SPRAWL_LDAP_BIND_DN"],
     "DN",
     "Service account that searches the directory [default: none]",
 );
 const BIND_PASSWORD: OptionSpec = security_option(
     ValueKind::Secret,
-    ["ldap-bind-password", "SPRAWL_LDAP_BIND_PASSWORD", "ldap_bind_password"],
+    ["ldap-bind-password", "SPRAWL_LDAP_BIND_PASSWORD"],
     "PASSWORD",
     "Password of the service account; prefer the variable, which does not appear in the \
      process list [default: none]",
 );
 const GROUP_BASE: OptionSpec = security_option(
     ValueKind::Text,
-    ["ldap-group-base", "SPRAWL_LDAP_GROUP_BASE", "ldap_group_base"],
+    ["ldap-group-base", "SPRAWL_LDAP_GROUP_BASE"],
     "DN",
     "Search for groups below this DN [default: read the user's memberOf]",
 );
 const GROUP_FILTER: OptionSpec = security_option(
     ValueKind::Text,
-    ["ldap-group-filter", "SPRAWL_LDAP_GROUP_FILTER", "ldap_group_filter"],
+    ["ldap-group-filter", "SPRAWL_LDAP_GROUP_FILTER"],
     "FILTER",
     "Filter that finds a user's groups, by {dn} or {user} [default: \
      (|(member={dn})(uniqueMember={dn}))]",

@@ -16,43 +16,43 @@ const NAME_BYTES_MAX: usize = 32;
 
 pub(super) const ISSUER: OptionSpec = security_option(
     ValueKind::Text,
-    ["oidc-issuer", "SPRAWL_OIDC_ISSUER", "oidc_issuer"],
+    ["oidc-issuer", "SPRAWL_OIDC_ISSUER"],
     "URL",
     "Accept tokens of this OpenID Connect provider; needs --admin-token [default: none]",
 );
 const AUDIENCE: OptionSpec = security_option(
     ValueKind::List,
-    ["oidc-audience", "SPRAWL_OIDC_AUDIENCE", "oidc_audience"],
+    ["oidc-audience", "SPRAWL_OIDC_AUDIENCE"],
     "NAMES",
     "Audiences, of which a token must name one; required with --oidc-issuer",
 );
 const AUDIENCE_CLAIM: OptionSpec = security_option(
     ValueKind::Text,
-    ["oidc-audience-claim", "SPRAWL_OIDC_AUDIENCE_CLAIM", "oidc_audience_claim"],
+    ["oidc-audience-claim", "SPRAWL_OIDC_AUDIENCE_CLAIM"],
     "CLAIM",
     "Claim that names the audience, such as client_id [default: aud]",
 );
 const OIDC_CA: OptionSpec = security_option(
     ValueKind::Path,
-    ["oidc-ca", "SPRAWL_OIDC_CA", "oidc_ca"],
+    ["oidc-ca", "SPRAWL_OIDC_CA"],
     "FILE",
     "PEM file of the CAs to trust for the provider [default: the system's]",
 );
 const USERNAME_CLAIM: OptionSpec = security_option(
     ValueKind::Text,
-    ["oidc-username-claim", "SPRAWL_OIDC_USERNAME_CLAIM", "oidc_username_claim"],
+    ["oidc-username-claim", "SPRAWL_OIDC_USERNAME_CLAIM"],
     "CLAIM",
     "Claim that names the principal [default: sub]",
 );
 const GROUPS_CLAIM: OptionSpec = security_option(
     ValueKind::Text,
-    ["oidc-groups-claim", "SPRAWL_OIDC_GROUPS_CLAIM", "oidc_groups_claim"],
+    ["oidc-groups-claim", "SPRAWL_OIDC_GROUPS_CLAIM"],
     "CLAIM",
     "Claim that lists the groups; dots select nested claims [default: groups]",
 );
 const ROLES_CLAIM: OptionSpec = security_option(
     ValueKind::Text,
-    ["oidc-roles-claim", "SPRAWL_OIDC_ROLES_CLAIM", "oidc_roles_claim"],
+    ["oidc-roles-claim", "SPRAWL_OIDC_ROLES_CLAIM"],
     "CLAIM",
     "Claim whose values are role names, which lets the provider assign any role [default: \
      none]",
@@ -61,7 +61,7 @@ const GROUP_OVERAGE: OptionSpec = OptionSpec {
     is_switch: true,
     ..security_option(
         ValueKind::Text,
-        ["oidc-allow-group-overage", "SPRAWL_OIDC_ALLOW_GROUP_OVERAGE", "oidc_allow_group_overage"],
+        ["oidc-allow-group-overage", "SPRAWL_OIDC_ALLOW_GROUP_OVERAGE"],
         "BOOL",
         "Accept a user without groups if the provider left them out of the token, or its UserInfo \
          fails. Such a user escapes the denials of groups [default: false]",
@@ -69,43 +69,43 @@ const GROUP_OVERAGE: OptionSpec = OptionSpec {
 };
 const JWKS_URL: OptionSpec = security_option(
     ValueKind::Text,
-    ["oidc-jwks-url", "SPRAWL_OIDC_JWKS_URL", "oidc_jwks_url"],
+    ["oidc-jwks-url", "SPRAWL_OIDC_JWKS_URL"],
     "URL",
     "Fetch the signing keys from this URL [default: use discovery]",
 );
 const JWKS_FILE: OptionSpec = security_option(
     ValueKind::Path,
-    ["oidc-jwks-file", "SPRAWL_OIDC_JWKS_FILE", "oidc_jwks_file"],
+    ["oidc-jwks-file", "SPRAWL_OIDC_JWKS_FILE"],
     "FILE",
     "Read the signing keys from this file [default: use discovery]",
 );
 const TOKEN_FILE: OptionSpec = security_option(
     ValueKind::Path,
-    ["oidc-token-file", "SPRAWL_OIDC_TOKEN_FILE", "oidc_token_file"],
+    ["oidc-token-file", "SPRAWL_OIDC_TOKEN_FILE"],
     "FILE",
     "File with a bearer token for discovery and for the signing keys [default: none]",
 );
 const CLIENT_ID: OptionSpec = security_option(
     ValueKind::Text,
-    ["oidc-client-id", "SPRAWL_OIDC_CLIENT_ID", "oidc_client_id"],
+    ["oidc-client-id", "SPRAWL_OIDC_CLIENT_ID"],
     "ID",
     "Offer single sign-on in the console, as this client of the provider [default: none]",
 );
 const CLIENT_SECRET_FILE: OptionSpec = security_option(
     ValueKind::Path,
-    ["oidc-client-secret-file", "SPRAWL_OIDC_CLIENT_SECRET_FILE", "oidc_client_secret_file"],
+    ["oidc-client-secret-file", "SPRAWL_OIDC_CLIENT_SECRET_FILE"],
     "FILE",
     "File with the secret of that client, unless it is a public client [default: none]",
 );
 const SCOPES: OptionSpec = security_option(
     ValueKind::List,
-    ["oidc-scopes", "SPRAWL_OIDC_SCOPES", "oidc_scopes"],
+    ["oidc-scopes", "SPRAWL_OIDC_SCOPES"],
     "SCOPES",
     "Scopes that single sign-on requests besides openid [default: profile,email]",
 );
 pub(super) const PROVIDER: OptionSpec = security_option(
     ValueKind::List,
-    ["oidc-provider", "SPRAWL_OIDC_PROVIDER", "oidc_provider"],
+    ["oidc-provider", "SPRAWL_OIDC_PROVIDER"],
     "PROVIDERS",
     "Further providers, each as 'NAME issuer=URL audience=NAME', with any other --oidc-* option \
      as KEY=VALUE [default: none]",
