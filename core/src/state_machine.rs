@@ -10,7 +10,6 @@
 use std::fmt;
 use std::hash::Hash;
 
-use crate::digest::Digest;
 use crate::time::{Now, Time};
 
 /// A deterministic state machine that reads no clock or entropy and does no I/O.
@@ -26,9 +25,6 @@ pub trait Machine {
     /// The time at which the driver must deliver the timer input `Woke`, unless another input
     /// arrives first.
     fn wakeup(&self) -> Option<Time>;
-
-    /// Folds the machine's state into a trace hash.
-    fn digest(&self, hash: &mut Digest);
 
     /// Checks the machine's invariants and limits. The simulator calls this after every step.
     ///

@@ -1,6 +1,6 @@
 //! Status reports and counters.
 
-use std::hash::{Hash, Hasher};
+use std::hash::Hash;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -37,7 +37,7 @@ pub struct ShardStatus {
 }
 
 /// The counters of a shard's adaptive behaviours since it started.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct AdaptiveCounters {
     /// Bytes of entries backfilled from a follower that was preferred to the leader.
     pub near_backfill_bytes: u64,
@@ -59,11 +59,6 @@ pub struct AdaptiveCounters {
     pub follower_fetched: u64,
 }
 
-/// Hashes nothing, so that recorded simulation hashes do not depend on these counters.
-impl Hash for AdaptiveCounters {
-    fn hash<H: Hasher>(&self, _: &mut H) {}
-}
-
 /// A shard's counters of redriven and lost messages, as their partitions' leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueCounters {
@@ -74,7 +69,7 @@ pub struct QueueCounters {
 }
 
 /// A shard's counters of compaction without an object store.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct CompactionCounters {
     /// Rounds completed.
     pub rounds: u64,
@@ -82,11 +77,6 @@ pub struct CompactionCounters {
     pub removed: u64,
     /// Rounds abandoned because a message could not be read.
     pub failures: u64,
-}
-
-/// Hashes nothing, like [`AdaptiveCounters`].
-impl Hash for CompactionCounters {
-    fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
 /// A shard's load, measured by how full its admission queue is.

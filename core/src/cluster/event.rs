@@ -1,6 +1,6 @@
 //! Inputs, effects, requests and responses of the control machine.
 
-use std::hash::{Hash, Hasher};
+use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -385,7 +385,7 @@ pub enum Report {
 }
 
 /// The status of the control plane, as one node sees it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ControlStatus {
     /// Whether this boot is registered.
     pub is_registered: bool,
@@ -405,19 +405,6 @@ pub struct ControlStatus {
     pub ignored: u64,
     /// The moves that this node has started to balance load.
     pub load_moves: LoadMoves,
-}
-
-impl Hash for ControlStatus {
-    /// Leaves out `load_moves` while it is zero, so that the recorded hashes of simulated runs
-    /// without load reports stay valid.
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        let Self { is_registered, acts, raft, time, clock_off, sessions, ignored, load_moves } =
-            self;
-        (is_registered, acts, raft, time, clock_off, sessions, ignored).hash(state);
-        if *load_moves != LoadMoves::default() {
-            load_moves.hash(state);
-        }
-    }
 }
 
 /// A node's status according to its heartbeats.

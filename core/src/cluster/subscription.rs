@@ -183,12 +183,6 @@ impl Versioned for DeliveryPatch {
 }
 
 impl Condition {
-    /// Returns whether a value, which may be absent, meets the condition.
-    #[must_use]
-    pub fn passes(&self, text: Option<&str>) -> bool {
-        self.passes_binary(text.map(str::as_bytes))
-    }
-
     fn passes_binary(&self, value: Option<&[u8]>) -> bool {
         match (self, value) {
             (Self::OneOf(texts), Some(value)) => texts.iter().any(|one| one.as_bytes() == value),

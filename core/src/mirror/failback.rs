@@ -3,7 +3,6 @@
 use std::hash::Hash as _;
 
 use super::steps::{StepOutcome, Steps, WorkflowInput};
-use crate::digest::Digest;
 use crate::state_machine::{InvariantViolation, Machine};
 use crate::time::{Now, Time};
 
@@ -91,10 +90,6 @@ impl Machine for FailbackMachine {
 
     fn wakeup(&self) -> Option<Time> {
         self.steps.retry_at
-    }
-
-    fn digest(&self, hash: &mut Digest) {
-        self.hash(hash);
     }
 
     fn check(&self) -> Result<(), InvariantViolation> {

@@ -24,7 +24,6 @@ use std::hash::Hash as _;
 use std::time::Duration;
 
 use super::steps::{StepOutcome, Steps, WorkflowInput};
-use crate::digest::Digest;
 use crate::state_machine::{InvariantViolation, Machine};
 use crate::time::{Now, Time, WallTime};
 use crate::zoo::is_planted;
@@ -172,10 +171,6 @@ impl Machine for PromotionMachine {
 
     fn wakeup(&self) -> Option<Time> {
         self.deadline.into_iter().chain(self.steps.retry_at).min()
-    }
-
-    fn digest(&self, hash: &mut Digest) {
-        self.hash(hash);
     }
 
     fn check(&self) -> Result<(), InvariantViolation> {

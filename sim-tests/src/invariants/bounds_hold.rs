@@ -29,7 +29,6 @@ impl BoundsHold {
 
 #[cfg(test)]
 mod tests {
-    use sprawl_core::digest::Digest;
     use sprawl_core::state_machine::InvariantViolation;
     use sprawl_core::time::{Now, Time};
 
@@ -48,8 +47,6 @@ mod tests {
         fn wakeup(&self) -> Option<Time> {
             None
         }
-
-        fn digest(&self, _: &mut Digest) {}
 
         fn check(&self) -> Result<(), InvariantViolation> {
             self.0.map_or(Ok(()), |invariant| {

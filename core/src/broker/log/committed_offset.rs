@@ -87,15 +87,8 @@ impl LatestCommit {
 }
 
 /// A cursor's [`LatestCommit`], if it has one.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct CommitSlot(pub(super) Option<Box<LatestCommit>>);
-
-impl std::hash::Hash for CommitSlot {
-    /// Hashes nothing if empty, so that the digests of other cursors match older versions.
-    fn hash<H: std::hash::Hasher>(&self, hash: &mut H) {
-        self.0.iter().for_each(|commit| commit.hash(hash));
-    }
-}
 
 /// Adds the commits of the cursors to a checkpoint's parts, if any cursor has one.
 pub(super) fn pack(cursors: &BTreeMap<SubscriptionId, Cursor>, parts: &mut BTreeMap<u32, Bytes>) {

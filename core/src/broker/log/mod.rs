@@ -155,7 +155,6 @@ use writers::WriterState;
 pub use writers::{TASK_WRITERS_MAX, WRITER_BATCHES_MAX, WRITERS_MAX};
 
 use crate::cluster::metadata::Partition;
-use crate::digest::Digest;
 use crate::error::ReadFailure;
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId, ProducerId};
 use crate::small_limits::Limit;
@@ -686,16 +685,7 @@ impl Replica {
     /// A hash of the state, equal on all replicas with the same commit index.
     #[must_use]
     pub fn state_digest(&self) -> u64 {
-        use std::hash::Hasher;
-        let mut hash = Digest::default();
-        self.state.digest(&mut hash);
-        hash.finish()
-    }
-
-    pub(crate) fn digest(&self, hash: &mut Digest) {
-        use std::hash::Hash;
-        (self.id, self.persisted, self.next, self.last_epoch, self.uncommitted.len()).hash(hash);
-        self.state.digest(hash);
+        self.state.digest()
     }
 
     /// Checks the invariants. The simulator calls this after every step.

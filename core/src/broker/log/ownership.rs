@@ -1,7 +1,7 @@
 //! The epoch and owner of a cursor, and the control record that changes them (rules N6 and N9).
 
 use std::collections::BTreeMap;
-use std::hash::{Hash, Hasher};
+use std::hash::Hash;
 
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +47,7 @@ impl Assignment {
 
 /// The part of a cursor that feature level 4 adds. It is the default until the first
 /// [`CursorChange`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Hash)]
 pub(crate) struct Ownership {
     /// The number of restarts and owner changes, wrapping. Ack tokens carry its low bits.
     pub(crate) epoch: u32,
@@ -56,15 +56,6 @@ pub(crate) struct Ownership {
     pub(crate) assignment: Assignment,
     /// The partition may have dropped the priorities of the messages below this offset.
     pub(crate) ranked_from: Offset,
-}
-
-impl Hash for Ownership {
-    /// Hashes nothing for the default, so that the digests of other cursors match older versions.
-    fn hash<H: Hasher>(&self, hash: &mut H) {
-        if *self != Self::default() {
-            (self.epoch, self.restarts, self.assignment, self.ranked_from).hash(hash);
-        }
-    }
 }
 
 /// The stored form of all ownerships that differ from the default.

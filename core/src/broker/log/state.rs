@@ -482,7 +482,8 @@ impl State {
         first.unwrap_or(self.applied.next())
     }
 
-    pub(crate) fn digest(&self, hash: &mut Digest) {
+    pub(crate) fn digest(&self) -> u64 {
+        let hash = &mut Digest::default();
         (self.applied, self.epoch, self.time, self.start, self.end, self.chain).hash(hash);
         self.cursors.hash(hash);
         (self.delayed.len(), self.recently_due.len(), self.priorities.len()).hash(hash);
@@ -508,6 +509,7 @@ impl State {
             (end, self.survivors.bytes()).hash(hash);
         }
         self.carried.messages().for_each(|message| message.offset().hash(hash));
+        hash.finish()
     }
 }
 

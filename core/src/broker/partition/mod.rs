@@ -74,7 +74,6 @@ use super::status::{PartitionStatus, TierUsage};
 use crate::cluster::event::Report;
 use crate::cluster::metadata;
 use crate::cluster::subscription::{StartFrom, Subscription};
-use crate::digest::Digest;
 use crate::error::Refused;
 use crate::ids::{EntryIndex, Offset, SubscriptionId};
 use crate::state_machine::DiskSpace;
@@ -583,10 +582,6 @@ impl Partition {
             damaged: self.log.replica.corruption(),
             followers: self.log.replication.followers(),
         }
-    }
-
-    pub(crate) fn digest(&self, hash: &mut Digest) {
-        self.log.replica.digest(hash);
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {

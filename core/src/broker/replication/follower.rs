@@ -168,7 +168,6 @@ impl Replication {
         ctx: &mut ReplicationContext<'_>,
     ) {
         if !are_valid_starts(starts, epoch) || self.leader_in(epoch).is_some() {
-            self.ignored += 1;
             return;
         }
         if self.leads() {
@@ -325,7 +324,6 @@ impl Replication {
                 || is_intact && is_in_isr
                 || matches!(follower.stage, FollowerStage::Ahead);
             if is_rejected {
-                self.ignored += 1;
                 return;
             }
             let receiver = match SnapshotReceiver::begin(meta, piece.len(), ctx.images) {
@@ -368,7 +366,6 @@ impl Replication {
         let opened = State::open(self.id, &bytes);
         let Some((state, begins)) = opened.ok().filter(|(state, _)| state.applied == meta.applied)
         else {
-            self.ignored += 1;
             return;
         };
         let applied = state.applied;
@@ -447,7 +444,6 @@ impl Replication {
         // This log is a prefix of the leader's, so a request that disagrees with it is invalid.
         let known = ctx.replica.epoch_at(previous.index);
         if known.is_some_and(|known| known != previous.epoch) {
-            self.ignored += 1;
             return;
         }
 
@@ -517,7 +513,6 @@ impl Replication {
                 }
             }
         }
-        self.ignored += u64::from(!is_valid);
         fresh
     }
 }

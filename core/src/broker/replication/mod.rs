@@ -110,8 +110,6 @@ pub struct Replication {
     pub(super) pending_writes: VecDeque<PendingWrite>,
     next_write: u64,
     pub(super) thresholds: Thresholds,
-    /// The number of invalid messages ignored.
-    pub(super) ignored: u64,
     /// The partition version at which this boot created the replica, if it did. A request with an
     /// earlier version was meant for a previous replica.
     created_version: Option<u64>,
@@ -153,7 +151,6 @@ impl Replication {
             pending_writes: VecDeque::new(),
             next_write: first_store,
             thresholds,
-            ignored: 0,
             created_version: None,
             deferred_match: None,
             freed: 0,
@@ -236,12 +233,6 @@ impl Replication {
             ReplicationRole::Leader(leader) => leader.followers(),
             ReplicationRole::None | ReplicationRole::Follower(_) => Vec::new(),
         }
-    }
-
-    /// The number of invalid messages ignored.
-    #[must_use]
-    pub fn ignored(&self) -> u64 {
-        self.ignored
     }
 
     /// Applies a new metadata view, changing role if necessary. `time` is cluster time.

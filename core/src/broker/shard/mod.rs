@@ -66,7 +66,6 @@ use super::routing::topic_wait::TopicWaiters;
 use super::rpc::{HOPS_MAX, Hops};
 use super::status::ShardStatus;
 use crate::cluster::metadata::View;
-use crate::digest::Digest;
 use crate::ids::{Boot, DiskId, Epoch, PartitionId, RequestId, ShardId};
 use crate::state_machine::{InvariantViolation, Machine};
 use crate::time::{Now, Time, WallTime};
@@ -445,11 +444,6 @@ impl Machine for Shard {
             self.log_watches.wakeup(),
         ];
         wakeups.into_iter().flatten().min()
-    }
-
-    fn digest(&self, hash: &mut Digest) {
-        (self.placement.shard, self.view.version, self.failed).hash(hash);
-        self.partitions.iter().for_each(|(_, partition)| partition.digest(hash));
     }
 
     fn check(&self) -> Result<(), InvariantViolation> {

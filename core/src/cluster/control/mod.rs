@@ -33,7 +33,6 @@ use super::liveness::LivenessMap;
 use super::message::ControlMessage;
 use super::metadata::{Change, Registration, View};
 use super::time::{ClusterClock, VoterClocks};
-use crate::digest::Digest;
 use crate::error::Refused;
 use crate::ids::{Boot, ClusterId, DiskId, RequestId, SubscriptionId, TopicName};
 use crate::state_machine::{DiskSpace, InvariantViolation, Machine};
@@ -427,12 +426,6 @@ impl Machine for Control {
         let next =
             [deadline, deferred, ask, adjust, self.sweep_at, self.tick_at, self.shutdown_wakeup()];
         next.into_iter().flatten().min()
-    }
-
-    fn digest(&self, hash: &mut Digest) {
-        (self.view.fingerprint(), self.tick_at, self.failed, self.pending_subscribes.len())
-            .hash(hash);
-        (self.controller.status(), self.clock, self.ignored).hash(hash);
     }
 
     fn check(&self) -> Result<(), InvariantViolation> {

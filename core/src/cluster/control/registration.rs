@@ -7,7 +7,7 @@ use super::Control;
 use super::creation::propose_default_topic;
 use crate::cluster::boot_history::BootHistory;
 use crate::cluster::controller::{
-    JoinContext, JoinOutcome, JoinRequester, is_registered, outcome_if_registered,
+    JoinContext, JoinRequester, is_registered, outcome_if_registered,
 };
 use crate::cluster::event::{ControlEffect, Halt};
 use crate::cluster::liveness::Liveness;
@@ -203,9 +203,9 @@ impl Control {
             Some(joined)
         } else if disk == mine.disk && (boot, run) != (mine.boot, mine.run) {
             // The request uses this node's disk id, and this process is evidently still running.
-            Some(JoinOutcome::Refused(JoinError::Copied(mine.address)))
+            Some(JoinResponse::Refused(JoinError::Copied(mine.address)))
         } else if let Some(known) = attempt.history.foreign_boot(registration, &view) {
-            Some(JoinOutcome::Refused(JoinError::OldBoot { asked: boot, known }))
+            Some(JoinResponse::Refused(JoinError::OldBoot { asked: boot, known }))
         } else if self.controller.is_active(&view, now) {
             let ctx = JoinContext { view: &view, now, time };
             self.controller.join(registration, attempt.cluster, requester, ctx, effects)
@@ -222,7 +222,7 @@ impl Control {
         &self,
         attempt: JoinAttempt,
         effects: &mut Vec<ControlEffect>,
-    ) -> Option<JoinOutcome> {
+    ) -> Option<JoinResponse> {
         let me = self.registration.disk;
         let leader = self.controller.status().leader.and_then(|id| self.view.nodes.disk_of(id));
         match leader {
@@ -231,7 +231,7 @@ impl Control {
                 effects.push(ControlEffect::Send { to, run: None, message });
                 None
             }
-            Some(_) | None => Some(JoinOutcome::Retry),
+            Some(_) | None => Some(JoinResponse::Retry),
         }
     }
 
@@ -250,7 +250,7 @@ impl Control {
         requester: JoinRequester,
         disk: DiskId,
         boot: Boot,
-        outcome: JoinOutcome,
+        outcome: JoinResponse,
         now: Now,
         effects: &mut Vec<ControlEffect>,
     ) {
@@ -258,12 +258,7 @@ impl Control {
             JoinRequester::Me => return self.on_join_outcome(outcome, now, effects),
             JoinRequester::Other(to, run) => (to, Some(run)),
         };
-        let response = match outcome {
-            JoinOutcome::Joined(joined) => JoinResponse::Joined(joined),
-            JoinOutcome::Refused(error) => JoinResponse::Refused(error),
-            JoinOutcome::Retry => JoinResponse::Retry,
-        };
-        let message = ControlMessage::JoinResponse { disk, boot, response };
+        let message = ControlMessage::JoinResponse { disk, boot, response: outcome };
         effects.push(ControlEffect::Send { to, run, message });
     }
 
@@ -284,27 +279,19 @@ impl Control {
         if boot != self.registration.boot || self.registered() && self.joining.joined {
             return;
         }
-        match response {
-            JoinResponse::Joined(joined) => {
-                self.on_join_outcome(JoinOutcome::Joined(joined), now, effects)
-            }
-            JoinResponse::Refused(reason) => {
-                self.on_join_outcome(JoinOutcome::Refused(reason), now, effects)
-            }
-            JoinResponse::Retry => {}
-        }
+        self.on_join_outcome(response, now, effects);
     }
 
     fn on_join_outcome(
         &mut self,
-        outcome: JoinOutcome,
+        outcome: JoinResponse,
         now: Now,
         effects: &mut Vec<ControlEffect>,
     ) {
         match outcome {
-            JoinOutcome::Joined(joined) => self.on_joined(joined, now, effects),
-            JoinOutcome::Refused(error) => self.on_join_rejected(error, now, effects),
-            JoinOutcome::Retry => {}
+            JoinResponse::Joined(joined) => self.on_joined(joined, now, effects),
+            JoinResponse::Refused(error) => self.on_join_rejected(error, now, effects),
+            JoinResponse::Retry => {}
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Controller;
 use crate::cluster::event::ControlEffect;
-use crate::cluster::message::{JoinError, Joined, MemberAddress};
+use crate::cluster::message::{JoinError, JoinResponse, Joined, MemberAddress};
 use crate::cluster::metadata::{Change, Registration, RegistrationError, View};
 use crate::ids::{Boot, ClusterId, DiskId};
 use crate::small_limits::Limit;
@@ -25,15 +25,6 @@ pub(in crate::cluster) enum JoinRequester {
     Me,
     /// The joining node, or the node that forwarded its request, with that node's boot.
     Other(DiskId, Boot),
-}
-
-/// The outcome of a registration.
-#[derive(Debug)]
-pub(in crate::cluster) enum JoinOutcome {
-    Joined(Joined),
-    Refused(JoinError),
-    /// The registration cannot be decided now, and the node should retry.
-    Retry,
 }
 
 #[derive(Debug)]
@@ -83,7 +74,7 @@ impl Controller {
         requester: JoinRequester,
         ctx: JoinContext<'_>,
         effects: &mut Vec<ControlEffect>,
-    ) -> Option<JoinOutcome> {
+    ) -> Option<JoinResponse> {
         let JoinContext { view, now, time } = ctx;
         if let Some(joined) = outcome_if_registered(view, registration, time) {
             return Some(joined);
@@ -91,7 +82,7 @@ impl Controller {
         if let (Some(theirs), Some(ours)) = (cluster, view.cluster)
             && theirs != ours
         {
-            return Some(JoinOutcome::Refused(JoinError::OtherCluster(theirs, ours)));
+            return Some(JoinResponse::Refused(JoinError::OtherCluster(theirs, ours)));
         }
         // A single node does not tick, so old entries are expired here.
         self.joins.expire(now.since_start);
@@ -102,34 +93,36 @@ impl Controller {
         // The first node to register gets the bootstrap node's Raft id, so no other node may be
         // first. The joining node is admitted on a retry.
         if view.nodes.is_empty() && !matches!(requester, JoinRequester::Me) {
-            return Some(JoinOutcome::Retry);
+            return Some(JoinResponse::Retry);
         }
         let error = view.unfit(registration);
         let is_known = view.nodes.contains_key(&registration.disk);
         let mut replaced = None;
         match error {
             None => {}
-            Some(RegistrationError::Unfounded) => return Some(JoinOutcome::Retry),
+            Some(RegistrationError::Unfounded) => return Some(JoinResponse::Retry),
             Some(RegistrationError::Name(other)) if !self.is_alive(other, now) => {
                 let alone = view.partitions_lost_with(other);
                 if alone > 0 {
                     let refused = JoinError::HoldsAlone(registration.name.clone(), alone);
-                    return Some(JoinOutcome::Refused(refused));
+                    return Some(JoinResponse::Refused(refused));
                 }
                 if is_known && !view.can_spare(other) {
-                    return Some(JoinOutcome::Refused(JoinError::NameNeeded(
+                    return Some(JoinResponse::Refused(JoinError::NameNeeded(
                         registration.name.clone(),
                     )));
                 }
                 replaced = view.nodes.get(&other).map(|node| (other, node.boot));
             }
-            Some(error) => return join_error(view, registration, &error).map(JoinOutcome::Refused),
+            Some(error) => {
+                return join_error(view, registration, &error).map(JoinResponse::Refused);
+            }
         }
         if let Some(copied) = self.copied_directory_error(view, registration, now) {
-            return Some(JoinOutcome::Refused(copied));
+            return Some(JoinResponse::Refused(copied));
         }
         if Limit::PendingJoins.is_reached(self.joins.waiting.len(), JOINS_MAX) {
-            return Some(JoinOutcome::Retry);
+            return Some(JoinResponse::Retry);
         }
         let by = registration.clone();
         let changes = match replaced {
@@ -154,7 +147,7 @@ impl Controller {
         &mut self,
         view: &View,
         time: Option<u64>,
-    ) -> Vec<(DiskId, Boot, JoinRequester, JoinOutcome)> {
+    ) -> Vec<(DiskId, Boot, JoinRequester, JoinResponse)> {
         let mut decided = Vec::new();
         self.joins.waiting.retain(|disk, join| {
             let outcome = outcome_if_registered(view, &join.registration, time).or_else(|| {
@@ -163,7 +156,7 @@ impl Controller {
                 let error = error.filter(|error| !matches!(error, RegistrationError::Name(_)));
                 error
                     .and_then(|error| join_error(view, &join.registration, &error))
-                    .map(JoinOutcome::Refused)
+                    .map(JoinResponse::Refused)
             });
             match outcome {
                 None => true,
@@ -201,7 +194,7 @@ pub(in crate::cluster) fn outcome_if_registered(
     view: &View,
     registration: &Registration,
     time: Option<u64>,
-) -> Option<JoinOutcome> {
+) -> Option<JoinResponse> {
     is_registered(view, registration).then(|| joined_outcome(view, registration, time))
 }
 
@@ -211,11 +204,11 @@ pub(in crate::cluster) fn is_registered(view: &View, registration: &Registration
     node.is_some_and(|node| node.boot == registration.boot && node.run == registration.run)
 }
 
-fn joined_outcome(view: &View, registration: &Registration, time: Option<u64>) -> JoinOutcome {
+fn joined_outcome(view: &View, registration: &Registration, time: Option<u64>) -> JoinResponse {
     let address = |(disk, node): (&DiskId, &std::sync::Arc<crate::cluster::metadata::Node>)| {
         MemberAddress { node: node.id, disk: *disk, address: node.address }
     };
-    JoinOutcome::Joined(Joined {
+    JoinResponse::Joined(Joined {
         node: view.nodes[&registration.disk].id,
         cluster: view.cluster.expect("nodes register only after the cluster is bootstrapped"),
         index: view.version,

@@ -29,9 +29,7 @@ pub use failover::{
     UNPIN_IDLE_AFTER, UNPIN_UNREPORTED_AFTER,
 };
 pub use joining::JOINS_MAX;
-pub(super) use joining::{
-    JoinContext, JoinOutcome, JoinRequester, is_registered, outcome_if_registered,
-};
+pub(super) use joining::{JoinContext, JoinRequester, is_registered, outcome_if_registered};
 pub use sessions::{LATENESS_MAX, SILENCE_MAX, STEADY_MIN};
 pub use voters::{VOTERS_MAX, voters_wanted};
 

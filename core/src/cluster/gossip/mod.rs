@@ -33,7 +33,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::digest::Digest;
 use crate::ids::{Boot, ClusterId, DiskId};
 use crate::rng::SeededRng;
 use crate::state_machine::{InvariantViolation, Machine};
@@ -548,15 +547,6 @@ impl Machine for Gossip {
 
     fn wakeup(&self) -> Option<Time> {
         (self.due_at < Time(u64::MAX)).then_some(self.due_at)
-    }
-
-    fn digest(&self, hash: &mut Digest) {
-        self.cluster.hash(hash);
-        self.counters.hash(hash);
-        self.due_at.hash(hash);
-        for member in self.table.all() {
-            member.hash(hash);
-        }
     }
 
     fn check(&self) -> Result<(), InvariantViolation> {

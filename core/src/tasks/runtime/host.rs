@@ -24,7 +24,6 @@ use crate::broker::event::{TaskMessage, TaskOutcome};
 use crate::broker::request::{Request, Response};
 use crate::cluster::ClusterClock;
 use crate::cluster::metadata::{Partition, View};
-use crate::digest::Digest;
 use crate::error::Refused;
 use crate::ids::{DiskId, Epoch, Offset, PartitionId, RequestId, ShardId};
 use crate::state_machine::{InvariantViolation, Machine};
@@ -358,13 +357,6 @@ impl Machine for TaskHost {
     fn wakeup(&self) -> Option<Time> {
         let followers = self.followers.values().filter_map(|follower| follower.retry.wakeup());
         self.runners.values().filter_map(Runner::wakeup).chain(followers).min()
-    }
-
-    fn digest(&self, hash: &mut Digest) {
-        (self.view.version, self.last_request).hash(hash);
-        for task in self.tasks() {
-            (task.partition, task.epoch, task.end, task.table.checksum()).hash(hash);
-        }
     }
 
     fn check(&self) -> Result<(), InvariantViolation> {
