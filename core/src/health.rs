@@ -15,7 +15,6 @@ const CLOSE_PERCENT: usize = 80;
 
 /// Something that is stuck, drops data, or is close to a limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Concern {
     /// The kind of problem.
     pub kind: ConcernKind,
@@ -27,7 +26,6 @@ pub struct Concern {
 
 /// The kind of a [`Concern`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum ConcernKind {
     /// No replica can lead the partition.
     Leaderless,
@@ -59,7 +57,6 @@ pub enum ConcernKind {
 
 /// The use of a limited resource.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Occupancy {
     /// The counted items, as a plural noun.
     pub unit: &'static str,

@@ -207,6 +207,43 @@ fn check_name(text: &str) -> Result<(), BadName> {
     Ok(())
 }
 
+/// Implements the conversions of a validated string, which must implement `FromStr`. Stored text is
+/// parsed, unless another function decodes it.
+macro_rules! text_conversions {
+    ($name:ident) => {
+        $crate::ids::text_conversions!($name, decoded by str::parse);
+    };
+    ($name:ident, decoded by $decode:path) => {
+        impl $name {
+            /// Returns the text.
+            #[must_use]
+            pub fn as_str(&self) -> &str {
+                &self.0
+            }
+        }
+
+        impl TryFrom<String> for $name {
+            type Error = <Self as std::str::FromStr>::Err;
+            fn try_from(text: String) -> Result<Self, Self::Error> {
+                $decode(&text)
+            }
+        }
+
+        impl From<$name> for String {
+            fn from(value: $name) -> String {
+                value.as_str().to_owned()
+            }
+        }
+
+        impl std::fmt::Display for $name {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str(&self.0)
+            }
+        }
+    };
+}
+pub(crate) use text_conversions;
+
 macro_rules! name {
     ($(#[$doc:meta])* $name:ident) => {
         name! { $(#[$doc])* $name, decoded by str::parse }
@@ -217,13 +254,7 @@ macro_rules! name {
         #[serde(try_from = "String")]
         pub struct $name(Arc<str>);
 
-        impl $name {
-            /// The name as text.
-            #[must_use]
-            pub fn as_str(&self) -> &str {
-                &self.0
-            }
-        }
+        text_conversions!($name, decoded by $decode);
 
         impl FromStr for $name {
             type Err = BadName;
@@ -233,29 +264,10 @@ macro_rules! name {
             }
         }
 
-        impl TryFrom<String> for $name {
-            type Error = BadName;
-            fn try_from(text: String) -> Result<Self, BadName> {
-                $decode(&text)
-            }
-        }
-
-        impl From<$name> for String {
-            fn from(name: $name) -> String {
-                name.0.as_ref().to_owned()
-            }
-        }
-
         /// Serializes as a string, without copying it.
         impl Serialize for $name {
             fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
                 to.serialize_str(&self.0)
-            }
-        }
-
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&self.0)
             }
         }
     };
@@ -465,12 +477,6 @@ impl Default for Priority {
 pub struct MessageId(Arc<str>);
 
 impl MessageId {
-    /// The id as text.
-    #[must_use]
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-
     /// The hash that identifies the message in the dedup window, and routes it if it has no key.
     #[must_use]
     pub fn hash(&self) -> IdHash {
@@ -495,23 +501,12 @@ impl FromStr for MessageId {
     }
 }
 
-impl TryFrom<String> for MessageId {
-    type Error = BadMessageId;
-    fn try_from(text: String) -> Result<Self, BadMessageId> {
-        text.parse()
-    }
-}
+text_conversions!(MessageId);
 
 /// Serializes as a string, without copying it.
 impl Serialize for MessageId {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_str(&self.0)
-    }
-}
-
-impl fmt::Display for MessageId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

@@ -24,14 +24,12 @@ use crate::ids::{NUMBER_MAX, Offset, TopicName};
 
 /// The barriers of one topic, as far as a reader has fetched it. Nothing of it needs storing.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct KeyOrder {
     partitions: BTreeMap<u32, PartitionBarriers>,
 }
 
 /// A request to one partition whose answer a [`KeyOrder`] needs.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Question {
     /// The partition's number.
     pub partition: u32,

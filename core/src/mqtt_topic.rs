@@ -1,13 +1,12 @@
 //! MQTT topic names and topic filters (MQTT 5, sections 4.7 and 4.8.2).
 
-use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{IdHash, SubscriptionId};
+use crate::ids::{IdHash, SubscriptionId, text_conversions};
 
 /// The maximum length of an MQTT topic or filter in bytes. It fits in the key of a task's row.
 pub const TOPIC_BYTES_MAX: usize = 960;
@@ -56,36 +55,6 @@ pub struct MqttTopic(Arc<str>);
 #[serde(try_from = "String", into = "String")]
 pub struct TopicFilter(String);
 
-macro_rules! text_conversions {
-    ($name:ident) => {
-        impl $name {
-            /// Returns the text.
-            #[must_use]
-            pub fn as_str(&self) -> &str {
-                &self.0
-            }
-        }
-
-        impl TryFrom<String> for $name {
-            type Error = MqttTopicError;
-            fn try_from(text: String) -> Result<Self, MqttTopicError> {
-                text.parse()
-            }
-        }
-
-        impl From<$name> for String {
-            fn from(value: $name) -> String {
-                value.as_str().to_owned()
-            }
-        }
-
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&self.0)
-            }
-        }
-    };
-}
 text_conversions!(MqttTopic);
 text_conversions!(TopicFilter);
 

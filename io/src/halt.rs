@@ -10,7 +10,6 @@ use crate::sync::watch::WatchSender;
 
 /// The reason why the control loop or the metadata Raft group halted a node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum HaltCause {
     /// The cluster does not accept the node.
     #[error("{0}")]

@@ -296,7 +296,7 @@ impl NodeHandle {
                 if pinned.is_some() { ShardId(0) } else { entry_shard(&view, shards, &request) };
             (entry, pinned)
         };
-        self.request_at(entry, request).await
+        enqueue(&self.shards, entry, request).await
     }
 
     /// Sends a request to partitions that this node leads. Unlike [`Self::request`], it enqueues
@@ -311,10 +311,6 @@ impl NodeHandle {
     pub fn shard_of(&self, partition: PartitionId) -> ShardId {
         let shards = u16::try_from(self.shards.len()).expect("the shard count fits in u16");
         shard_of(partition, shards)
-    }
-
-    async fn request_at(&self, entry: ShardId, request: Request) -> Response {
-        enqueue(&self.shards, entry, request).await
     }
 
     /// Publishes a batch, sending each message to the shard of its partition. Returns one response

@@ -21,15 +21,16 @@ pub(crate) struct Inspectors {
 }
 
 impl<M: 'static> Inspector<M> {
-    /// Returns the result of `work`, or `None` if the loop does not run.
-    pub(crate) async fn run<R: Send + 'static>(
-        &self,
-        work: impl FnOnce(&mut M, Now) -> R + Send + 'static,
-    ) -> Option<R> {
+    /// Sends `work` at once. The future has its result, or `None` if the loop does not run.
+    pub(crate) fn run<R, F>(&self, work: F) -> impl Future<Output = Option<R>> + use<M, R, F>
+    where
+        R: Send + 'static,
+        F: FnOnce(&mut M, Now) -> R + Send + 'static,
+    {
         let (reply, result) = oneshot::channel();
         // The caller may have stopped waiting.
         (self.0)(Box::new(move |machine, now| drop(reply.send(work(machine, now)))));
-        result.await.ok()
+        async move { result.await.ok() }
     }
 }
 

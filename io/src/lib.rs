@@ -3,7 +3,7 @@
 //! [`start`](start::start) opens the disk, recovers the core from it and spawns one driver loop per
 //! state machine. The server talks to the loops through [`NodeHandle`](handle::NodeHandle). The
 //! drivers are generic over [`Storage`](storage::Storage), [`Clock`](clock::Clock),
-//! [`Transport`](transport::Transport) and [`Trace`](trace::Trace), so the simulator runs the same
+//! [`Sockets`](peer::Sockets) and [`Trace`](trace::Trace), so the simulator runs the same
 //! loops.
 
 pub mod archive;
@@ -54,7 +54,7 @@ pub mod testing;
 #[cfg(not(madsim))]
 pub mod tls;
 pub mod trace;
-pub mod transport;
+mod transport;
 mod writer;
 
 pub use driver::scan::whole_batches;

@@ -12,6 +12,7 @@ use sprawl_core::ids::DiskId;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::call::Call;
+use crate::inspect::Inspectors;
 use crate::peer::{Incoming, Responder};
 
 /// The first byte of a request between monitors. No frame format has this number.
@@ -33,13 +34,11 @@ pub struct MonitorRequest {
 
 /// A request to another node: its destination, body and timeout.
 pub(crate) type MonitorCall = Call<(DiskId, Bytes, Duration), Option<Bytes>>;
-/// Asks one shard for its activity.
-pub(crate) type ActivitySource = Box<dyn Fn(oneshot::Sender<Activity>) + Send + Sync>;
 
 /// The monitor's handle on a node. Clones refer to the same node.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct MonitorLink {
-    shards: Arc<[ActivitySource]>,
+    inspectors: Arc<Inspectors>,
     calls: mpsc::Sender<MonitorCall>,
     listener: Listener,
 }
@@ -54,10 +53,10 @@ pub(crate) struct MonitorPort {
 }
 
 impl MonitorLink {
-    pub(crate) fn new(shards: Vec<ActivitySource>) -> (Self, MonitorPort) {
+    pub(crate) fn new(inspectors: Arc<Inspectors>) -> (Self, MonitorPort) {
         let (sender, calls) = mpsc::channel(OUTGOING_MAX);
         let listener = Listener::default();
-        let link = Self { shards: shards.into(), calls: sender, listener: listener.clone() };
+        let link = Self { inspectors, calls: sender, listener: listener.clone() };
         (link, MonitorPort { calls, listener })
     }
 
@@ -66,16 +65,12 @@ impl MonitorLink {
     ///
     /// The shards are asked before this returns. Await the result before calling again.
     pub fn take_activity(&self) -> impl Future<Output = Option<Activity>> + use<> {
-        let ask = |shard: &ActivitySource| {
-            let (reply, pending) = oneshot::channel();
-            shard(reply);
-            pending
-        };
-        let pending: Vec<_> = self.shards.iter().map(ask).collect();
+        let shards = self.inspectors.shards.iter();
+        let pending: Vec<_> = shards.map(|shard| shard.run(|it, _| it.take_activity())).collect();
         async move {
             let mut all = Activity::default();
             for activity in pending {
-                all.merge(activity.await.ok()?);
+                all.merge(activity.await?);
             }
             Some(all)
         }
@@ -95,12 +90,6 @@ impl MonitorLink {
     pub fn listen(&self) -> Option<mpsc::Receiver<MonitorRequest>> {
         let (sender, receiver) = mpsc::channel(INCOMING_MAX);
         self.listener.set(sender).ok().map(|()| receiver)
-    }
-}
-
-impl std::fmt::Debug for MonitorLink {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("MonitorLink").finish_non_exhaustive()
     }
 }
 

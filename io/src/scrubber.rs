@@ -37,7 +37,6 @@ pub struct Scrubber {
 
 /// The progress of the scrubber since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ScrubStatus {
     /// The rate in bytes per second; `None` if passes run only on request.
     pub rate: Option<NonZeroU64>,

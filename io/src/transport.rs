@@ -7,29 +7,21 @@ use sprawl_core::ids::ShardId;
 use tokio::sync::mpsc;
 
 /// Delivers messages between shards: at most once, and in order for each pair of shards.
-pub trait Transport: Clone + Send + Sync + 'static {
-    /// Sends a message. It is lost if the receiver has stopped, which the sender detects by
-    /// timeout.
-    fn send(&self, from: ShardId, to: ShardId, message: Message);
-}
-
-/// A `Transport` over in-process channels.
 #[derive(Clone, Debug)]
-pub struct LocalTransport {
+pub(crate) struct Transport {
     shards: std::sync::Arc<[mpsc::UnboundedSender<(ShardId, Message)>]>,
 }
 
-impl LocalTransport {
+impl Transport {
     /// Creates a transport from each shard's channel. The channels are bounded by the work that the
     /// shards have in flight (core's `FORWARDS_MAX`, `PULLS_MAX`, `WATCHERS_MAX`).
-    #[must_use]
-    pub fn new(shards: Vec<mpsc::UnboundedSender<(ShardId, Message)>>) -> Self {
+    pub(crate) fn new(shards: Vec<mpsc::UnboundedSender<(ShardId, Message)>>) -> Self {
         Self { shards: shards.into() }
     }
-}
 
-impl Transport for LocalTransport {
-    fn send(&self, from: ShardId, to: ShardId, message: Message) {
+    /// Sends a message. It is lost if the receiver has stopped, which the sender detects by
+    /// timeout.
+    pub(crate) fn send(&self, from: ShardId, to: ShardId, message: Message) {
         let shard = self.shards.get(usize::from(to.0));
         if shard.is_none_or(|shard| shard.send((from, message)).is_err()) {
             tracing::debug!(to = to.0, "dropped a message to a stopped shard");

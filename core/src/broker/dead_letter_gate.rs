@@ -26,7 +26,6 @@ pub type UsageByTopic = BTreeMap<TopicName, DeadLetterUsage>;
 
 /// The dead letters of one topic since the allowances were last renewed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DeadLetterUsage {
     /// Those that were sent, at the stored size of their originals.
     pub sent: Traffic,

@@ -6,7 +6,6 @@ use crate::ids::{EntryIndex, Offset, PartitionId, TopicName};
 
 /// The damage in one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ReplicaDamage {
     /// The partition.
     pub partition: PartitionId,
@@ -28,7 +27,6 @@ pub struct ReplicaDamage {
 
 /// Consecutive entries without an intact copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LostEntries {
     /// The entries.
     pub entries: Range<EntryIndex>,
@@ -40,7 +38,6 @@ pub struct LostEntries {
 
 /// The numbers of entries that repairs have written since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RepairCounters {
     /// Entries copied from other replicas, or from memory.
     pub copied: u64,

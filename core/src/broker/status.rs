@@ -1,6 +1,5 @@
 //! Status reports and counters.
 
-use std::hash::Hash;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};

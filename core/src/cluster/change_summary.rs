@@ -29,7 +29,6 @@ enum Kind {
 
 /// The changes of one kind. It displays as the first names and the number of the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Summary {
     /// The number of changes.
     pub count: usize,

@@ -14,7 +14,6 @@ const SETTING: &str = "dead_letter.owner";
 
 /// The path of a topic's dead letters to a target other than the default one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DeadLetterRoute {
     /// The topic whose messages are copied.
     pub topic: TopicName,

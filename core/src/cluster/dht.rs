@@ -147,16 +147,6 @@ impl Dht {
     }
 }
 
-/// Returns the current route for a request that was addressed to leader epoch `epoch`, so that the
-/// sender can be redirected. Returns `None` if this node leads in that epoch or does not know the
-/// partition.
-#[must_use]
-pub fn redirect(view: &View, me: DiskId, partition: PartitionId, epoch: Epoch) -> Option<Route> {
-    let committed = view.partitions.get(&partition)?;
-    let is_mine = committed.leader == me && committed.epoch == epoch;
-    (!is_mine).then(|| Route::of(committed))
-}
-
 /// Lists the routing table for display: each topic with its key and its routes in partition order.
 pub fn topic_map(view: &View) -> impl Iterator<Item = (Key, &Topic, Vec<Route>)> {
     view.topics.values().map(|topic| {
@@ -219,12 +209,6 @@ mod tests {
         assert_eq!(found.epoch.0, first.epoch.0 + 3);
         assert_eq!(dht.lookups().misses, 2);
         assert_eq!(dht.find(&newer_view, &name("u"), 0), None);
-        assert_eq!(redirect(&newer_view, DiskId(1), found.partition, found.epoch), None);
-        assert_eq!(
-            redirect(&newer_view, DiskId(1), found.partition, first.epoch),
-            Some(found.clone())
-        );
-        assert_eq!(redirect(&newer_view, DiskId(2), found.partition, found.epoch), Some(found));
         assert_eq!(topic_map(&newer_view).map(|(_, _, routes)| routes.len()).sum::<usize>(), 2);
     }
 

@@ -1,12 +1,11 @@
 //! Inputs, effects, requests and responses of the control machine.
 
-use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::layout::Transfer;
 use super::liveness::LivenessMap;
-use super::load::{ClientReport, LoadMoves, LoadReport};
+use super::load::{ClientReport, LoadMoves, LoadReport, SizeReport};
 use super::remote::{Origin, StoreMark};
 use crate::cluster::ClusterClock;
 use crate::cluster::access::AccessChange;
@@ -196,7 +195,7 @@ pub enum ControlRequest {
         reset: bool,
     },
     /// Restore a topic from a cluster's archive in the object store.
-    RestoreTopic(RestoredTopic),
+    RestoreTopic(RestoredTopic, Vec<(SettingKey, SettingValue)>),
     /// Recreate partitions that no longer have a complete replica.
     ReplaceLostPartitions {
         /// The partitions' topic.
@@ -294,8 +293,6 @@ pub enum ControlRequest {
         /// The operation.
         resize: Resize,
     },
-    /// Restore a topic together with its settings and those of its subscriptions.
-    RestoreTopicWithSettings(RestoredTopic, Vec<(SettingKey, SettingValue)>),
     /// Writes or removes a role, user, token or quota.
     Access(AccessChange),
     /// Changes the catalog. It is refused with `Changed` unless `basis` is the current revision.
@@ -312,6 +309,8 @@ pub enum ControlRequest {
     RestoreCluster(Box<ClusterRestore>),
     /// Report the zones of the partitions' clients. It is handled like `ReportLoad`.
     ReportClients(Arc<ClientReport>),
+    /// Report the sizes of the partitions to the controller.
+    ReportSizes(Arc<SizeReport>),
     /// Run a `Subscribe`, `CreateGroup`, `ConfigureGroup`, `ExtendGroup`, `UpdateSubscription` or
     /// `Set` that applies only while a topic follows the mirror with this token (rule F14a). The
     /// token has no effect below feature level 10.

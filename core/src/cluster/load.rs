@@ -1,7 +1,6 @@
 //! Reports of traffic and stored bytes, from which the controller balances leaders and replicas.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::metadata::View;
@@ -36,11 +35,8 @@ pub type ClientRates = BTreeMap<PartitionId, u64>;
 
 /// The traffic of the clients in each zone. A client is in the zone of the node that it uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub struct ClientReport {
     pub(crate) zones: BTreeMap<String, ClientRates>,
-    /// Set in place of `zones` by [`SizeReport::into_client_report`].
-    pub(crate) sizes: Option<SizeReport>,
 }
 
 impl ClientReport {
@@ -56,7 +52,7 @@ impl ClientReport {
                 *sum = sum.saturating_add(rate);
             }
         }
-        Self { zones, sizes: None }
+        Self { zones }
     }
 }
 
@@ -82,13 +78,6 @@ impl SizeReport {
             *largest = size.clamp(*largest, Self::BYTES_MAX);
         }
         Self { bytes, evens_out }
-    }
-
-    /// Wraps the report for submission. It shares a request with the report of the clients, because
-    /// callers match the released `ControlRequest` exhaustively.
-    #[must_use]
-    pub fn into_client_report(self) -> Arc<ClientReport> {
-        Arc::new(ClientReport { zones: BTreeMap::new(), sizes: Some(self) })
     }
 
     pub(crate) fn of(&self, partition: PartitionId) -> u64 {

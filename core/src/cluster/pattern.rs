@@ -1,12 +1,11 @@
 //! Topic patterns, which select the topics of a subscription by exact name or with wildcards.
 
-use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{BadName, NAME_BYTES_MAX, TopicName};
+use crate::ids::{BadName, NAME_BYTES_MAX, TopicName, text_conversions};
 
 /// A topic name in which `*` matches any one level and a final `>` matches one or more levels.
 ///
@@ -28,12 +27,6 @@ pub enum BadPattern {
 }
 
 impl TopicPattern {
-    /// Returns the pattern as a string.
-    #[must_use]
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-
     /// Returns the topic name if the pattern has no wildcard.
     #[must_use]
     pub fn plain(&self) -> Option<TopicName> {
@@ -88,23 +81,11 @@ impl From<TopicName> for TopicPattern {
     }
 }
 
-impl TryFrom<String> for TopicPattern {
-    type Error = BadPattern;
-    fn try_from(text: String) -> Result<Self, BadPattern> {
-        TopicName::parse_any(&text).map(Self::from).or_else(|_| text.parse())
-    }
-}
+text_conversions!(TopicPattern, decoded by decode);
 
-impl From<TopicPattern> for String {
-    fn from(pattern: TopicPattern) -> String {
-        pattern.0.as_ref().to_owned()
-    }
-}
-
-impl fmt::Display for TopicPattern {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
+/// Decodes a stored pattern, which may also be the name of a topic with an empty level.
+fn decode(text: &str) -> Result<TopicPattern, BadPattern> {
+    TopicName::parse_any(text).map(TopicPattern::from).or_else(|_| text.parse())
 }
 
 #[cfg(test)]

@@ -11,7 +11,6 @@ use crate::ids::{Boot, DiskId};
 
 /// A registered node's progress since its start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Readiness {
     /// This number of under-replicated partitions are being copied.
     Copying(usize),

@@ -1,14 +1,11 @@
 //! The failback of a former primary whose topics have become read-only.
 
-use std::hash::Hash as _;
-
 use super::steps::{StepOutcome, Steps, WorkflowInput};
 use crate::state_machine::{InvariantViolation, Machine};
 use crate::time::{Now, Time};
 
 /// The treatment of messages that the promoted cluster lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum OnDivergence {
     /// Stops the failback.
     Refuse,
@@ -20,7 +17,6 @@ pub enum OnDivergence {
 
 /// A step of a failback.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum FailbackStep {
     /// Compares the read-only topics with the promotion's report (rule F16).
     Compare,
@@ -38,7 +34,6 @@ pub enum FailbackStep {
 
 /// The state machine of a failback.
 #[derive(Debug, Hash)]
-#[non_exhaustive]
 pub struct FailbackMachine {
     steps: Steps<FailbackStep>,
     on_divergence: OnDivergence,

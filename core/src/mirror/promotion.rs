@@ -20,7 +20,6 @@
 //! *Without it:* one delayed message brings all later ones again, or a dead letter is acknowledged
 //! here and stored only at the source.
 
-use std::hash::Hash as _;
 use std::time::Duration;
 
 use super::steps::{StepOutcome, Steps, WorkflowInput};
@@ -30,7 +29,6 @@ use crate::zoo::is_planted;
 
 /// The stored stage of an unfinished promotion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum PromotionStage {
     /// The source may be read-only, and the mirror still copies.
     SwitchingOver {
@@ -47,7 +45,6 @@ pub enum PromotionStage {
 
 /// A step of a promotion.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum PromotionStep {
     /// Copies schemas, topics and consumers, and compares both clusters.
     Prepare,
@@ -76,7 +73,6 @@ pub enum PromotionStep {
 
 /// The state machine of one stage of a promotion.
 #[derive(Debug, Hash)]
-#[non_exhaustive]
 pub struct PromotionMachine {
     steps: Steps<PromotionStep>,
     /// Set for as long as the switchover can be given up.

@@ -10,7 +10,6 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_
 
 /// An input of a promotion or a failback.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum WorkflowInput {
     /// The machine was created, or its wakeup is due. A running step has been abandoned.
     Woke,
@@ -20,7 +19,6 @@ pub enum WorkflowInput {
 
 /// The result of a step. Each text is a reason for the administrator.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum StepOutcome {
     /// The step is complete.
     Done,

@@ -22,7 +22,6 @@ const MISCOUNTED: RecordsError = RecordsError::Invalid("its record count is wron
 
 /// The reason why the records of a batch cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum RecordsError {
     /// The compressed bytes are invalid.
     #[error("its records do not decompress")]
@@ -53,7 +52,6 @@ pub struct Records {
 
 /// The totals of a batch's records.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct RecordsSummary {
     /// The number of records.
     pub count: usize,

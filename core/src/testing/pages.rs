@@ -9,7 +9,6 @@ use crate::tasks::PageStore;
 
 /// A [`PageStore`] that can be filled up or wiped.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct MemoryPages(Mutex<Contents>);
 
 #[derive(Debug, Default)]

@@ -43,13 +43,14 @@ fn restore(name: &str, subscribers: &[&str]) -> ControlRequest {
         from: StartFrom::Latest,
         delivery: Delivery::default(),
     };
-    ControlRequest::RestoreTopic(RestoredTopic {
+    let topic = RestoredTopic {
         name: name.parse().expect("valid name"),
         config: TopicConfig::default(),
         origins: vec![None],
         beyond: PartitionId(0),
         subscribers: subscribers.iter().map(subscriber).collect(),
-    })
+    };
+    ControlRequest::RestoreTopic(topic, Vec::new())
 }
 
 fn error_of(response: &Response) -> Option<Refused> {

@@ -57,7 +57,7 @@ fn produce(node: &mut Node, sequence: Option<u32>, created: u64) -> Result<(u64,
         is_transactional: sequence.is_some(),
         needs_replicas: true,
     };
-    outcome_of(call(node, local(LocalRequest::Produce(PARTITION, batch))))
+    outcome_of(call(node, local(LocalRequest::Produce(PARTITION, Box::new(batch)))))
 }
 
 fn mark(node: &mut Node, number: u64, kind: MarkerKind) {
@@ -70,7 +70,14 @@ fn read(node: &mut Node, isolation: Isolation) -> Vec<u64> {
     let mut offsets = Vec::new();
     let mut from = Offset(0);
     loop {
-        let read = LogRead { from, created_since: None, isolation, bytes_max: 1 };
+        let read = LogRead {
+            from,
+            created_since: None,
+            isolation,
+            bytes_max: 1,
+            keeps_packs: false,
+            accepts_follower: false,
+        };
         let response = call(node, local(LocalRequest::Read(PARTITION, read)));
         let Response::Fetched { records, next, .. } = response else { panic!("{response:?}") };
         offsets.extend(records.iter().map(|record| record.header().offset.0));
@@ -271,6 +278,7 @@ fn a_watch_ends_when_a_transaction_does() {
         positions: vec![(PARTITION, Offset(2))],
         isolation: Isolation::ReadCommitted,
         wait: Duration::from_secs(5),
+        accepts_follower: false,
     };
     let id = node.request(local(LocalRequest::Watch(watch)));
     produce(&mut node, None, 0).expect("stored");
@@ -293,7 +301,14 @@ fn a_read_by_create_time_skips_older_blocks() {
         let from = Offset(from);
         let created_since = Some(WallTime(at));
         let isolation = Isolation::ReadUncommitted;
-        let read = LogRead { from, created_since, isolation, bytes_max: 1 };
+        let read = LogRead {
+            from,
+            created_since,
+            isolation,
+            bytes_max: 1,
+            keeps_packs: false,
+            accepts_follower: false,
+        };
         let response = call(&mut node, local(LocalRequest::Read(PARTITION, read)));
         let Response::Fetched { records, .. } = response else { panic!("{response:?}") };
         assert_eq!(records.first().map(|record| record.header().offset.0), first);

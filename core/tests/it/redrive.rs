@@ -47,7 +47,14 @@ fn on_cursor(node: &mut Node, action: CursorAction) -> Option<Response> {
 fn kafka_offsets(node: &mut Node) -> Vec<u64> {
     let id = node.view.partition_number(&topic(), 0).expect("the topic exists").id;
     let isolation = Isolation::ReadCommitted;
-    let read = LogRead { from: Offset(0), created_since: None, isolation, bytes_max: 1 << 20 };
+    let read = LogRead {
+        from: Offset(0),
+        created_since: None,
+        isolation,
+        bytes_max: 1 << 20,
+        keeps_packs: false,
+        accepts_follower: false,
+    };
     let response = call(node, Request::Local(Box::new(LocalRequest::Read(id, read))));
     let Some(Response::Fetched { records, .. }) = response else { panic!("{response:?}") };
     records.iter().map(|record| record.header().offset.0).collect()

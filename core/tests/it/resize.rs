@@ -558,7 +558,7 @@ fn restored(node: Node, origins: Vec<Option<Origin>>) -> Node {
     let restored = RestoredTopic { name: topic(), config, origins, beyond, subscribers };
     let mut node = Node::start_with(disk, archiving());
     settle(&mut node);
-    let request = ControlRequest::RestoreTopicWithSettings(restored, settings);
+    let request = ControlRequest::RestoreTopic(restored, settings);
     assert_eq!(control(&mut node, request), ControlResponse::Done);
     settle(&mut node);
     node

@@ -645,7 +645,7 @@ pub(crate) fn restore(node: &mut Node, cluster: ClusterId) -> RestorePoint {
     let beyond = home.partition;
     let topic =
         RestoredTopic { name, config: TopicConfig::default(), origins, beyond, subscribers };
-    node.request_control(ControlRequest::RestoreTopic(topic));
+    node.request_control(ControlRequest::RestoreTopic(topic, Vec::new()));
     node.sync();
     advance(node, 2);
     remaining

@@ -126,10 +126,7 @@ impl ArchivedTopic {
         };
         let mut settings = self.settings.clone();
         settings.extend(self.aborts.to_setting(&self.name));
-        match settings.is_empty() {
-            true => ControlRequest::RestoreTopic(topic),
-            false => ControlRequest::RestoreTopicWithSettings(topic, settings),
-        }
+        ControlRequest::RestoreTopic(topic, settings)
     }
 }
 

@@ -37,11 +37,6 @@ impl SegmentCache {
         Self { inner: Arc::new(Mutex::new(Inner { indexes, blocks, bytes: 0 })), bytes_max }
     }
 
-    /// Like `new`, but scaled down to the memory limit.
-    pub(super) fn scaled(bytes_max: usize) -> Self {
-        Self::new(crate::memory::scaled(bytes_max))
-    }
-
     pub(super) fn bytes(&self) -> usize {
         self.lock().bytes
     }

@@ -257,7 +257,8 @@ impl ArchiveClient {
         let workers = Arc::new(Semaphore::new(crate::memory::scaled(WORKERS_MAX).max(1)));
         let restorers = Arc::new(Semaphore::new(WORKERS_MAX));
         let next_upload_at = Arc::new(Mutex::new(Instant::now()));
-        let cache = SegmentCache::scaled(Limit::ArchiveCacheBytes.get(CACHE_BYTES));
+        let cache =
+            SegmentCache::new(crate::memory::scaled(Limit::ArchiveCacheBytes.get(CACHE_BYTES)));
         Self {
             objects,
             encrypted,

@@ -10,7 +10,6 @@ const PREFIX_BYTES_MAX: usize = 512;
 
 /// The addressing style and the key prefix of an archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct S3Layout {
     /// The place of the bucket's name in a URL.
     pub addressing: S3Addressing,
@@ -20,7 +19,6 @@ pub struct S3Layout {
 
 /// The place of the bucket's name in a URL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum S3Addressing {
     /// In the path if an endpoint is given, and otherwise in the host.
     #[default]
@@ -37,7 +35,6 @@ pub struct KeyPrefix(String);
 
 /// An invalid addressing style or prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum S3LayoutError {
     /// The style is unknown.
     #[error("must be auto, path or virtual")]

@@ -22,7 +22,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sprawl_core::broker::Shard;
-use sprawl_core::broker::activity::Activity;
 use sprawl_core::broker::dead_letter_gate::{Allowances, UsageByTopic};
 use sprawl_core::broker::event::{
     ArchiveDone, ArchiveWork, Message, RemoteRead, ShardEffect, ShardInput, TaskOutcome,
@@ -82,8 +81,6 @@ pub(crate) enum Completion {
     Archived(PartitionId, u64, Result<ArchiveDone, String>),
     /// Messages were leased for a pull whose client had stopped waiting.
     Undelivered(SubscriptionId, Vec<AckToken>),
-    /// The monitor asks for the activity since its previous request.
-    Sample(oneshot::Sender<Activity>),
     /// The service layer renews the allowances of dead letters, and asks for their usage.
     Allowances(Allowances, oneshot::Sender<UsageByTopic>),
     /// The scrubber or the service layer has work for the shard.
@@ -123,8 +120,8 @@ pub(crate) struct Outbox {
 
 /// A shard's links to other shards, on this node and on others.
 #[derive(Clone)]
-pub(crate) struct ShardLinks<N, P> {
-    pub(crate) transport: N,
+pub(crate) struct ShardLinks<P> {
+    pub(crate) transport: Transport,
     pub(crate) network: P,
     /// Counters, used here for responses that fail to decode.
     pub(crate) traffic: Arc<Counters>,
@@ -134,22 +131,22 @@ pub(crate) struct ShardLinks<N, P> {
 }
 
 /// The storage, the clock, the tracer and the links of a shard loop.
-pub(crate) struct ShardIo<S, C, T, N, P> {
+pub(crate) struct ShardIo<S, C, T, P> {
     pub(crate) storage: S,
     pub(crate) clock: C,
     pub(crate) trace: T,
-    pub(crate) links: ShardLinks<N, P>,
+    pub(crate) links: ShardLinks<P>,
 }
 
 /// Drives one shard's state machine.
-pub(crate) struct ShardLoop<S, C, T, N, P> {
+pub(crate) struct ShardLoop<S, C, T, P> {
     runner: MachineRunner<Shard, C, T>,
     me: ShardId,
     inbox: Inbox,
     storage: S,
     archive_client: Option<ArchiveClient>,
     writer: WriterHandle,
-    links: ShardLinks<N, P>,
+    links: ShardLinks<P>,
     outbox: Outbox,
     clients: Responders<WaitingClient>,
     peer_responders: Responders<Responder>,
@@ -169,19 +166,18 @@ struct OutgoingBatch {
     bytes: usize,
 }
 
-impl<S, C, T, N, P> ShardLoop<S, C, T, N, P>
+impl<S, C, T, P> ShardLoop<S, C, T, P>
 where
     S: Storage,
     C: Clock,
     T: Trace<Shard>,
-    N: Transport,
     P: Network,
 {
     pub(crate) fn new(
         shard: Shard,
         me: ShardId,
         inbox: Inbox,
-        ShardIo { storage, clock, trace, links }: ShardIo<S, C, T, N, P>,
+        ShardIo { storage, clock, trace, links }: ShardIo<S, C, T, P>,
         archive_client: Option<ArchiveClient>,
         writer: WriterHandle,
         outbox: Outbox,
@@ -364,10 +360,6 @@ where
                 }
             }
             Completion::Inspect(work) => work(&mut self.runner.machine, self.runner.clock.now()),
-            Completion::Sample(reply) => {
-                // The monitor may have stopped waiting.
-                let _ = reply.send(self.runner.machine.take_activity());
-            }
         }
     }
 

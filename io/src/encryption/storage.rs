@@ -44,8 +44,6 @@ impl<S> EncryptedStorage<S> {
 }
 
 impl<S: Storage> Storage for EncryptedStorage<S> {
-    const IS_BLOCKING: bool = S::IS_BLOCKING;
-
     fn is_blocking(&self) -> bool {
         self.storage.is_blocking()
     }

@@ -4,7 +4,6 @@ use super::secret::KeyId;
 
 /// An error from loading, storing or rotating keys. Displayed as one line, without key material.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum EncryptionError {
     /// The key file or key command gave no valid root keys.
     #[error("{0}")]

@@ -75,7 +75,6 @@ struct State {
 
 /// The state of a node's keys, without key material.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KeyringStatus {
     /// The root keys, starting with the one that wraps the data keys.
     pub root_keys: Vec<KeyId>,

@@ -149,32 +149,20 @@ pub(super) enum Reply {
 }
 
 /// The reason why a handshake failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum HandshakeError {
     /// The connection broke, or could not be established.
-    Io(io::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
     /// The peer violated the handshake protocol.
+    #[error("{0}")]
     Protocol(&'static str),
     /// The peer refused this node.
+    #[error("{0}")]
     RefusedByPeer(Refusal),
     /// This node refused the peer.
+    #[error("{0}")]
     RefusedLocally(Refusal),
-}
-
-impl std::fmt::Display for HandshakeError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Io(error) => error.fmt(f),
-            Self::Protocol(what) => f.write_str(what),
-            Self::RefusedByPeer(refusal) | Self::RefusedLocally(refusal) => refusal.fmt(f),
-        }
-    }
-}
-
-impl From<io::Error> for HandshakeError {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
 }
 
 /// Encodes the first message. The magic and version range have the same position in every protocol

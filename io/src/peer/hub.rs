@@ -89,11 +89,10 @@ impl<S: Sockets> Hub<S> {
     pub(super) fn new(
         sockets: S,
         options: Options,
-        history: BootHistory,
         reports: mpsc::Sender<RouteInput>,
     ) -> (Self, Inbound, NewLinks) {
         let Options { disk, boot, run, mut name, address, cluster, .. } = options;
-        let Options { key, entropy, timeouts, compresses, versions, .. } = options;
+        let Options { key, entropy, timeouts, compresses, versions, history, .. } = options;
         let rng = SharedRng::new(entropy);
         while name.len() > NAME_BYTES_MAX {
             name.pop();

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use sprawl_core::cluster::boot_history::BootHistory;
 use sprawl_core::ids::{Boot, ClusterId, DiskId};
 
 use super::{ClusterKey, VERSIONS};
@@ -48,6 +49,8 @@ pub struct Options {
     /// A random id of this boot, which distinguishes it from a copied directory with the same boot
     /// number.
     pub run: u64,
+    /// The earlier boots that the node remembers.
+    pub history: BootHistory,
     /// The node name.
     pub name: String,
     /// The node's advertised address.
@@ -74,6 +77,7 @@ impl Options {
             disk: node.0,
             boot: node.1,
             run: entropy.iter().fold(0, |run: u64, byte| run.rotate_left(5) ^ u64::from(*byte)),
+            history: BootHistory::default(),
             name: String::new(),
             address,
             cluster: None,

@@ -23,7 +23,6 @@ use super::{
     CallError, Counters, KnownBoots, Lane, Network, NotDelivered, Peer, PeerIdentity, Refusal,
     RouterLink, SecurityPolicy, Sockets, Unknown, acceptor, dialer, router,
 };
-use crate::data_dir::BootHistory;
 use crate::sync::watch::WatchReceiver;
 
 /// Maximum attempts to enqueue on a link. An idle link may close just after it is looked up.
@@ -49,22 +48,13 @@ impl<S: Sockets> Peers<S> {
     /// If `alive_every` is more than half of `silence_max`.
     #[must_use]
     pub fn start(sockets: S, options: Options) -> (Self, Inbound) {
-        Self::start_after(BootHistory::default(), sockets, options)
-    }
-
-    /// Like `start`, for a node that remembers its earlier boots.
-    pub(crate) fn start_after(
-        history: BootHistory,
-        sockets: S,
-        options: Options,
-    ) -> (Self, Inbound) {
         let timeouts = &options.timeouts;
         assert!(
             timeouts.alive_every * 2 <= timeouts.silence_max,
             "alive_every must be at most half of silence_max: {timeouts:?}"
         );
         let (reporter, reports) = mpsc::channel(Limit::LinkReports.get(router::REPORTS_MAX));
-        let (hub, inbound, new_links) = Hub::new(sockets, options, history, reporter);
+        let (hub, inbound, new_links) = Hub::new(sockets, options, reporter);
         let hub = Arc::new(hub);
         tokio::spawn(acceptor::accept_loop(hub.clone()));
         tokio::spawn(hub.clone().receive_datagrams());

@@ -6,22 +6,19 @@
 use std::io;
 use std::sync::Arc;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::client::Resumption;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::version::TLS13;
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, ServerConfig,
-    SignatureScheme,
-};
+use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::{ChannelBinding, PeerStream, PeerTls, TlsHandshake};
-use crate::tls::{Reloadable, TlsError, TlsFiles, TlsMaterial, provider};
+use crate::tls::{
+    Reloadable, TlsError, TlsFiles, TlsMaterial, provider, server_verifier, verify_chain,
+};
 
 /// The exporter label of the channel binding (RFC 9266).
 const BINDING_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
@@ -48,13 +45,14 @@ fn build(material: &TlsMaterial) -> Result<PeerTlsConfig, TlsError> {
     let provider = provider();
     let dialers = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
     let dialers = dialers.build().map_err(|error| TlsError::Rejected(error.to_string()))?;
-    let acceptors = ChainVerifier { roots, algorithms: provider.signature_verification_algorithms };
-    check_own_certificate(&material.certified.cert, &acceptors, &*dialers)?;
+    check_own_certificate(&material.certified.cert, &roots, &*dialers)?;
+    let acceptors =
+        server_verifier(move |leaf, chain, _, now| verify_chain(&roots, leaf, chain, now));
 
     let mut client = ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(acceptors))
+        .with_custom_certificate_verifier(acceptors)
         .with_client_cert_resolver(material.resolver());
     let mut server = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])?
@@ -70,14 +68,13 @@ fn build(material: &TlsMaterial) -> Result<PeerTlsConfig, TlsError> {
 /// Checks this node's certificate as its peers will. [`Reloadable`] handles the validity period.
 fn check_own_certificate(
     chain: &[CertificateDer<'_>],
-    acceptors: &ChainVerifier,
+    roots: &RootCertStore,
     dialers: &dyn ClientCertVerifier,
 ) -> Result<(), TlsError> {
     let (leaf, intermediates) =
         chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
     let now = UnixTime::now();
-    let verified = acceptors
-        .verify_chain(leaf, intermediates, now)
+    let verified = verify_chain(roots, leaf, intermediates, now)
         .and_then(|()| dialers.verify_client_cert(leaf, intermediates, now));
     match verified {
         Ok(_)
@@ -136,65 +133,4 @@ fn explain(error: io::Error) -> io::Error {
         None => format!("{error}; check that the peer has --peer-tls-cert"),
     };
     io::Error::new(error.kind(), format!("TLS handshake failed: {why}"))
-}
-
-/// Accepts a server certificate of any name that chains to the peer CAs.
-#[derive(Debug)]
-struct ChainVerifier {
-    roots: Arc<RootCertStore>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ChainVerifier {
-    fn verify_chain(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<(), rustls::Error> {
-        let leaf = ParsedCertificate::try_from(leaf)?;
-        let algorithms = self.algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(
-            &leaf,
-            &self.roots,
-            intermediates,
-            now,
-            algorithms,
-        )
-    }
-}
-
-impl ServerCertVerifier for ChainVerifier {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        self.verify_chain(leaf, intermediates, now).map(|()| ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
 }

@@ -63,7 +63,7 @@ impl<N: Network> Joiner<'_, N> {
         let mut refused: Option<(Instant, String)> = None;
         loop {
             let next = Instant::now() + QUERY_INTERVAL;
-            let resolved = self.resolve(&bootstrap).await;
+            let resolved = serve_during(self.join_lane, &bootstrap, self.seeds.resolve()).await;
             self.query_seeds(&mut bootstrap, &resolved).await;
             match bootstrap.decision() {
                 BootstrapDecision::Found => {
@@ -97,22 +97,7 @@ impl<N: Network> Joiner<'_, N> {
                     }
                 }
             }
-            self.serve_until(next, &bootstrap).await;
-        }
-    }
-
-    /// Resolves the seed names, and answers requests meanwhile.
-    async fn resolve(&mut self, bootstrap: &Bootstrap) -> ResolvedSeeds {
-        let answer = bootstrap.answer();
-        let mut resolving = Box::pin(self.seeds.resolve());
-        loop {
-            tokio::select! {
-                biased;
-                resolved = &mut resolving => return resolved,
-                Some(incoming) = self.join_lane.recv() => {
-                    respond_without_cluster(&answer, incoming);
-                }
-            }
+            serve_during(self.join_lane, &bootstrap, tokio::time::sleep_until(next)).await;
         }
     }
 
@@ -122,67 +107,44 @@ impl<N: Network> Joiner<'_, N> {
     async fn query_seeds(&mut self, bootstrap: &mut Bootstrap, resolved: &ResolvedSeeds) {
         let question = Bytes::from(wire::encode(&JoinRequest::Seed(bootstrap.question())));
         let network = self.network;
-        let answer = bootstrap.answer();
         let targets: BTreeSet<_> = bootstrap.seeds().chain(resolved.all.iter().copied()).collect();
-        let mut calls: FuturesUnordered<_> = targets
+        let calls: FuturesUnordered<_> = targets
             .into_iter()
             .map(|seed| {
                 let question = question.clone();
                 async move {
                     let response = network.call(seed, Lane::Join, question, REQUEST_TIMEOUT).await;
-                    (
-                        seed,
-                        response
-                            .ok()
-                            .and_then(|response| wire::decode::<SeedResponse>(&response).ok()),
-                    )
+                    Some((seed, wire::decode::<SeedResponse>(&response.ok()?).ok()?))
                 }
             })
             .collect();
-        let mut answers = Vec::new();
-        loop {
-            tokio::select! {
-                biased;
-                response = calls.next() => match response {
-                    Some((seed, Some(response))) => answers.push((seed, response)),
-                    Some((_, None)) => {}
-                    None => break,
-                },
-                Some(incoming) = self.join_lane.recv() => {
-                    respond_without_cluster(&answer, incoming);
-                }
-            }
-        }
+        let answers = serve_during(self.join_lane, bootstrap, calls.collect::<Vec<_>>()).await;
+        let answers: Vec<_> = answers.into_iter().flatten().collect();
         let seeds = answers.iter().map(|(seed, _)| seed).chain(&resolved.required);
         bootstrap.set_seeds(seeds.copied().collect(), !resolved.unresolved.is_empty());
         answers.into_iter().for_each(|(seed, response)| bootstrap.answered(seed, response));
         bootstrap.asked();
     }
 
-    async fn serve_until(&mut self, end: Instant, bootstrap: &Bootstrap) {
-        let answer = bootstrap.answer();
-        loop {
-            tokio::select! {
-                biased;
-                () = tokio::time::sleep_until(end) => return,
-                Some(incoming) = self.join_lane.recv() => {
-                    respond_without_cluster(&answer, incoming);
-                }
-            }
-        }
-    }
-
     async fn join(&mut self, seed: SocketAddr, bootstrap: &Bootstrap) -> Option<JoinResponse> {
-        let answer = bootstrap.answer();
-        let mut calls = Box::pin(request_join(self.network, seed, &self.registration));
-        loop {
-            tokio::select! {
-                biased;
-                responses = &mut calls => return responses,
-                Some(incoming) = self.join_lane.recv() => {
-                    respond_without_cluster(&answer, incoming);
-                }
-            }
+        let request = request_join(self.network, seed, &self.registration);
+        serve_during(self.join_lane, bootstrap, request).await
+    }
+}
+
+/// Answers the requests of other nodes until `work` ends, because they may be waiting for this one.
+async fn serve_during<T>(
+    join_lane: &mut mpsc::Receiver<Incoming>,
+    bootstrap: &Bootstrap,
+    work: impl Future<Output = T>,
+) -> T {
+    let answer = bootstrap.answer();
+    let mut work = Box::pin(work);
+    loop {
+        tokio::select! {
+            biased;
+            result = &mut work => return result,
+            Some(incoming) = join_lane.recv() => respond_without_cluster(&answer, incoming),
         }
     }
 }

@@ -48,7 +48,7 @@ use crate::handle::{INBOX_REQUESTS_MAX, NodeHandle};
 use crate::inspect::{Inspector, Inspectors};
 use crate::keyring::Keyring;
 use crate::load::{Gauge, Gauges};
-use crate::monitoring::{ActivitySource, MonitorLink};
+use crate::monitoring::MonitorLink;
 use crate::partition_stats::StatsCollector;
 use crate::peer::{Counters, Inbound, Incoming, Lane, Network, Peers, Sockets};
 use crate::raft::{
@@ -59,7 +59,7 @@ use crate::spawn::{spawn, spawn_task};
 use crate::storage::{Disk, OpenError, ReadError, Storage};
 use crate::sync::watch::{WatchReceiver, WatchSender};
 use crate::trace::NodeObserver;
-use crate::transport::LocalTransport;
+use crate::transport::Transport;
 use crate::writer::{Writer, WriterHandle};
 use crate::{contacts, peer};
 use channels::{ShardChannels, task_answers};
@@ -67,7 +67,7 @@ pub use cluster::Cluster;
 use cluster::spawn_discovery;
 use membership::GossipHandle;
 #[cfg(not(any(madsim, test)))]
-pub use real::{start_here, start_here_with};
+pub use real::start_here;
 use recovery::{RecoveredReplicas, recover};
 use supervisor::{Supervisor, SupervisorEvents};
 
@@ -165,8 +165,8 @@ where
     spawn("sprawl-syncer".to_owned(), &stop, syncer.run())?;
     spawn("sprawl-writer".to_owned(), &stop, writer.run(finished))?;
     let own_registration = registration(&directory.identity, &options);
-    let peers = peer_options(&own_registration, known, &options);
-    let (network, mut inbound) = Peers::start_after(directory.history.clone(), sockets, peers);
+    let peers = peer_options(&own_registration, directory.history.clone(), known, &options);
+    let (network, mut inbound) = Peers::start(sockets, peers);
     let search = options.cluster.bootstrap_config(&own_registration, &view, cluster);
     let raft_io = RaftLanes::new(network.clone(), &mut inbound);
     let io = MemberIo {
@@ -287,6 +287,7 @@ fn registration(identity: &Identity, options: &Options) -> Registration {
 /// Builds the options of the peer network.
 fn peer_options(
     own_registration: &Registration,
+    history: BootHistory,
     cluster: Option<ClusterId>,
     options: &Options,
 ) -> peer::Options {
@@ -297,6 +298,7 @@ fn peer_options(
         cluster,
         key: options.cluster.key.clone(),
         run: own_registration.run,
+        history,
         compresses: options.cluster.compresses,
         ..peer::Options::new(
             (own_registration.disk, own_registration.boot),
@@ -358,7 +360,6 @@ struct RunningShards {
     updates: Vec<mpsc::UnboundedSender<control::ControlUpdate>>,
     inbound: Vec<ShardInbound>,
     reports: mpsc::UnboundedReceiver<(ShardId, Report)>,
-    activity: Vec<ActivitySource>,
     dead_letters: Arc<[DeadLetterLink]>,
     extensions: ExtensionSlot,
     inspectors: Arc<Inspectors>,
@@ -430,9 +431,9 @@ where
         let client = |archive| ArchiveClient::new(archive, self.keys.clone(), view.clone());
         let archive = options.archive.clone().map(client);
         let running = self.spawn_shards(node, &links, replicas, options, archive.as_ref());
-        let RunningShards { senders, updates: shards, inbound, reports, activity, .. } = running;
+        let RunningShards { senders, updates: shards, inbound, reports, .. } = running;
         let ClusterLinks { network, peers, raft, traffic, gossip, fence, .. } = links;
-        let (monitor, port) = MonitorLink::new(activity);
+        let (monitor, port) = MonitorLink::new(running.inspectors.clone());
         let stats = StatsCollector::spawn(
             identity.disk,
             view.clone(),
@@ -532,7 +533,7 @@ where
         let (report_sender, reports) = mpsc::unbounded_channel();
         let ShardChannels { control_updates, requests, local_messages, inbound, inboxes } =
             ShardChannels::open(options.shards, &self.stop);
-        let transport = LocalTransport::new(local_messages);
+        let transport = Transport::new(local_messages);
         let network = links.network.clone();
         let traffic = links.traffic.clone();
         let latencies = links.gossip.latencies.clone();
@@ -567,12 +568,7 @@ where
         let inspectors = Arc::new(Inspectors { shards: shards(), tasks: tasks.inspector() });
         let scrubber =
             Scrubber::spawn(self.storage.clone(), inspectors.clone(), self.stop.subscribe());
-        let mut activity: Vec<ActivitySource> = Vec::new();
         for (number, (inbox, completions)) in (0..).zip(inboxes) {
-            let samples = completions.clone();
-            // If the shard has stopped, the monitor sees that `reply` is dropped.
-            activity
-                .push(Box::new(move |reply| drop(samples.send(shard::Completion::Sample(reply)))));
             let me = ShardId(number);
             let replicas = replicas.remove(&me).unwrap_or_default();
             let shards = options.shards;
@@ -601,7 +597,6 @@ where
             updates,
             inbound,
             reports,
-            activity,
             dead_letters,
             extensions,
             inspectors,

@@ -15,15 +15,6 @@ use crate::trace::Untraced;
 /// This function is not generic and boxes its future, so that the node is compiled once here
 /// instead of in every program that uses it.
 pub fn start_here(
-    disk: DataDir,
-    sockets: TcpSockets,
-    options: Options,
-) -> Pin<Box<dyn Future<Output = Result<NodeHandle, StartError>> + Send>> {
-    start_here_with(EncryptedDisk::plain(disk), sockets, options)
-}
-
-/// Like [`start_here`], for a data directory that may be encrypted.
-pub fn start_here_with(
     disk: EncryptedDisk<DataDir>,
     sockets: TcpSockets,
     options: Options,

@@ -76,13 +76,6 @@ impl MetadataWrite {
 }
 
 impl Batch {
-    /// The approximate number of keys that the batch writes.
-    #[must_use]
-    pub fn writes(&self) -> usize {
-        let key_count = |store: &WriteBatch| store.records.len() + 3;
-        self.stores.iter().map(key_count).sum::<usize>() + self.erased.len() + self.metadata.len()
-    }
-
     /// The total size of the batch's values in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -201,11 +194,8 @@ pub type Progress = Arc<dyn Fn(usize, usize) + Send + Sync>;
 /// later ones. Clones are handles to the same disk.
 pub trait Storage: Clone + Send + Sync + 'static {
     /// Whether writes and syncs block the calling thread, and reads run on other threads.
-    const IS_BLOCKING: bool = false;
-
-    /// Returns [`IS_BLOCKING`](Self::IS_BLOCKING), unless that is decided at run time.
     fn is_blocking(&self) -> bool {
-        Self::IS_BLOCKING
+        false
     }
 
     /// Does a part of the work of [`write`](Self::write) in advance. All shards call it at once, so

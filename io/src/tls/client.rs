@@ -1,20 +1,19 @@
 //! TLS settings of the node's long-lived clients, whose files are read again at each
 //! [reload request](crate::reload).
 
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{
     ResolvesClientCert, Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name,
 };
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-use super::{TlsError, TlsFiles, TlsMaterial, client_config, provider};
+use super::{TlsError, TlsFiles, TlsMaterial, client_config, provider, version1};
 use crate::reload::Reloaded;
 
 /// Returns the settings of a client that trusts the CAs that `load` last returned.
@@ -26,9 +25,12 @@ pub fn reloading_client_config<E: Display>(
     load: impl Fn() -> Result<RootCertStore, E> + Send + 'static,
 ) -> Result<ClientConfig, E> {
     let roots = Reloaded::load(load)?;
-    let algorithms = provider().signature_verification_algorithms;
+    let verifier = server_verifier(move |leaf, chain, name, now| {
+        verify_chain(&roots.current(), leaf, chain, now)?;
+        verify_server_name(&ParsedCertificate::try_from(leaf)?, name)
+    });
     let mut config = client_config(RootCertStore::empty());
-    config.dangerous().set_certificate_verifier(Arc::new(ServerVerifier { roots, algorithms }));
+    config.dangerous().set_certificate_verifier(verifier);
     // A resumed session would outlast a CA that was removed.
     config.resumption = Resumption::disabled();
     Ok(config)
@@ -53,11 +55,44 @@ impl ResolvesClientCert for Reloaded<TlsMaterial> {
     }
 }
 
-/// The standard checks of a server's chain and name, against CAs that may change.
-#[derive(Debug)]
-struct ServerVerifier {
-    roots: Reloaded<RootCertStore>,
-    algorithms: WebPkiSupportedAlgorithms,
+/// Checks that a server's certificate chains to one of `roots`.
+pub(crate) fn verify_chain(
+    roots: &RootCertStore,
+    leaf: &CertificateDer<'_>,
+    chain: &[CertificateDer<'_>],
+    now: UnixTime,
+) -> Result<(), Error> {
+    let leaf = ParsedCertificate::try_from(leaf)?;
+    let algorithms = provider().signature_verification_algorithms.all;
+    verify_server_cert_signed_by_trust_anchor(&leaf, roots, chain, now, algorithms)
+}
+
+/// Returns a verifier that accepts a server if `check` accepts its certificate, and the server
+/// proves that it has the certificate's key.
+pub(crate) fn server_verifier(
+    check: impl Fn(
+        &CertificateDer<'_>,
+        &[CertificateDer<'_>],
+        &ServerName<'_>,
+        UnixTime,
+    ) -> Result<(), Error>
+    + Send
+    + Sync
+    + 'static,
+) -> Arc<dyn ServerCertVerifier> {
+    Arc::new(ServerVerifier(Box::new(check)))
+}
+
+type ServerCheck = dyn Fn(&CertificateDer<'_>, &[CertificateDer<'_>], &ServerName<'_>, UnixTime) -> Result<(), Error>
+    + Send
+    + Sync;
+
+struct ServerVerifier(Box<ServerCheck>);
+
+impl fmt::Debug for ServerVerifier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ServerVerifier")
+    }
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -69,11 +104,7 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let leaf = ParsedCertificate::try_from(leaf)?;
-        let roots = self.roots.current();
-        let algorithms = self.algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&leaf, &roots, intermediates, now, algorithms)?;
-        verify_server_name(&leaf, name).map(|()| ServerCertVerified::assertion())
+        (self.0)(leaf, intermediates, name, now).map(|()| ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -82,7 +113,7 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signed, &self.algorithms)
+        version1::verify_tls12(message, certificate, signed)
     }
 
     fn verify_tls13_signature(
@@ -91,10 +122,10 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.algorithms)
+        version1::verify_tls13(message, certificate, signed)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
+        provider().signature_verification_algorithms.supported_schemes()
     }
 }

@@ -1,21 +1,16 @@
 //! Verifies servers as libpq does, which accepts certificates that the rules of the web reject:
 //! self-signed ones that are marked as a CA, those of version 1, and those with only a common name.
 
-use std::sync::Arc;
-
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-};
+use rustls::{CertificateError, ClientConfig, Error, RootCertStore};
 use x509_parser::parse_x509_certificate;
 
 use super::roots::pem_roots;
 use super::x509::CertificateInfo;
-use super::{client_config, provider, version1};
+use super::{client_config, server_verifier, verify_chain, version1};
 
 /// Returns the settings of a client that trusts the certificates in `pem`, and compares the
 /// server's name only if `checks_name`. Returns `None` if `pem` is invalid.
@@ -32,15 +27,19 @@ pub fn unverified_client_config() -> ClientConfig {
 }
 
 fn with_trust(trust: Option<Trust>) -> ClientConfig {
+    let verifier = server_verifier(move |leaf, chain, name, now| {
+        let Some(trust) = &trust else { return Ok(()) };
+        trust.check_issuer(leaf, chain, now)?;
+        if trust.checks_name {
+            trust.check_name(leaf, chain, name)?;
+        }
+        Ok(())
+    });
     let mut config = client_config(RootCertStore::empty());
-    config.dangerous().set_certificate_verifier(Arc::new(Verifier(trust)));
+    config.dangerous().set_certificate_verifier(verifier);
     config
 }
 
-#[derive(Debug)]
-struct Verifier(Option<Trust>);
-
-#[derive(Debug)]
 struct Trust {
     roots: RootCertStore,
     /// The certificates of `roots`. A server may present one of them as its own.
@@ -66,9 +65,7 @@ impl Trust {
             }
             return version1::check_validity(&parsed, now);
         }
-        let parsed = ParsedCertificate::try_from(leaf)?;
-        let algorithms = provider().signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, chain, now, algorithms)
+        verify_chain(&self.roots, leaf, chain, now)
     }
 
     fn check_name(
@@ -94,45 +91,4 @@ impl Trust {
 fn may_constrain_names(der: &[u8]) -> bool {
     let Ok((_, certificate)) = parse_x509_certificate(der) else { return true };
     !matches!(certificate.name_constraints(), Ok(None))
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        chain: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        if let Some(trust) = &self.0 {
-            trust.check_issuer(leaf, chain, now)?;
-            if trust.checks_name {
-                trust.check_name(leaf, chain, name)?;
-            }
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        version1::verify_tls12(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        version1::verify_tls13(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
-    }
 }

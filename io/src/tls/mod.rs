@@ -16,6 +16,7 @@ mod x509;
 
 pub use crate::certificates::TlsFiles;
 pub use client::{reloading_client_config, reloading_identity};
+pub(crate) use client::{server_verifier, verify_chain};
 pub use libpq::{private_ca_client_config, unverified_client_config};
 pub use material::{TlsError, TlsMaterial, read_certificates};
 pub use reload::Reloadable;

@@ -12,6 +12,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, Source};
 use sprawl_io::call::ExitReason;
 use sprawl_io::data_dir::{DataDir, DirError, Name};
+use sprawl_io::encryption::EncryptedDisk;
 use sprawl_io::handle::NodeHandle;
 use sprawl_io::peer::tcp::TcpSockets;
 use sprawl_io::start::{Cluster, Options, StartError, start_here};
@@ -37,7 +38,7 @@ async fn node(path: &Path, shards: u16) -> Result<NodeHandle, StartError> {
     let dir = DataDir::open(path, RocksOptions::default()).expect("directory is not locked");
     let sockets = TcpSockets::bind(SocketAddr::from(([127, 0, 0, 1], 0))).await;
     let sockets = sockets.expect("bind");
-    start_here(dir, sockets, options(shards)).await
+    start_here(EncryptedDisk::plain(dir), sockets, options(shards)).await
 }
 
 fn draft(id: &str) -> Draft {

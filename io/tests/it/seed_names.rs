@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use sprawl_core::broker::ShardOptions;
 use sprawl_io::data_dir::{DataDir, Name};
+use sprawl_io::encryption::EncryptedDisk;
 use sprawl_io::handle::NodeHandle;
 use sprawl_io::peer::Sockets as _;
 use sprawl_io::peer::tcp::TcpSockets;
@@ -45,7 +46,7 @@ async fn start(root: &Path, number: u8, records: &Arc<Records>) -> (NodeHandle, 
         archive: None,
         entropy: [number; 32],
     };
-    (start_here(dir, sockets, options).await.expect("node starts"), address)
+    (start_here(EncryptedDisk::plain(dir), sockets, options).await.expect("node starts"), address)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -135,7 +135,11 @@ mod interop {
         fn s3_passes_conformance_tests_and_restores_a_cluster() {
             let service = S3Service::find();
             let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-            let store = runtime.block_on(S3::open(service.options()));
+            let store = runtime.block_on(S3::open(
+                service.options(),
+                Default::default(),
+                &Default::default(),
+            ));
             runtime.block_on(object_store::check(&store, &format!("test-{}/", std::process::id())));
             let folder = tempfile::tempdir().expect("create temp dir");
             let [outer, inner] =

@@ -196,7 +196,8 @@ async fn open_bucket(mock: &Mock) -> S3 {
     let keys = Some(S3Keys { access_key: "somebody".to_owned(), secret_key: "secret".to_owned() });
     let bucket = "bucket".to_owned();
     let region = "us-east-1".to_owned();
-    S3::open(S3Options { bucket, endpoint: Some(mock.url.clone()), region, keys }).await
+    let options = S3Options { bucket, endpoint: Some(mock.url.clone()), region, keys };
+    S3::open(options, Default::default(), &Default::default()).await
 }
 
 #[tokio::test]

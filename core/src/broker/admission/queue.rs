@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::fair_queue::FairQueue;
 use crate::broker::command::AppendBatch;
-use crate::broker::log::{Envelope, Pack, PublishRequest};
+use crate::broker::log::{Envelope, PublishRequest};
 use crate::broker::request::{ProducerBatch, ReplyTo};
 use crate::ids::{PartitionId, Priority, Source};
 use crate::time::Time;
@@ -31,9 +31,8 @@ pub(crate) enum QueuedMessages {
     Separate(Vec<(ReplyTo, PublishRequest)>),
     /// An atomic batch.
     Atomic(ReplyTo, Box<AppendBatch>),
-    /// A Kafka producer's batch, which is atomic too. A pack takes the place of its messages.
-    /// With the flag, an unknown producer may resume.
-    Produced(ReplyTo, Box<(ProducerBatch, Option<Pack>)>, bool),
+    /// A Kafka producer's batch, which is atomic too.
+    Produced(ReplyTo, Box<ProducerBatch>),
 }
 
 impl QueuedMessages {
@@ -44,7 +43,7 @@ impl QueuedMessages {
                 messages.first().map_or(Source::NODE, |one| one.1.source.client())
             }
             Self::Atomic(_, batch) => batch.source,
-            Self::Produced(_, batch, _) => batch.0.source,
+            Self::Produced(_, batch) => batch.source,
         }
     }
 
@@ -53,9 +52,9 @@ impl QueuedMessages {
         match self {
             Self::Separate(messages) => messages.len() as u64,
             Self::Atomic(_, batch) => batch.messages.len() as u64,
-            Self::Produced(_, batch, _) => match &**batch {
-                (_, Some(pack)) => pack.count().into(),
-                (batch, None) => batch.messages.len() as u64,
+            Self::Produced(_, batch) => match &batch.pack {
+                Some(pack) => pack.count().into(),
+                None => batch.messages.len() as u64,
             },
         }
     }
@@ -77,9 +76,9 @@ impl QueuedMessages {
         match self {
             Self::Separate(messages) => messages.iter().map(of).sum(),
             Self::Atomic(_, batch) => batch.bytes() + batch.messages.len() * OVERHEAD_BYTES,
-            Self::Produced(_, batch, _) => match &**batch {
-                (_, Some(pack)) => pack.stored_bytes() + OVERHEAD_BYTES,
-                (batch, None) => batch.bytes() + batch.messages.len() * OVERHEAD_BYTES,
+            Self::Produced(_, batch) => match &batch.pack {
+                Some(pack) => pack.stored_bytes() + OVERHEAD_BYTES,
+                None => batch.bytes() + batch.messages.len() * OVERHEAD_BYTES,
             },
         }
     }

@@ -63,7 +63,6 @@ pub const ACK_RANGES_MAX: usize = 100_000;
 
 /// The acknowledged offsets of a cursor.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Acknowledgements {
     /// The first unacknowledged offset.
     pub floor: Offset,

@@ -10,7 +10,6 @@ use crate::ids::{EntryIndex, PartitionId};
 
 /// A request of a backup to a partition's leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum CutCommand {
     /// Takes the end of the log as the cut, and commits nothing after it until the release.
     Hold {
@@ -48,7 +47,6 @@ pub enum CutCommand {
 
 /// The response to a [`CutCommand`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum CutResponse {
     /// The partition is held.
     Held(CutPoint),

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 /// Data for a partition that awaits a backup. The leader ignores what it does not need next, so a
 /// command may be repeated, and a restore may resume from `Status`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum LoadStep {
     /// Only asks for the progress.
     Status,
@@ -35,7 +34,6 @@ impl LoadStep {
 
 /// The progress of a load, with the next input that the partition needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum LoadProgress {
     /// The checkpoint, from this position on.
     NeedsState(u64),

@@ -8,7 +8,6 @@ use crate::ids::{KafkaProducer, Offset, ProducerId};
 
 /// A Kafka producer that has written to a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ActiveProducer {
     /// The id, and the epoch of the latest batch or marker.
     pub producer: KafkaProducer,

@@ -16,7 +16,7 @@ use bytes::BytesMut;
 use super::compaction_round::NewBlock;
 use super::control::ControlRecord;
 use super::delta::{DeltaKind, StateDelta};
-use super::draft::{Draft, PublishOptions};
+use super::draft::PublishOptions;
 use super::entry::{Body, Header, Record, Timing};
 use super::message::{AppendOptions, BatchPosition, ExtendedMessage, WriterBatch};
 use super::producers::LatestSequence;
@@ -204,33 +204,6 @@ impl Replica {
         // Delays and TTLs do not wait for a time that a wrong clock left in the log (rule T6).
         let is_ahead = crate::cluster::time::is_far_ahead(self.next.time, now);
         Timing::of(options, ttl, if is_ahead { now } else { self.next.time.max(now) })
-    }
-
-    /// Appends a message in memory; it is not durable yet. `id` is the hash of its id, and `buffer`
-    /// is shared by the entries that are appended together.
-    ///
-    /// # Panics
-    ///
-    /// Panics if this replica is not the leader.
-    pub fn append_message(
-        &mut self,
-        draft: Draft,
-        id: IdHash,
-        options: &PublishOptions,
-        topic_ttl: Option<Duration>,
-        now: WallTime,
-        buffer: &mut BytesMut,
-    ) -> Record {
-        let offset = self.log_end();
-        let timing = self.timing(options, topic_ttl, now);
-        let sequence = draft.envelope.sequence.clone();
-        if let Some(sequence) = &sequence {
-            self.uncommitted_sequences.insert(sequence, offset);
-        }
-        let kind = DeltaKind::Message(Some(id), timing, sequence);
-        let record = self.append(&Body::Message(draft), kind, now, buffer);
-        self.uncommitted_ids.push(id, offset);
-        record
     }
 
     /// Appends a control record in memory; it is not durable yet.

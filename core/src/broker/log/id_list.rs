@@ -12,7 +12,6 @@ const FRAME_START: [u8; 2] = [wire::FORMAT, 19];
 
 /// A control record about the dedup window.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum DedupRecord {
     /// Repeats the ids of earlier entries, so that recovery need not read those (rule D7).
     Listed(IdList),

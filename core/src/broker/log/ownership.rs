@@ -1,7 +1,6 @@
 //! The epoch and owner of a cursor, and the control record that changes them (rules N6 and N9).
 
 use std::collections::BTreeMap;
-use std::hash::Hash;
 
 use serde::{Deserialize, Serialize};
 

@@ -36,7 +36,6 @@ pub enum RangeRecord {
 
 /// The barriers of a partition, as another cluster copies them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct BarrierList {
     /// The highest stamp that the partition has issued or acquired.
     pub(crate) clock: u64,

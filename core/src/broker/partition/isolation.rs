@@ -21,14 +21,13 @@ impl Partition {
         &mut self,
         reply: ReplyTo,
         read: LogRead,
-        keeps_packs: bool,
-        accepts_follower: bool,
         ctx: &mut Context<'_>,
     ) {
+        let LogRead { from, created_since, isolation, bytes_max, keeps_packs, accepts_follower } =
+            read;
         if !self.log.serves_reads(accepts_follower) {
             return ctx.refuse(reply, self.log.not_serving());
         }
-        let LogRead { from, created_since, isolation, bytes_max } = read;
         let count_max = Limit::LogReadMessages.get(if keeps_packs {
             PACKED_MESSAGES_MAX
         } else {

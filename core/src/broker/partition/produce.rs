@@ -8,7 +8,7 @@ use super::partition_log::PartitionLog;
 use crate::broker::command::{AppendBatch, CommandResponse};
 use crate::broker::context::Context;
 use crate::broker::log::{
-    ActiveProducer, ControlRecord, LatestTransaction, MarkerKind, OPEN_TRANSACTIONS_MAX, Pack,
+    ActiveProducer, ControlRecord, LatestTransaction, MarkerKind, OPEN_TRANSACTIONS_MAX,
     TRANSACTION_RANGES_MAX, TransactionMarker, WriterSequence,
 };
 use crate::broker::request::{ProducerBatch, ReplyTo, Response};
@@ -141,15 +141,21 @@ impl Partition {
         &mut self,
         reply: ReplyTo,
         batch: ProducerBatch,
-        pack: Option<Pack>,
-        resumes: bool,
         ctx: &mut Context<'_>,
     ) {
         // The state lacks the markers of earlier epochs until this epoch's first entry commits.
         if !self.log.replica.serving() {
             return ctx.refuse(reply, self.log.not_serving());
         }
-        let ProducerBatch { source, messages, producer, is_transactional, needs_replicas } = batch;
+        let ProducerBatch {
+            source,
+            messages,
+            producer,
+            is_transactional,
+            needs_replicas,
+            pack,
+            resumes,
+        } = batch;
         self.producer_records.start_create_time_index(&mut self.log, ctx);
         let producer =
             if is_transactional || !is_planted("producer-id-ignored") { producer } else { None };

@@ -494,7 +494,6 @@ impl Replication {
         records: Vec<Bytes>,
         mut take: impl FnMut(&Record) -> Result<bool, BadEntry>,
     ) -> Vec<Record> {
-        let count = records.len();
         let open = |bytes| Record::open(self.id, bytes).ok();
         let mut records: Vec<Record> = records.into_iter().map_while(open).collect();
         if !is_planted("batch-cut-by-replication") {
@@ -502,15 +501,11 @@ impl Replication {
         }
 
         let mut fresh = Vec::new();
-        let mut is_valid = records.len() == count;
         for record in records {
             match take(&record) {
                 Ok(true) => fresh.push(record),
                 Ok(false) => {}
-                Err(_) => {
-                    is_valid = false;
-                    break;
-                }
+                Err(_) => break,
             }
         }
         fresh

@@ -1,8 +1,8 @@
 //! Requests that only the receiving node serves.
 //!
 //! They are never forwarded or retried, so a client's pipelined batches keep their order. A shard
-//! that does not lead the partition rejects them as not ready. The `Replica` requests are the
-//! exception: in-sync followers serve them too (rule R10).
+//! that does not lead the partition rejects them as not ready. A read or a watch may also accept an
+//! in-sync follower (rule R10).
 
 use std::time::Duration;
 
@@ -23,32 +23,13 @@ const ENTRY_OVERHEAD_BYTES: usize = 128;
 #[derive(Clone, Debug, Hash)]
 pub enum LocalRequest {
     /// Append a batch atomically. The response is that of an append.
-    Produce(PartitionId, ProducerBatch),
+    Produce(PartitionId, Box<ProducerBatch>),
     /// Read messages without waiting. The response is that of a fetch.
     Read(PartitionId, LogRead),
     /// Wait for messages in any of several partitions of one shard. The response has their bounds.
     Watch(LogWatch),
-    /// A [`Read`](Self::Read) that an in-sync follower also serves.
-    ReplicaRead(PartitionId, LogRead),
-    /// A [`Watch`](Self::Watch) that in-sync followers also serve.
-    ReplicaWatch(LogWatch),
     /// A fetch from the replica on this node or on another.
     ReplicaFetch(ReplicaFetch),
-    /// A [`Produce`](Self::Produce) whose messages are in a pack, and not in the batch. From
-    /// feature level 8.
-    ProducePack(PartitionId, Box<(ProducerBatch, Pack)>),
-    /// A [`Read`](Self::Read) that returns whole Kafka batches as the packs that store them.
-    ReadPacks {
-        /// The partition.
-        partition: PartitionId,
-        /// The read.
-        read: LogRead,
-        /// Whether an in-sync follower also serves it.
-        accepts_follower: bool,
-    },
-    /// A [`Produce`](Self::Produce) or [`ProducePack`](Self::ProducePack) that may have any
-    /// sequence number if the partition does not know its producer (rule Q9).
-    Resume(PartitionId, Box<(ProducerBatch, Option<Pack>)>),
     /// Describe the Kafka producers that a partition knows.
     Producers(PartitionId),
     /// Lease up to this many messages of a subscription from one partition, without waiting. The
@@ -65,18 +46,12 @@ impl LocalRequest {
     pub fn partition(&self) -> Option<PartitionId> {
         match self {
             Self::Produce(partition, _)
-            | Self::ProducePack(partition, _)
-            | Self::Resume(partition, _)
             | Self::Acquire(partition, ..)
             | Self::Settle(partition, ..)
             | Self::Producers(partition)
-            | Self::ReadPacks { partition, .. }
-            | Self::Read(partition, _)
-            | Self::ReplicaRead(partition, _) => Some(*partition),
+            | Self::Read(partition, _) => Some(*partition),
             Self::ReplicaFetch(fetch) => Some(fetch.partition),
-            Self::Watch(watch) | Self::ReplicaWatch(watch) => {
-                watch.positions.first().map(|(partition, _)| *partition)
-            }
+            Self::Watch(watch) => watch.positions.first().map(|(partition, _)| *partition),
         }
     }
 }
@@ -94,6 +69,11 @@ pub struct ProducerBatch {
     pub is_transactional: bool,
     /// Whether the producer asks for an acknowledgement by all in-sync replicas.
     pub needs_replicas: bool,
+    /// If set, it holds the messages, and `messages` is empty.
+    pub pack: Option<Pack>,
+    /// Whether any sequence number is accepted if the partition does not know the producer
+    /// (rule Q9).
+    pub resumes: bool,
 }
 
 impl ProducerBatch {
@@ -143,6 +123,10 @@ pub struct LogRead {
     pub isolation: Isolation,
     /// The maximum size of the entries, in bytes. The first one may exceed it.
     pub bytes_max: usize,
+    /// Whether whole Kafka batches are returned as the packs that store them.
+    pub keeps_packs: bool,
+    /// Whether an in-sync follower also serves the read.
+    pub accepts_follower: bool,
 }
 
 /// A wait until a read of any of some partitions would return messages or fail.
@@ -156,4 +140,6 @@ pub struct LogWatch {
     pub isolation: Isolation,
     /// The maximum time to wait.
     pub wait: Duration,
+    /// Whether in-sync followers also serve the watch.
+    pub accepts_follower: bool,
 }

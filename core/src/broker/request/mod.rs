@@ -107,7 +107,6 @@ pub type StreamId = NonZeroU64;
 
 /// The options of a pull that prefetches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct PrefetchOptions {
     /// The stream that pulls, if any.
     pub stream: Option<StreamId>,

@@ -75,14 +75,10 @@ pub(super) fn wait_of(request: &Request) -> Duration {
 
 fn local_wait(request: &LocalRequest) -> Duration {
     match request {
-        LocalRequest::Watch(watch) | LocalRequest::ReplicaWatch(watch) => watch.wait,
+        LocalRequest::Watch(watch) => watch.wait,
         LocalRequest::ReplicaFetch(fetch) => fetch.wait,
         LocalRequest::Produce(..)
         | LocalRequest::Read(..)
-        | LocalRequest::ReplicaRead(..)
-        | LocalRequest::ProducePack(..)
-        | LocalRequest::ReadPacks { .. }
-        | LocalRequest::Resume(..)
         | LocalRequest::Producers(_)
         | LocalRequest::Acquire(..)
         | LocalRequest::Settle(..) => Duration::ZERO,

@@ -31,7 +31,6 @@ const REPORTED_FOR: Duration = Duration::from_secs(60);
 
 /// The memory of dedup windows.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct DedupUsage {
     /// The estimated bytes in use.
     pub bytes: u64,

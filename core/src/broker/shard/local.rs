@@ -9,9 +9,9 @@ use crate::broker::admission::QueuedMessages;
 use crate::broker::command::CommandResponse;
 use crate::broker::context::Context;
 use crate::broker::delivery::ConsumerId;
-use crate::broker::log::{Isolation, LogBounds, Pack};
+use crate::broker::log::{Isolation, LogBounds};
 use crate::broker::partition::Partition;
-use crate::broker::request::{LocalRequest, LogRead, LogWatch, ProducerBatch, ReplyTo, Response};
+use crate::broker::request::{LocalRequest, LogWatch, ProducerBatch, ReplyTo, Response};
 use crate::error::Refused;
 use crate::ids::{Offset, PartitionId};
 use crate::small_limits::Limit;
@@ -36,7 +36,6 @@ pub(super) struct LogWatches {
 struct WaitingWatch {
     reply: ReplyTo,
     watch: LogWatch,
-    accepts_follower: bool,
     deadline: Time,
 }
 
@@ -70,9 +69,9 @@ impl LogWatches {
     }
 
     fn insert(&mut self, waiting: WaitingWatch) {
-        let LogWatch { reader, isolation, .. } = waiting.watch;
+        let LogWatch { reader, isolation, accepts_follower, .. } = waiting.watch;
         for &(id, offset) in &waiting.watch.positions {
-            self.positions.insert((id, reader), (offset, isolation, waiting.accepts_follower));
+            self.positions.insert((id, reader), (offset, isolation, accepts_follower));
         }
         self.deadlines.insert((waiting.deadline, reader));
         self.waiting.insert(reader, waiting);
@@ -104,16 +103,15 @@ impl LogWatches {
         &mut self,
         reply: ReplyTo,
         watch: LogWatch,
-        accepts_follower: bool,
         partitions: &Partitions,
         ctx: &mut Context<'_>,
     ) {
         self.end(watch.reader, partitions, ctx);
         let deadline = ctx.now.since_start + watch.wait;
-        let waiting = WaitingWatch { reply, watch, accepts_follower, deadline };
+        let waiting = WaitingWatch { reply, watch, deadline };
         let watch = &waiting.watch;
         let is_caught_up = |&(id, offset): &(PartitionId, Offset)| {
-            let bounds = partitions.bounds_of(id, accepts_follower);
+            let bounds = partitions.bounds_of(id, watch.accepts_follower);
             bounds.is_some_and(|bounds| bounds.is_caught_up(offset, watch.isolation))
         };
         if watch.wait.is_zero() || !watch.positions.iter().all(is_caught_up) {
@@ -143,13 +141,7 @@ impl Shard {
         ctx: &mut InputContext<'_>,
     ) {
         match request {
-            LocalRequest::Produce(id, batch) => {
-                self.admit_produced(reply, id, Box::new((batch, None)), false, ctx);
-            }
-            LocalRequest::ProducePack(id, packed) => {
-                self.admit_produced(reply, id, Box::new((packed.0, Some(packed.1))), false, ctx);
-            }
-            LocalRequest::Resume(id, batch) => self.admit_produced(reply, id, batch, true, ctx),
+            LocalRequest::Produce(id, batch) => self.admit_produced(reply, id, batch, ctx),
             LocalRequest::Producers(id) => {
                 match self.partitions.get(id).and_then(|it| it.log.producers()) {
                     Some(all) => {
@@ -168,19 +160,14 @@ impl Shard {
             LocalRequest::Settle(id, subscription, settlements) => {
                 self.settle_durably(reply, id, &subscription, settlements, ctx);
             }
-            LocalRequest::Read(id, read) => self.read_log(reply, id, read, false, false, ctx),
-            LocalRequest::ReplicaRead(id, read) => self.read_log(reply, id, read, false, true, ctx),
-            // The front end may see a new level a moment before the shard does.
-            LocalRequest::ReadPacks { partition, read, accepts_follower } => {
-                self.read_log(reply, partition, read, true, accepts_follower, ctx);
+            LocalRequest::Read(id, read) => {
+                if self.with_partition(id, ctx, |it, ctx| it.read_log(reply, read, ctx)).is_none() {
+                    self.reject(reply, Refused::NotReady, ctx);
+                }
             }
             LocalRequest::Watch(watch) => {
                 let ctx = &mut self.resources.context(ctx.now, ctx.effects);
-                self.log_watches.start(reply, watch, false, &self.partitions, ctx);
-            }
-            LocalRequest::ReplicaWatch(watch) => {
-                let ctx = &mut self.resources.context(ctx.now, ctx.effects);
-                self.log_watches.start(reply, watch, true, &self.partitions, ctx);
+                self.log_watches.start(reply, watch, &self.partitions, ctx);
             }
             LocalRequest::ReplicaFetch(fetch) => self.fetch_from_replica(reply, fetch, ctx),
         }
@@ -210,37 +197,19 @@ impl Shard {
         &mut self,
         reply: ReplyTo,
         id: PartitionId,
-        batch: Box<(ProducerBatch, Option<Pack>)>,
-        resumes: bool,
+        batch: Box<ProducerBatch>,
         ctx: &mut InputContext<'_>,
     ) {
-        let checked = match &*batch {
-            (batch, None) => batch.validate().map_err(Refused::Append),
-            (batch, Some(_)) => {
+        let checked = match batch.pack {
+            None => batch.validate().map_err(Refused::Append),
+            Some(_) => {
                 assert!(batch.messages.is_empty(), "a packed batch has its messages in the pack");
                 Ok(())
             }
         };
         match checked {
-            Ok(()) => self.admit_messages(id, QueuedMessages::Produced(reply, batch, resumes), ctx),
+            Ok(()) => self.admit_messages(id, QueuedMessages::Produced(reply, batch), ctx),
             Err(refused) => self.reject(reply, refused, ctx),
-        }
-    }
-
-    fn read_log(
-        &mut self,
-        reply: ReplyTo,
-        id: PartitionId,
-        read: LogRead,
-        keeps_packs: bool,
-        accepts_follower: bool,
-        ctx: &mut InputContext<'_>,
-    ) {
-        let served = self.with_partition(id, ctx, |it, ctx| {
-            it.read_log(reply, read, keeps_packs, accepts_follower, ctx)
-        });
-        if served.is_none() {
-            self.reject(reply, Refused::NotReady, ctx);
         }
     }
 }
@@ -253,7 +222,7 @@ impl Partitions {
 
 fn respond_with_bounds(waiting: &WaitingWatch, partitions: &Partitions, ctx: &mut Context<'_>) {
     let positions = waiting.watch.positions.iter();
-    let bounds = positions.map(|(id, _)| partitions.bounds_of(*id, waiting.accepts_follower));
+    let bounds = positions.map(|(id, _)| partitions.bounds_of(*id, waiting.watch.accepts_follower));
     let response = CommandResponse::Bounds(bounds.collect());
     ctx.respond(waiting.reply, Response::Command(Box::new(response)));
 }

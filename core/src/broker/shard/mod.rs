@@ -45,7 +45,6 @@ mod task;
 mod view;
 mod watchers;
 
-use std::hash::Hash;
 use std::sync::Arc;
 
 use super::activity::{Activity, ActivityMeter};

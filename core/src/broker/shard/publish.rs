@@ -134,10 +134,7 @@ impl Shard {
                 QueuedMessages::Atomic(reply, batch) => {
                     partition.append_batch(reply, *batch, BatchOptions::default(), ctx)
                 }
-                QueuedMessages::Produced(reply, batch, resumes) => {
-                    let (batch, pack) = *batch;
-                    partition.produce(reply, batch, pack, resumes, ctx);
-                }
+                QueuedMessages::Produced(reply, batch) => partition.produce(reply, *batch, ctx),
             });
         } else {
             for reply in messages.replies() {

@@ -16,7 +16,6 @@ const BROKER_TOPICS: [&str; 3] = ["_audit", "_dead", "_events"];
 
 /// The type of a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum ResourceType {
     /// A topic.
     Topic,
@@ -30,7 +29,6 @@ pub enum ResourceType {
 
 /// The way in which an ACL's name selects resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum PatternType {
     /// The resource of that name, or all for [`Acl::WILDCARD`].
     Literal,
@@ -40,7 +38,6 @@ pub enum PatternType {
 
 /// An operation on a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Operation {
     /// Every operation.
     All,
@@ -68,7 +65,6 @@ pub enum Operation {
 
 /// The permission or prohibition of one operation on some resources.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Acl {
     /// The principal as the ACL's creator spelled it, such as `User:ann`.
     pub principal: String,
@@ -90,7 +86,6 @@ pub struct Acl {
 
 /// The ACLs of one principal, of one group of principals, or of everyone.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct AclSet {
     /// The clients to which the ACLs apply.
     pub member: Selector,

@@ -8,7 +8,6 @@ use crate::time::WallTime;
 
 /// An actor, and everything that its owner must be allowed to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Actor {
     /// The kind, as clients see it.
     pub kind: &'static str,
@@ -26,7 +25,6 @@ pub struct Actor {
 
 /// An amount of messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Traffic {
     /// Their number.
     pub messages: u64,
@@ -36,7 +34,6 @@ pub struct Traffic {
 
 /// The traffic at which an actor should end its next step. An excess delays the step after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Allowance {
     /// The limit on reads.
     pub read: Traffic,

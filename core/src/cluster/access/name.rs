@@ -1,6 +1,5 @@
 //! Names of access records, principals, and selectors of principals.
 
-use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -26,36 +25,11 @@ macro_rules! text_type {
         #[serde(try_from = $stored, into = "String")]
         pub struct $name(Arc<str>);
 
-        impl $name {
-            /// Returns the text.
-            #[must_use]
-            pub fn as_str(&self) -> &str {
-                &self.0
-            }
-        }
-
-        impl TryFrom<String> for $name {
-            type Error = <Self as FromStr>::Err;
-            fn try_from(text: String) -> Result<Self, Self::Error> {
-                text.parse()
-            }
-        }
-
-        impl From<$name> for String {
-            fn from(value: $name) -> String {
-                value.as_str().to_owned()
-            }
-        }
+        $crate::ids::text_conversions!($name);
 
         impl std::borrow::Borrow<str> for $name {
             fn borrow(&self) -> &str {
                 &self.0
-            }
-        }
-
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&self.0)
             }
         }
     };

@@ -35,7 +35,6 @@ enum Account {
 
 /// The reason why an actor waits. It continues by itself once the cause is gone.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Suspension {
     /// The owner's token or user is gone.
     #[error("its owner {0} was deleted or has expired; take over its ownership")]

@@ -1,6 +1,5 @@
 //! The patterns of topics and groups in a grant.
 
-use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -20,7 +19,6 @@ const CLIENT_ID_LEVEL: &str = "{client_id}";
 
 /// The reason why a text is not a pattern of MQTT topics.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum BadMqttPattern {
     /// The text is not a filter.
     #[error(transparent)]

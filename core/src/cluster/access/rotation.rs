@@ -13,7 +13,6 @@ pub const PREVIOUS_SECRETS_MAX: usize = 16;
 
 /// The state that rotations add to a token. This is a stored form.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Rotations {
     /// The number of rotations.
     pub count: u64,
@@ -32,7 +31,6 @@ impl Rotations {
 
 /// The reason why a token cannot be rotated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum RotationError {
     /// The token is a session.
     #[error("it is a session, which can only be revoked")]

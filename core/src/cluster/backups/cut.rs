@@ -21,7 +21,6 @@ const HOLD_MAX: Duration = Duration::from_secs(8);
 
 /// Identifies one attempt at a cut. Later attempts sort higher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct CutId {
     /// The number of the backup's operation.
     pub operation: u64,
@@ -47,7 +46,6 @@ impl CutId {
 
 /// The place at which a leader has cut its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct CutPoint {
     /// The partition.
     pub partition: PartitionId,
@@ -59,7 +57,6 @@ pub struct CutPoint {
 
 /// The next step of a cut.
 #[derive(Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CutStep {
     /// Hold these partitions, and then read the metadata again.
     Hold(Vec<Arc<Partition>>),
@@ -70,7 +67,6 @@ pub enum CutStep {
 
 /// A reason why the cluster cannot be cut now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum CutError {
     /// A partition cannot commit.
     #[error("partition {0}/{1} has no leader, or too few in-sync replicas")]

@@ -9,7 +9,6 @@ use crate::zoo::is_planted;
 
 /// Work that a node takes up by itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Duty {
     /// Continue a restore as its new runner (rule BK6).
     Resume(Operation),

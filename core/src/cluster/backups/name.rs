@@ -1,9 +1,10 @@
 //! The names of backups and schedules.
 
-use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+
+use crate::ids::text_conversions;
 
 /// The maximum length of a name, in bytes.
 const NAME_BYTES_MAX: usize = 64;
@@ -18,39 +19,18 @@ pub struct BackupName(String);
 #[error(
     "must be 1 to {NAME_BYTES_MAX} lower-case letters, digits and dashes, and not start with a dash"
 )]
-#[non_exhaustive]
 pub struct InvalidBackupName;
 
-impl BackupName {
-    /// Returns the name as text.
-    #[must_use]
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl TryFrom<String> for BackupName {
-    type Error = InvalidBackupName;
-
-    fn try_from(text: String) -> Result<Self, InvalidBackupName> {
-        let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
-        let is_valid = (1..=NAME_BYTES_MAX).contains(&text.len())
-            && text.bytes().all(is_allowed)
-            && !text.starts_with('-');
-        if is_valid { Ok(Self(text)) } else { Err(InvalidBackupName) }
-    }
-}
+text_conversions!(BackupName);
 
 impl FromStr for BackupName {
     type Err = InvalidBackupName;
 
     fn from_str(text: &str) -> Result<Self, InvalidBackupName> {
-        text.to_owned().try_into()
-    }
-}
-
-impl fmt::Display for BackupName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
+        let is_valid = (1..=NAME_BYTES_MAX).contains(&text.len())
+            && text.bytes().all(is_allowed)
+            && !text.starts_with('-');
+        if is_valid { Ok(Self(text.to_owned())) } else { Err(InvalidBackupName) }
     }
 }

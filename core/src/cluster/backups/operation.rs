@@ -21,7 +21,6 @@ const TEXT_BYTES_MAX: usize = 1 << 10;
 
 /// Names a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct BackupRef {
     /// The bucket or folder; `None` for the cluster's object store.
     pub location: Option<String>,
@@ -41,7 +40,6 @@ impl BackupRef {
 
 /// The choices of a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RestorePlan {
     /// The topics to restore, each with its new name. Without any, the whole cluster is restored.
     pub topics: Vec<(TopicName, TopicName)>,
@@ -54,7 +52,6 @@ pub struct RestorePlan {
 
 /// The work of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum OperationKind {
     /// Makes the backup.
     Backup {
@@ -73,7 +70,6 @@ pub enum OperationKind {
 
 /// The stage of a running operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Phase {
     /// The amount of work is not known yet.
     #[default]
@@ -88,7 +84,6 @@ pub enum Phase {
 
 /// The progress of an operation in its phase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Progress {
     /// The phase.
     pub phase: Phase,
@@ -100,7 +95,6 @@ pub struct Progress {
 
 /// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct OperationOutcome {
     /// The time at which it ended.
     pub finished: WallTime,
@@ -122,7 +116,6 @@ impl OperationOutcome {
 
 /// The record of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Operation {
     /// The number of the operation in this cluster, from 1.
     pub number: u64,

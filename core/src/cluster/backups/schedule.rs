@@ -18,7 +18,6 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(300);
 
 /// A series of backups. This is a stored form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Schedule {
     /// The name, with which those of its backups start.
     pub name: BackupName,

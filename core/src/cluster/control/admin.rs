@@ -9,7 +9,6 @@ use crate::cluster::access::AccessChange;
 use crate::cluster::event::{
     ControlEffect, ControlRequest, ControlResponse, ControlStatus, Report,
 };
-use crate::cluster::load::{ClientReport, LoadReport};
 use crate::cluster::metadata::{
     CatalogChange, Change, ClusterDefaults, Requester, RestoredTopic, SettingKey, SettingValue,
 };
@@ -141,10 +140,7 @@ impl Control {
             ControlRequest::ConfigureTopic { name, patch, reset } => {
                 self.propose_valid(id, self.topic_change(name, patch, reset), since, effects)
             }
-            ControlRequest::RestoreTopic(topic) => {
-                self.propose_valid(id, self.restoration(topic, Vec::new(), now), since, effects)
-            }
-            ControlRequest::RestoreTopicWithSettings(topic, settings) => {
+            ControlRequest::RestoreTopic(topic, settings) => {
                 self.propose_valid(id, self.restoration(topic, settings, now), since, effects)
             }
             ControlRequest::CreateTopic { name, config, routing, basis } => {
@@ -189,8 +185,18 @@ impl Control {
                 self.propose_valid(id, self.catalog_change(id, basis, change), since, effects)
             }
             ControlRequest::Rebalance => self.rebalance(id, now, effects),
-            ControlRequest::ReportLoad(report) => self.report_load(id, &report, now, effects),
-            ControlRequest::ReportClients(report) => self.report_clients(id, &report, now, effects),
+            ControlRequest::ReportLoad(report) => {
+                self.controller.on_load_report(&report, &self.view, now);
+                return acknowledge(id, effects);
+            }
+            ControlRequest::ReportClients(report) => {
+                self.controller.on_client_report(&report, &self.view, now);
+                return acknowledge(id, effects);
+            }
+            ControlRequest::ReportSizes(report) => {
+                self.controller.on_size_report(&report, &self.view, now);
+                return acknowledge(id, effects);
+            }
             ControlRequest::Shutdown => return self.start_shutdown(id, now, effects),
             ControlRequest::Status => return self.reply_with_status(id, now, effects),
             ControlRequest::Decommission { disk, how } => {
@@ -266,31 +272,6 @@ impl Control {
         self.check_topics(change.topics.iter().map(|(name, _)| name.clone()))?;
         change.applied_to(&self.view, basis)?;
         Ok(Change::Catalog { basis, change, requester: self.requester(id) })
-    }
-
-    /// Hands a traffic report to this node's controller. It is never rejected.
-    fn report_load(
-        &mut self,
-        id: RequestId,
-        report: &LoadReport,
-        now: Now,
-        effects: &mut Vec<ControlEffect>,
-    ) -> Option<Refused> {
-        self.controller.on_load_report(report, &self.view, now);
-        effects.push(ControlEffect::Reply { id, response: ControlResponse::Done });
-        None
-    }
-
-    fn report_clients(
-        &mut self,
-        id: RequestId,
-        report: &ClientReport,
-        now: Now,
-        effects: &mut Vec<ControlEffect>,
-    ) -> Option<Refused> {
-        self.controller.on_client_report(report, &self.view, now);
-        effects.push(ControlEffect::Reply { id, response: ControlResponse::Done });
-        None
     }
 
     /// Returns the change that creates or configures a topic.
@@ -581,6 +562,10 @@ impl Control {
             load_moves: self.controller.load_moves(),
         }
     }
+}
+
+fn acknowledge(id: RequestId, effects: &mut Vec<ControlEffect>) {
+    effects.push(ControlEffect::Reply { id, response: ControlResponse::Done });
 }
 
 pub(super) fn reject(id: RequestId, error: Refused, effects: &mut Vec<ControlEffect>) {

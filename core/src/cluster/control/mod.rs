@@ -14,7 +14,6 @@ mod start_offsets;
 mod subscribe;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -12,7 +12,6 @@ use crate::cluster::subscription::{
 };
 use crate::error::{GroupError, Refused};
 use crate::ids::{RequestId, SubscriptionId, TopicName};
-use crate::level::Versioned as _;
 use crate::small_limits::Limit;
 use crate::time::{Now, Time};
 use crate::zoo::is_planted;
@@ -122,11 +121,6 @@ impl Control {
             let checked = requested.group.as_ref().map_or(Ok(()), |group| self.check_group(group));
             if let Err(error) = checked.and_then(|()| self.check_subscribe(&requested)) {
                 return Some(error);
-            }
-            let needed = requested.delivery.level();
-            let current = self.view.level;
-            if needed > current {
-                return Some(Refused::FeatureLevel { needed, current });
             }
             if !self.has_room_for_consumers() {
                 return Some(Refused::DiskFull);

@@ -35,7 +35,7 @@ pub use voters::{VOTERS_MAX, voters_wanted};
 
 use super::consensus::{RaftChange, RaftStatus};
 use super::event::{ControlEffect, SessionStatus};
-use super::load::{ClientReport, LoadMoves, LoadReport};
+use super::load::{ClientReport, LoadMoves, LoadReport, SizeReport};
 use super::message::{ControlMessage, Heartbeat};
 use super::metadata::{Change, FEATURE_LEVEL, Leaving, NODES_MAX, View};
 use crate::ids::{Boot, ChangeIndex, DiskId, NodeId};
@@ -185,13 +185,17 @@ impl Controller {
         }
     }
 
-    /// Passes client zones or sizes to the balancer, if this node is the active controller.
+    /// Passes the zones of the clients to the balancer, if this node is the active controller.
     pub(super) fn on_client_report(&mut self, report: &ClientReport, view: &View, now: Now) {
         if self.is_active(view, now) {
-            match &report.sizes {
-                Some(sizes) => self.failover.report_sizes(sizes.clone(), now.since_start),
-                None => self.failover.report_clients(report, now.since_start),
-            }
+            self.failover.report_clients(report, now.since_start);
+        }
+    }
+
+    /// Passes the sizes of the partitions to the balancer, if this node is the active controller.
+    pub(super) fn on_size_report(&mut self, report: &SizeReport, view: &View, now: Now) {
+        if self.is_active(view, now) {
+            self.failover.report_sizes(report.clone(), now.since_start);
         }
     }
 

@@ -27,7 +27,6 @@ mod update;
 mod zones;
 
 use core::net::SocketAddr;
-use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 

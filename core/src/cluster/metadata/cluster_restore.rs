@@ -32,7 +32,6 @@ const OWN_TOPICS: [&str; 2] = ["_audit", "_events"];
 
 /// The restore of a whole cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ClusterRestore {
     /// The snapshot of the backup's metadata.
     snapshot: Bytes,

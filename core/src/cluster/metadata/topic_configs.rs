@@ -21,7 +21,6 @@ static UNCLEAN_ELECTION: LazyLock<SettingName> = LazyLock::new(|| name("unclean-
 /// A rule of Kafka that deletes data which earlier releases kept. It applies only to the topics
 /// that have it turned on, so that an upgrade deletes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DeletionRule {
     /// `delete.retention.ms` may be below the default.
     ShortTombstones,

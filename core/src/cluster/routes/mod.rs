@@ -39,7 +39,6 @@ const RETURN_PROBES: u32 = 3;
 
 /// The way to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub struct Route {
     /// The peer's address.
     pub to: SocketAddr,
@@ -58,7 +57,6 @@ impl Route {
 /// A request to the driver: complete a handshake over the route, and report the result as
 /// [`RouteInput::Probed`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub struct Probe {
     /// The route to try.
     pub route: Route,
@@ -70,7 +68,6 @@ pub struct Probe {
 
 /// An event that may change a route.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum RouteInput {
     /// The addresses of the other registered nodes. Only they relay, or are reached by a relay.
     Members(BTreeSet<SocketAddr>),

@@ -9,7 +9,6 @@
 //! fetched page.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::Hash;
 use std::sync::Arc;
 
 use super::calls::CallId;

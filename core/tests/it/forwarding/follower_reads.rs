@@ -90,8 +90,13 @@ impl Cluster {
             producer: Some((PRODUCER, number as u32 - 1)),
             is_transactional: true,
             needs_replicas: true,
+            pack: None,
+            resumes: false,
         };
-        self.send(self.leader, LocalRequest::Produce(self.nodes.first_partition("t").id, batch));
+        self.send(
+            self.leader,
+            LocalRequest::Produce(self.nodes.first_partition("t").id, Box::new(batch)),
+        );
         self.nodes.advance(NOTIFY);
     }
 }
@@ -106,8 +111,9 @@ fn follower_serves_an_entry_only_once_it_is_committed() {
         positions: vec![(id, Offset(1))],
         isolation: Isolation::ReadUncommitted,
         wait: LONG_POLL,
+        accepts_follower: true,
     };
-    let watch = cluster.send(cluster.follower, LocalRequest::ReplicaWatch(watch));
+    let watch = cluster.send(cluster.follower, LocalRequest::Watch(watch));
     cluster.nodes.env.partitioned = true;
     cluster.nodes.publish(cluster.leader, "t", "second");
     cluster.nodes.replicate_step();

@@ -15,7 +15,6 @@ const LOCATION_BYTES_MAX: usize = 1_024;
 
 /// The reason why a node cannot use a location.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum LocationError {
     /// The text names neither a bucket nor a folder.
     #[error("must be s3://BUCKET[/PREFIX][?profile=NAME] or the absolute path of a folder")]

@@ -82,7 +82,6 @@ impl From<ArchiveKeyError> for ObjectError {
 
 /// The keys of a cluster's archive, as one node last saw them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ArchiveKeysStatus {
     /// The key for this node's uploads, once it has one.
     pub data_key: Option<KeyId>,

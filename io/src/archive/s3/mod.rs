@@ -45,21 +45,11 @@ pub struct S3 {
 }
 
 impl S3 {
-    /// Creates a client without contacting the bucket.
+    /// Creates a client without contacting the bucket. It also trusts the certificates in `bundle`.
     ///
     /// Without static keys, uses the default AWS credential chain: environment variables, profile
     /// files, then the platform's role credentials, which are refreshed automatically.
-    pub async fn open(options: S3Options) -> Self {
-        Self::open_with(options, &CaBundle::default()).await
-    }
-
-    /// Like [`S3::open`], and also trusts the certificates in `bundle`.
-    pub async fn open_with(options: S3Options, bundle: &CaBundle) -> Self {
-        Self::open_at(options, S3Layout::default(), bundle).await
-    }
-
-    /// Like [`S3::open_with`], with an addressing style and a key prefix.
-    pub async fn open_at(options: S3Options, layout: S3Layout, bundle: &CaBundle) -> Self {
+    pub async fn open(options: S3Options, layout: S3Layout, bundle: &CaBundle) -> Self {
         let S3Options { bucket, endpoint, region, keys } = options;
         let region = Region::new(region);
         let credentials = match keys {

@@ -226,7 +226,9 @@ fn sync_marker(store: &SegmentStore) {
 }
 
 impl Storage for RocksStorage {
-    const IS_BLOCKING: bool = true;
+    fn is_blocking(&self) -> bool {
+        true
+    }
 
     /// Writes a batch. Blocking is acceptable here, because the writer has a dedicated thread.
     async fn write(&self, batch: &Batch) -> Result<(), CommitError> {

@@ -214,8 +214,15 @@ impl Kafka {
             messages.iter_mut().for_each(|message| message.created = target.append_time);
         }
         let source = caller.share_key();
-        let mut batch =
-            ProducerBatch { source, messages, producer, is_transactional, needs_replicas };
+        let mut batch = ProducerBatch {
+            source,
+            messages,
+            producer,
+            is_transactional,
+            needs_replicas,
+            pack: None,
+            resumes: records.resumes,
+        };
         if records.pack.is_none() {
             batch.validate().map_err(Refused::Append)?;
         }
@@ -226,13 +233,8 @@ impl Kafka {
         if records.pack.is_some() {
             batch.messages = Vec::new();
         }
-        let request = match records.pack {
-            pack if records.resumes => {
-                LocalRequest::Resume(target.partition, Box::new((batch, pack)))
-            }
-            Some(pack) => LocalRequest::ProducePack(target.partition, Box::new((batch, pack))),
-            None => LocalRequest::Produce(target.partition, batch),
-        };
+        batch.pack = records.pack;
+        let request = LocalRequest::Produce(target.partition, Box::new(batch));
         let pending = self.service.submit_local(request, Duration::ZERO);
         let kafka = self.clone();
         Ok(async move {

@@ -237,7 +237,14 @@ impl Kafka {
         let mut from = Offset(0);
         while Instant::now() < deadline {
             let bytes_max = Limit::KafkaSearchPageBytes.get(SEARCH_PAGE_BYTES);
-            let read = LogRead { from, created_since: Some(at), isolation, bytes_max };
+            let read = LogRead {
+                from,
+                created_since: Some(at),
+                isolation,
+                bytes_max,
+                keeps_packs: false,
+                accepts_follower: false,
+            };
             let page = self.read_log(LocalRequest::Read(id, read)).await?;
             for record in &page.records {
                 let created = record.message()?.and_then(|message| message.created);
@@ -379,8 +386,8 @@ impl Kafka {
     ) -> WatchedBounds {
         let Watcher { reader, isolation, accepts_follower } = watcher;
         let (places, positions): (Vec<usize>, Vec<_>) = watched.into_iter().unzip();
-        let kind = if accepts_follower { LocalRequest::ReplicaWatch } else { LocalRequest::Watch };
-        let request = kind(LogWatch { reader, positions, isolation, wait });
+        let request =
+            LocalRequest::Watch(LogWatch { reader, positions, isolation, wait, accepts_follower });
         let not_served = || ServiceError::from(Refused::NotReady);
         let error = match response::command(self.service.submit_local(request, wait).await) {
             Ok(CommandResponse::Bounds(all)) => {
@@ -424,16 +431,10 @@ impl Kafka {
                     created_since: None,
                     isolation,
                     bytes_max: room.0.min(total_max),
+                    keeps_packs: limits.keeps_packs,
+                    accepts_follower: limits.accepts_follower,
                 };
-                let partition = *id;
-                let accepts_follower = limits.accepts_follower;
-                reads.push(match accepts_follower {
-                    _ if limits.keeps_packs => {
-                        (at, LocalRequest::ReadPacks { partition, read, accepts_follower })
-                    }
-                    true => (at, LocalRequest::ReplicaRead(*id, read)),
-                    false => (at, LocalRequest::Read(*id, read)),
-                });
+                reads.push((at, LocalRequest::Read(*id, read)));
             }
         }
         let reads = stream::iter(reads).map(|(at, read)| self.read_slot(at, read));

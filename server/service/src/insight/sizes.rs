@@ -23,10 +23,7 @@ impl Insights<'_> {
             if self.is_coordinator()
                 && let Some(report) = self.size_report().await
             {
-                self.service
-                    .node()
-                    .control(ControlRequest::ReportClients(report.into_client_report()))
-                    .await;
+                self.service.node().control(ControlRequest::ReportSizes(report.into())).await;
             }
         }
     }

@@ -25,7 +25,7 @@ use sprawl_io::handle::NodeHandle;
 use sprawl_io::peer::tcp::TcpSockets;
 use sprawl_io::peer::{ClusterKey, Sockets as _};
 use sprawl_io::seeds::{Resolver, SeedName, SystemResolver};
-use sprawl_io::start::{Cluster, Options, start_here_with};
+use sprawl_io::start::{Cluster, Options, start_here};
 use sprawl_io::storage::rocks::RocksOptions;
 use sprawl_server::config::{self, CliAction, Config, ObjectStoreConfig};
 use sprawl_server::serve::{Listeners, serve};
@@ -429,7 +429,7 @@ async fn start_node(
     };
     let failed = || format!("cannot start from data directory {}", data.display());
     let disk = EncryptedDisk::with_source(disk, config.security.encryption.source.clone()).await;
-    start_here_with(disk.with_context(failed)?, sockets, options).await.with_context(failed)
+    start_here(disk.with_context(failed)?, sockets, options).await.with_context(failed)
 }
 
 /// Opens the object store client. The node starts even if the store is unreachable.
@@ -438,7 +438,7 @@ async fn open_archive(archive: &config::Archive, layout: &S3Layout) -> anyhow::R
         ObjectStoreConfig::Folder(path) => Arc::new(open_folder(path)?),
         ObjectStoreConfig::S3(options) => {
             let bundle = load_ca_bundle(options)?;
-            Arc::new(S3::open_at(options.clone(), layout.clone(), &bundle).await)
+            Arc::new(S3::open(options.clone(), layout.clone(), &bundle).await)
         }
     };
     Ok(Archive { objects, options: archive.options })

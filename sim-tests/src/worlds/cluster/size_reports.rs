@@ -50,7 +50,7 @@ pub(super) async fn run(endpoints: Endpoints, mut rng: SimRng) {
             let view = node.view();
             let report =
                 SizeReport::new(view.partitions.keys().map(|id| (*id, size(*id, shift))), true);
-            let mut requests = vec![ControlRequest::ReportClients(report.into_client_report())];
+            let mut requests = vec![ControlRequest::ReportSizes(report.into())];
             if !is_steady && rng.percent(REBALANCE_PERCENT) {
                 requests.push(ControlRequest::Rebalance);
             }

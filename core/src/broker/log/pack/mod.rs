@@ -88,7 +88,6 @@ pub(crate) struct Member {
 
 /// The records of a Kafka batch in the form in which they are stored.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct KafkaBatch {
     /// The encoded records.
     pub records: Bytes,
@@ -100,7 +99,6 @@ pub struct KafkaBatch {
 
 /// The timestamps in the header of a Kafka batch.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct KafkaTimes {
     /// The timestamp to which those of the records are relative.
     pub base: i64,

@@ -6,9 +6,9 @@ mod invariants;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use sprawl_core::broker::log::{
-    ControlRecord, Draft, Envelope, PublishOptions, Record, Recovery, Replica, WriteBatch,
+    ControlRecord, Draft, Envelope, Record, Recovery, Replica, WriteBatch,
 };
 use sprawl_core::broker::replication::message::ReplicaMessage;
 use sprawl_core::broker::replication::{
@@ -537,11 +537,10 @@ impl ReplicaCluster {
             let envelope =
                 Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
             let draft = Draft { envelope, payload: Bytes::from_static(b"payload") };
-            let options = PublishOptions::default();
-            let mut buffer = BytesMut::new();
-            let record = ctx.replica.append_message(draft, hash, &options, None, time, &mut buffer);
-            index = Some(record.header().index);
-            replication.appended(vec![record], ctx);
+            let records =
+                ctx.replica.append_batch(vec![(draft.into(), Some(hash))], None, None, time);
+            index = Some(records[0].header().index);
+            replication.appended(records, ctx);
         });
         index
     }

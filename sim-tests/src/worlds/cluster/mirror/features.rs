@@ -155,8 +155,10 @@ impl Client {
             producer: Some((producer, 0)),
             is_transactional: true,
             needs_replicas: true,
+            pack: None,
+            resumes: false,
         };
-        let response = leader.submit_local(LocalRequest::Produce(partition.id, batch));
+        let response = leader.submit_local(LocalRequest::Produce(partition.id, Box::new(batch)));
         let response = timeout(RESPONSE_TIMEOUT, response).await.ok()?;
         self.log(&format!("transaction {}: {response:?}", producer.id));
         Some(())

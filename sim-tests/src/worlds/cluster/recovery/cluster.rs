@@ -115,7 +115,7 @@ impl Cluster {
     pub(super) async fn produce(&self, batch: &ProducerBatch) -> Result<(), String> {
         retry("append a batch", || async move {
             let (leader, partition) = self.leader()?;
-            let request = LocalRequest::Produce(partition, batch.clone());
+            let request = LocalRequest::Produce(partition, Box::new(batch.clone()));
             require_success(&leader.submit_local(request).await)
         })
         .await

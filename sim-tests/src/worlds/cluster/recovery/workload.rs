@@ -155,6 +155,8 @@ impl Workload {
             producer: Some((producer, 0)),
             is_transactional,
             needs_replicas: true,
+            pack: None,
+            resumes: false,
         };
         cluster.produce(&batch).await?;
         match transaction {

@@ -234,7 +234,7 @@ impl AgeingWorld {
 
     /// Sends a batch of one message.
     pub(super) fn send_batch(&mut self, topic: &str, batch: ProducerBatch) -> Option<()> {
-        let request = LocalRequest::Produce(self.partition_of(topic), batch);
+        let request = LocalRequest::Produce(self.partition_of(topic), Box::new(batch));
         self.send_message(&name(topic), Request::Local(Box::new(request)))
     }
 
@@ -278,5 +278,7 @@ pub(super) fn batch_of(key: Option<u64>, created: WallTime) -> ProducerBatch {
         producer: None,
         is_transactional: false,
         needs_replicas: true,
+        pack: None,
+        resumes: false,
     }
 }

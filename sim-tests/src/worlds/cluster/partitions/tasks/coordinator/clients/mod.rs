@@ -127,7 +127,14 @@ impl ClientContext {
         let mut from = Offset(0);
         loop {
             let isolation = Isolation::ReadCommitted;
-            let read = LogRead { from, created_since: None, isolation, bytes_max: 1 << 20 };
+            let read = LogRead {
+                from,
+                created_since: None,
+                isolation,
+                bytes_max: 1 << 20,
+                keeps_packs: false,
+                accepts_follower: false,
+            };
             let response = self.ask_leader(id, LocalRequest::Read(id, read)).await?;
             let Response::Fetched { records, next, .. } = response else { return None };
             for record in records {

@@ -250,8 +250,10 @@ impl<'a> ProducerClient<'a> {
             needs_replicas: true,
         };
         let before = self.newest_marker(producer);
-        let response =
-            self.context.ask_leader(partition, LocalRequest::Produce(partition, batch)).await?;
+        let response = self
+            .context
+            .ask_leader(partition, LocalRequest::Produce(partition, Box::new(batch)))
+            .await?;
         self.context
             .cluster
             .log(|| format!("{}: {producer:?} writes to {partition}: {response:?}", self.id));
