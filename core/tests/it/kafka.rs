@@ -56,6 +56,8 @@ fn produce(node: &mut Node, sequence: Option<u32>, created: u64) -> Result<(u64,
         producer: sequence.map(|sequence| (PRODUCER, sequence)),
         is_transactional: sequence.is_some(),
         needs_replicas: true,
+        pack: None,
+        resumes: false,
     };
     outcome_of(call(node, local(LocalRequest::Produce(PARTITION, Box::new(batch)))))
 }
@@ -127,6 +129,8 @@ fn batch_may_be_as_large_as_the_largest_entry() {
             producer: None,
             is_transactional: false,
             needs_replicas: true,
+            pack: None,
+            resumes: false,
         };
         batch.validate()
     };

@@ -56,8 +56,6 @@ pub(crate) enum SnapshotError {
     HoldLapsed(Duration),
     #[error("a leader does not answer")]
     SilentLeader,
-    #[error("unknown step {0:?}")]
-    UnknownStep(CutStep),
     #[error("partition {topic}/{number}: {cause}")]
     Partition { topic: TopicName, number: u32, cause: Box<SnapshotError> },
 }
@@ -144,7 +142,6 @@ async fn hold_and_release(
                     .await?;
                 return Ok((view, held));
             }
-            step => return Err(SnapshotError::UnknownStep(step)),
         }
     }
 }

@@ -63,7 +63,7 @@ impl OperationRunner {
                 LoadProgress::NeedsEntries(first) => {
                     self.entries_step(load, first, &mut entries).await?
                 }
-                _ => {
+                LoadProgress::Writing => {
                     sleep(POLL_INTERVAL).await;
                     LoadStep::Status
                 }

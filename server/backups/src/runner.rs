@@ -217,7 +217,6 @@ impl OperationRunner {
                 Ok(Vec::new())
             }
             OperationKind::Restore(plan) => self.restore(plan).boxed().await,
-            _ => Err(ServiceError::Conflict("the operation is of a newer version".to_owned())),
         }
     }
 

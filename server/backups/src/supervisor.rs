@@ -78,7 +78,7 @@ impl Backups {
                 drop(turn);
                 self.begin_scheduled(&schedule).await?;
             }
-            _ => {}
+            None => {}
         }
         Ok(())
     }

@@ -253,7 +253,6 @@ impl StepRunner<FailbackStep> for FailbackRun {
             FailbackStep::Replace => self.replace().await?,
             FailbackStep::Finish => self.end(None).await?,
             FailbackStep::Stop(reason) => self.end(Some(reason)).await?,
-            unknown => return Err(ServiceError::Conflict(format!("cannot run {unknown:?}"))),
         }
         Ok(StepOutcome::Done)
     }

@@ -103,7 +103,6 @@ impl StepRunner<PromotionStep> for Switchover {
                 self.store_rollback(done).await?;
             }
             PromotionStep::Release => self.worker.mirrors.release(&self.worker.mirror).await?,
-            unknown => return Err(ServiceError::Conflict(format!("cannot run {unknown:?}"))),
         }
         Ok(StepOutcome::Done)
     }

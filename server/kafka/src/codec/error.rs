@@ -72,7 +72,7 @@ impl From<RecordsError> for BatchError {
             RecordsError::NegativeTimestamp => Self::NegativeTimestamp,
             RecordsError::TooManyHeaders => Self::TooManyHeaders(BATCH_HEADERS_MAX),
             RecordsError::TooLarge => Self::DecompressedTooLarge,
-            _ => Self::Corrupt("its records do not decompress"),
+            RecordsError::Corrupt => Self::Corrupt("its records do not decompress"),
         }
     }
 }

@@ -248,6 +248,8 @@ impl<'a> ProducerClient<'a> {
             producer: Some((producer, sequence)),
             is_transactional: true,
             needs_replicas: true,
+            pack: None,
+            resumes: false,
         };
         let before = self.newest_marker(producer);
         let response = self
