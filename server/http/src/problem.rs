@@ -13,7 +13,7 @@ use sprawl_server_service::{ErrorKind, ServiceError};
 use utoipa::ToSchema;
 
 /// The media type of problem documents.
-pub const MEDIA_TYPE: &str = "application/problem+json";
+pub(crate) const MEDIA_TYPE: &str = "application/problem+json";
 /// `Retry-After` for requests rejected because of overload, or because no leader is serving yet.
 const RETRY_SOON_SECONDS: u32 = 1;
 /// `Retry-After` for requests rejected because the disk is full; freeing space takes longer.
@@ -157,7 +157,7 @@ pub struct Problem {
 
 /// An error response in the format of RFC 9457.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-pub struct ProblemDocument<'a> {
+pub(crate) struct ProblemDocument<'a> {
     /// URN that identifies the kind of problem.
     #[serde(rename = "type")]
     #[schema(example = "urn:sprawl:problem:malformed")]
@@ -202,7 +202,7 @@ impl Problem {
 
     /// Adds the message id and the `stored` state of a failed publish.
     #[must_use]
-    pub fn of_publish(self, id: Option<String>, stored: Stored) -> Self {
+    pub(crate) fn of_publish(self, id: Option<String>, stored: Stored) -> Self {
         Self { publish: Some((id, stored)), ..self }
     }
 
@@ -227,13 +227,13 @@ impl Problem {
 
     /// Returns the detail text.
     #[must_use]
-    pub fn detail(&self) -> &str {
+    pub(crate) fn detail(&self) -> &str {
         &self.detail
     }
 
     /// Returns the document to send to the client.
     #[must_use]
-    pub fn document(&self) -> ProblemDocument<'_> {
+    pub(crate) fn document(&self) -> ProblemDocument<'_> {
         let (_, name, title) = self.kind.describe();
         let (id, stored) = match &self.publish {
             Some((id, stored)) => (id.as_deref(), Some(*stored)),

@@ -26,7 +26,7 @@ pub struct RequestHead {
 impl RequestHead {
     /// Returns the request's API, if it is supported in the request's version.
     #[must_use]
-    pub fn supported(&self) -> Option<&'static Api> {
+    pub(crate) fn supported(&self) -> Option<&'static Api> {
         let api = APIS.iter().find(|api| api.key as i16 == self.key)?;
         api.versions.contains(&self.version).then_some(api)
     }
@@ -59,7 +59,10 @@ pub fn decode_head(frame: &mut Bytes) -> Result<RequestHead, CodecError> {
 ///
 /// Fails if the header is not that of a supported version of `R`, if the body is malformed, or if
 /// it has too many array elements and tagged fields.
-pub fn decode_body<R: Request>(head: &RequestHead, mut body: Bytes) -> Result<R, CodecError> {
+pub(crate) fn decode_body<R: Request>(
+    head: &RequestHead,
+    mut body: Bytes,
+) -> Result<R, CodecError> {
     if head.key != R::KEY {
         return Err(head.unsupported());
     }
@@ -72,7 +75,7 @@ pub fn decode_body<R: Request>(head: &RequestHead, mut body: Bytes) -> Result<R,
 ///
 /// # Errors
 ///
-/// Fails as [`decode_head`] and [`decode_body`] do.
+/// Fails as [`decode_head`] and `decode_body` do.
 pub fn decode_request(
     mut frame: Bytes,
 ) -> Result<Vec<Result<DecodedBatch, BatchError>>, CodecError> {

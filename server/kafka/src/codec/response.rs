@@ -18,7 +18,7 @@ use super::schema::Walker;
 /// # Errors
 ///
 /// Fails if the response sets a field that the request's version lacks, or is too large.
-pub fn encode_response<R: Encodable + HeaderVersion>(
+pub(crate) fn encode_response<R: Encodable + HeaderVersion>(
     head: &RequestHead,
     response: &R,
 ) -> Result<Bytes, CodecError> {

@@ -3,8 +3,8 @@
 mod documents;
 
 use axum::extract::{Request, State};
-use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use serde::Serialize;
 use sprawl_server_mirrors::{Failback, Mirrors, PromotionOptions, SealRequest, SourceRequest};
@@ -13,7 +13,7 @@ use sprawl_server_service::{Caller, Service, ServiceError};
 use crate::api::codec::query::{PathParam, Query};
 use crate::api::codec::{body, decode};
 use crate::api::json;
-use crate::problem::{Problem, ProblemDocument};
+use crate::problem::{self, Problem, ProblemDocument};
 use documents::{
     DivergedRange, FailbackOptions, FailbackReport, Mirror, MirrorChange, MirrorDefinition,
     MirrorList, PromoteOptions, PromotionReport,
@@ -246,7 +246,7 @@ fn refuse_failback(count: u64, diverged: Vec<DivergedRange>) -> Response {
     )));
     let mut response =
         json(StatusCode::CONFLICT, &Refusal { problem: problem.document(), diverged });
-    let media_type = "application/problem+json".parse().expect("a valid header value");
+    let media_type = HeaderValue::from_static(problem::MEDIA_TYPE);
     response.headers_mut().insert(CONTENT_TYPE, media_type);
     response
 }
