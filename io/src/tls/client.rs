@@ -70,12 +70,7 @@ pub(crate) fn verify_chain(
 /// Returns a verifier that accepts a server if `check` accepts its certificate, and the server
 /// proves that it has the certificate's key.
 pub(crate) fn server_verifier(
-    check: impl Fn(
-        &CertificateDer<'_>,
-        &[CertificateDer<'_>],
-        &ServerName<'_>,
-        UnixTime,
-    ) -> Result<(), Error>
+    check: impl Fn(&CertificateDer, &[CertificateDer], &ServerName, UnixTime) -> Result<(), Error>
     + Send
     + Sync
     + 'static,
