@@ -89,7 +89,7 @@ impl Dht {
 
     /// Caches a route from another node's redirect if it is newer than the cached route. Returns
     /// whether it was newer.
-    pub fn redirected(&mut self, topic: &TopicName, number: u32, route: Route) -> bool {
+    pub(crate) fn redirected(&mut self, topic: &TopicName, number: u32, route: Route) -> bool {
         let cache_key = (topic.clone(), number);
         let known = self.routes.get(&cache_key);
         let is_later = known.is_none_or(|known| known.freshness() < route.freshness());
@@ -101,8 +101,7 @@ impl Dht {
     }
 
     /// Returns the lookup counts.
-    #[must_use]
-    pub fn lookups(&self) -> Lookups {
+    pub(crate) fn lookups(&self) -> Lookups {
         self.lookups
     }
 

@@ -91,8 +91,7 @@ impl ClusterClock {
 
     /// Returns the monotonic time at which cluster time reaches `at`, but never a time before the
     /// clock's reference point (`anchor`).
-    #[must_use]
-    pub fn when(&self, at: WallTime) -> Time {
+    pub(crate) fn when(&self, at: WallTime) -> Time {
         let delta = at.0.saturating_mul(1_000).saturating_sub(self.micros);
         let correction = self.correction.unsigned_abs();
         // While slewing, every 2 000 microseconds gain or lose one.
@@ -142,8 +141,7 @@ impl ClusterClock {
 
     /// Returns the difference between the wall clock and cluster time if it exceeds
     /// [`CLOCK_OFF_MAX`].
-    #[must_use]
-    pub fn off(&self, now: Now) -> Option<Duration> {
+    pub(crate) fn off(&self, now: Now) -> Option<Duration> {
         let difference = Duration::from_millis(now.wall.0.abs_diff(self.at(now).0));
         (difference > CLOCK_OFF_MAX).then_some(difference)
     }
@@ -201,7 +199,7 @@ impl VoterClocks {
     }
 
     /// Raises the lower bound on cluster time to the one that a voter reported, in microseconds.
-    pub fn reaches(&mut self, now: Time, micros: u64) {
+    pub(crate) fn reaches(&mut self, now: Time, micros: u64) {
         if micros > self.reached(now) {
             self.lower_bound = ClockReading { at: now, micros };
         }
@@ -285,7 +283,7 @@ impl VoterClocks {
     /// The result is also never below the newest time on this node's disk, because any number of
     /// clocks may be behind at startup. If no voter knows the time, their disks count too. The
     /// exception is a stored time that is far ahead of a time which the clocks confirm.
-    pub fn beginning(&mut self, now: Now, me: DiskId, voters: &[DiskId]) -> Option<u64> {
+    pub(crate) fn beginning(&mut self, now: Now, me: DiskId, voters: &[DiskId]) -> Option<u64> {
         let clocks = self.wall_clocks(now, me, voters);
         let majority = voters.len() / 2 + 1;
         let reported = self.told(now.since_start);
@@ -331,8 +329,7 @@ impl VoterClocks {
 
     /// Returns the median of the cluster times that voters reported, extrapolated to `now`, in
     /// microseconds.
-    #[must_use]
-    pub fn told(&self, now: Time) -> Option<u64> {
+    pub(crate) fn told(&self, now: Time) -> Option<u64> {
         let fresh = self.times.values().filter(|reading| reading.is_fresh(now));
         let mut reported: Vec<u64> = fresh.map(|reading| reading.extrapolate(now)).collect();
         reported.sort_unstable();

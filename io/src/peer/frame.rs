@@ -105,14 +105,12 @@ pub enum BadFrame {
 
 impl Frame {
     /// Creates a keepalive frame.
-    #[must_use]
-    pub fn alive() -> Self {
+    pub(crate) fn alive() -> Self {
         Self { kind: Kind::Alive, lane: Lane::Control, id: 0, body: Bytes::new() }
     }
 
     /// The frame's uncompressed size on the wire, in bytes.
-    #[must_use]
-    pub fn wire_bytes(&self) -> usize {
+    pub(crate) fn wire_bytes(&self) -> usize {
         HEADER_BYTES + self.body.len()
     }
 

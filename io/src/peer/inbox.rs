@@ -38,7 +38,7 @@ impl Inbound {
     /// # Panics
     ///
     /// If it was already taken.
-    pub fn datagrams(&mut self) -> mpsc::Receiver<Datagram> {
+    pub(crate) fn datagrams(&mut self) -> mpsc::Receiver<Datagram> {
         self.datagrams.take().expect("the datagram receiver is taken only once")
     }
 }

@@ -119,8 +119,7 @@ impl AppendBatch {
     }
 
     /// Whether the partition recognizes a retry: by the writer, or else by the ids of all messages.
-    #[must_use]
-    pub fn is_idempotent(&self) -> bool {
+    pub(crate) fn is_idempotent(&self) -> bool {
         self.writer.is_some() || self.messages.iter().all(|message| message.id.is_some())
     }
 }

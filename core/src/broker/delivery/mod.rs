@@ -36,9 +36,7 @@ pub use key_order::KEY_HELD_MAX;
 use priorities::PriorityIndex;
 pub(crate) use pull::{CompletedRead, PullOrigin, Reservation};
 use subscriber::{Lapse, Lapses, LogIndex};
-pub use subscriber::{
-    NORMAL_RUN_MAX, READY_MAX, RETRIES_MAX, URGENT_RUN_MAX, WINDOW_BYTES_MAX, WINDOW_MESSAGES_MAX,
-};
+pub use subscriber::{NORMAL_RUN_MAX, READY_MAX, RETRIES_MAX, URGENT_RUN_MAX, WINDOW_MESSAGES_MAX};
 pub(crate) use subscriber::{OffsetRange, RetryStep, Subscriber};
 
 /// The time for which acknowledgements are batched before they are written as one entry.

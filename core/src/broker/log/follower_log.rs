@@ -16,14 +16,12 @@ use crate::zoo::is_planted;
 
 impl Replica {
     /// The last entry that is durable on this node.
-    #[must_use]
-    pub fn persisted(&self) -> EntryIndex {
+    pub(crate) fn persisted(&self) -> EntryIndex {
         self.persisted
     }
 
     /// The epoch of the last entry, or 0 if there is none.
-    #[must_use]
-    pub fn last_epoch(&self) -> Epoch {
+    pub(crate) fn last_epoch(&self) -> Epoch {
         self.last_epoch
     }
 
@@ -138,8 +136,7 @@ impl Replica {
     }
 
     /// The first entry of each leader epoch in the log, ascending.
-    #[must_use]
-    pub fn epochs(&self) -> Vec<(Epoch, EntryIndex)> {
+    pub(crate) fn epochs(&self) -> Vec<(Epoch, EntryIndex)> {
         let mut starts = self.state.epochs.to_vec();
         let mut last = self.state.epoch;
         let mut at = self.uncommitted.partition_point(|delta| delta.epoch <= last);

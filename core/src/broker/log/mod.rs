@@ -140,7 +140,7 @@ pub use recovery::Recovery;
 pub use remote::{LocalLogStart, SEGMENTS_MAX};
 pub use segment::{CompactionId, Segment};
 pub(crate) use state::State;
-pub use state::{DELAYED_MAX, DUE_KEPT, RANKED_MAX};
+pub use state::{DELAYED_MAX, DUE_KEPT};
 pub use survivor_block::{move_entry, read_survivors};
 pub use survivors::{BlockSummary, CompactionRecord};
 pub(crate) use survivors::{SurvivorBlock, Survivors};
@@ -152,7 +152,7 @@ pub use transactions::{
 };
 pub use write_batch::WriteBatch;
 use writers::WriterState;
-pub use writers::{TASK_WRITERS_MAX, WRITER_BATCHES_MAX, WRITERS_MAX};
+pub use writers::{TASK_WRITERS_MAX, WRITERS_MAX};
 
 use crate::cluster::metadata::Partition;
 use crate::error::ReadFailure;

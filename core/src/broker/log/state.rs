@@ -51,7 +51,7 @@ pub const DUE_KEPT: Duration = Duration::from_secs(600);
 const RECENTLY_DUE_MAX: usize = DELAYED_MAX;
 /// Maximum number of message priorities that a partition tracks. Beyond it, the oldest messages get
 /// normal priority.
-pub const RANKED_MAX: usize = 1_000_000;
+const RANKED_MAX: usize = 1_000_000;
 /// Maximum bytes that a range of offsets, an attempt or a delay takes in a checkpoint.
 const ITEM_BYTES_MAX: usize = 24;
 /// The number of producers and writers up to which their size in a checkpoint does not matter.

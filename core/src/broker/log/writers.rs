@@ -34,7 +34,7 @@ pub const WRITERS_MAX: usize = 10_000;
 /// Maximum number of task writers per partition. Further ones are rejected.
 pub const TASK_WRITERS_MAX: usize = 10_000;
 /// The number of batches per writer whose retries get the original offset.
-pub const WRITER_BATCHES_MAX: usize = 5;
+const WRITER_BATCHES_MAX: usize = 5;
 
 /// A batch that is in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

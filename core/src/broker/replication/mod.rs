@@ -161,8 +161,7 @@ impl Replication {
     }
 
     /// This node's disk id and boot.
-    #[must_use]
-    pub fn me(&self) -> (DiskId, Boot) {
+    pub(crate) fn me(&self) -> (DiskId, Boot) {
         (self.me, self.boot)
     }
 
@@ -227,8 +226,7 @@ impl Replication {
     }
 
     /// The status of each follower; empty unless this node leads.
-    #[must_use]
-    pub fn followers(&self) -> Vec<FollowerStatus> {
+    pub(crate) fn followers(&self) -> Vec<FollowerStatus> {
         match &self.role {
             ReplicationRole::Leader(leader) => leader.followers(),
             ReplicationRole::None | ReplicationRole::Follower(_) => Vec::new(),

@@ -26,9 +26,9 @@ pub const READ_WAIT: Duration = Duration::from_secs(5);
 /// The time allowed for a response, beyond the time that the request waits at the other node.
 pub(super) const RESPONSE_WAIT: Duration = Duration::from_secs(5);
 /// The backoff before the first retry. It doubles with each further retry.
-pub const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(25);
+const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(25);
 /// The maximum backoff between attempts.
-pub const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(250);
+const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// The maximum pending requests of each [`RequestClass`] from one shard to other nodes.
 pub(crate) const FORWARDED_MAX: usize = 16_384;
 /// The maximum message bytes in one shard's pending requests to other nodes. A single request may

@@ -14,7 +14,7 @@ pub mod wire;
 use std::time::Duration;
 
 pub use super::request::Routed;
-pub use forwarder::{READ_WAIT, RETRY_BACKOFF_MAX, RETRY_BACKOFF_MIN, ROUTE_WAIT};
+pub use forwarder::{READ_WAIT, ROUTE_WAIT};
 pub use sequencer::is_ordered;
 
 /// The time that a message waits for its topic to be created; up to twice as long when many topics

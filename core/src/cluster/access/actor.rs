@@ -97,8 +97,7 @@ impl Traffic {
     }
 
     /// Returns whether the number or the size has reached that of `limit`.
-    #[must_use]
-    pub fn reaches(self, limit: Self) -> bool {
+    pub(crate) fn reaches(self, limit: Self) -> bool {
         self.messages >= limit.messages || self.bytes >= limit.bytes
     }
 }

@@ -27,12 +27,12 @@ pub use credential::{
     ClientIdentity, Credential, PasswordVerifiers, ScramVerifier, SecretHash, Token, TokenId,
     TokenKind, User,
 };
-pub use name::{ACCESS_NAME_BYTES_MAX, AccessName, Principal, PrincipalKind, Selector};
+pub use name::{AccessName, Principal, PrincipalKind, Selector};
 pub use owner::{Owner, Suspension};
 pub use patch::{RolePatch, StaleEdit, TokenPatch, UserPatch};
 pub use pattern::{BadMqttPattern, GrantPattern};
 pub use permissions::Permissions;
 pub use policy::AccessPolicy;
 pub use quota::{Quota, QuotaLimits};
-pub use role::{ADMIN_ROLE, Action, ClusterAccess, Grant, MONITOR_ROLE, Role};
+pub use role::{ADMIN_ROLE, Action, ClusterAccess, Grant, Role};
 pub use rotation::{PREVIOUS_SECRETS_MAX, RotationError, Rotations};

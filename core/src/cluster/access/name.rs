@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::AccessError;
 
 /// The maximum length of an [`AccessName`] in bytes.
-pub const ACCESS_NAME_BYTES_MAX: usize = 128;
+const ACCESS_NAME_BYTES_MAX: usize = 128;
 /// The maximum length of the name in a principal or selector, in bytes.
 const PRINCIPAL_NAME_BYTES_MAX: usize = 512;
 /// The kinds of groups that a selector can name.

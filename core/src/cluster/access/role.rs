@@ -11,7 +11,7 @@ use super::pattern::GrantPattern;
 /// The name of the built-in role with [`ClusterAccess::Admin`].
 pub const ADMIN_ROLE: &str = "admin";
 /// The name of the built-in role with [`ClusterAccess::Monitor`].
-pub const MONITOR_ROLE: &str = "monitor";
+const MONITOR_ROLE: &str = "monitor";
 
 static BUILT_IN: LazyLock<[Arc<Role>; 2]> = LazyLock::new(|| {
     let role = |name: &str, description: &str, cluster| Role {

@@ -21,7 +21,6 @@ pub use admin::{
     CHANGE_WAIT, CHANGES_MAX, CREATIONS_MAX, DEFERRED_REQUESTS_MAX, SUBSCRIBE_WAIT, SUBSCRIBES_MAX,
 };
 pub use heartbeat::HEARTBEAT_INTERVAL;
-pub use registration::{JOIN_INTERVAL, REFUSAL_PATIENCE};
 pub use shutdown::HANDOVER_TIMEOUT;
 
 use super::boot_history::BootHistory;

@@ -19,10 +19,10 @@ use crate::time::{Now, Time};
 use crate::zoo::is_planted;
 
 /// The interval between registration attempts.
-pub const JOIN_INTERVAL: Duration = Duration::from_millis(500);
+const JOIN_INTERVAL: Duration = Duration::from_millis(500);
 /// The time for which a node retries after being rejected because a conflicting node appears to be
 /// alive. The session of a killed process lasts 1.5 s.
-pub const REFUSAL_PATIENCE: Duration = Duration::from_secs(3);
+const REFUSAL_PATIENCE: Duration = Duration::from_secs(3);
 /// The time to wait for all voters' clocks before starting with those of a majority.
 const CLOCKS_WAIT: Duration = Duration::from_secs(2);
 /// The delay before retrying an accepted registration that does not appear in the metadata.

@@ -57,9 +57,8 @@ pub use member::{
     MemberEventKind, MemberState, Transition, ZONE_BYTES_MAX,
 };
 pub use members::{CONTACTS_MAX, Members, read_contacts};
-pub use probe::{HEALTH_MAX, RELAYS_MAX};
 pub use security::{GossipSecurity, PeerTlsMode};
-pub use table::{MEMBERS_MAX, RETIRED_MAX, TOMBSTONES_MAX};
+pub use table::{MEMBERS_MAX, RETIRED_MAX};
 pub use thresholds::Thresholds;
 
 /// The timer delay above which this process counts as stalled, so that missing responses are not

@@ -23,9 +23,9 @@ use crate::state_machine::InvariantViolation;
 use crate::time::Time;
 
 /// The maximum number of concurrent indirect probes on behalf of other nodes.
-pub const RELAYS_MAX: usize = 256;
+const RELAYS_MAX: usize = 256;
 /// The worst health score, at which a node probes a third as often as a healthy one.
-pub const HEALTH_MAX: u32 = 2;
+const HEALTH_MAX: u32 = 2;
 /// The sequence number of a ping that asks a suspect to refute. Only the header of its ack matters.
 pub(super) const REFUTE_PING: u64 = 0;
 

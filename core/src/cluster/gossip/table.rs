@@ -17,7 +17,7 @@ use crate::zoo::is_planted;
 /// The maximum number of members in the table.
 pub const MEMBERS_MAX: usize = 2_048;
 /// The maximum number of tombstones, which keep the last incarnation of removed members.
-pub const TOMBSTONES_MAX: usize = 4_096;
+const TOMBSTONES_MAX: usize = 4_096;
 /// The maximum number of retired disk ids that gossip remembers.
 pub const RETIRED_MAX: usize = 4_096;
 

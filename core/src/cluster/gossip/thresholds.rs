@@ -76,16 +76,14 @@ impl Thresholds {
     }
 
     /// Returns the number of confirmations that give the shortest suspicion timeout: min(3, N − 2).
-    #[must_use]
-    pub fn confirmations(&self, live: usize) -> usize {
+    pub(crate) fn confirmations(&self, live: usize) -> usize {
         live.saturating_sub(2).min(3)
     }
 
     /// Returns the suspicion timeout after `confirmed` confirmations, not counting the first
     /// accuser (Lifeguard, Dadgar et al. 2018, section 3). If no other node could confirm, it is
     /// the minimum.
-    #[must_use]
-    pub fn suspicion(&self, live: usize, confirmed: usize) -> Duration {
+    pub(crate) fn suspicion(&self, live: usize, confirmed: usize) -> Duration {
         let scale = ((live.max(1) as f64).log10() * 1_000.0).round().max(1_000.0) as u32;
         let minimum = self.probe_interval * self.suspicion_factor * scale / 1_000;
         let wanted = self.confirmations(live);

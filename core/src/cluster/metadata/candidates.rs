@@ -62,8 +62,7 @@ impl Candidates {
     }
 
     /// Returns the same nodes as [`Candidates::of`], without counting pinned partitions.
-    #[must_use]
-    pub fn unpinned(view: &View, pins: &Pins) -> Self {
+    pub(crate) fn unpinned(view: &View, pins: &Pins) -> Self {
         let mut candidates = Self::of(view);
         let pinned = pins.partitions.iter().filter_map(|id| view.partitions.get(id));
         pinned.flat_map(|one| &one.replicas).for_each(|disk| candidates.give_up(*disk));
@@ -71,8 +70,7 @@ impl Candidates {
     }
 
     /// Returns the nodes that satisfy a predicate.
-    #[must_use]
-    pub fn which(view: &View, predicate: impl Fn(&Node) -> bool) -> Self {
+    pub(crate) fn which(view: &View, predicate: impl Fn(&Node) -> bool) -> Self {
         let nodes = view.nodes.iter().filter(|(_, node)| predicate(node));
         let candidate = |(disk, node): (&DiskId, &Arc<Node>)| {
             let disk = *disk;

@@ -14,7 +14,7 @@ pub use auto_split::{
     AutoSplit, BYTE_RATE_DEFAULT, MESSAGE_RATE_DEFAULT, PARTITIONS_DEFAULT, SUSTAIN_DEFAULT,
 };
 pub use model::{HotPartition, PartitionTraffic, PublishRate, ScalingPlan, TopicTraffic};
-pub use topic::{FUTILE_SPLITS_MAX, ROUND_RESIZES_MAX};
+pub use topic::FUTILE_SPLITS_MAX;
 
 use crate::ids::TopicName;
 use crate::time::WallTime;

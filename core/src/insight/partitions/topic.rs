@@ -9,7 +9,7 @@ use super::model::{HotPartition, PublishRate, ScalingPlan, TopicTraffic};
 use crate::cluster::topic::Resize;
 
 /// The maximum number of splits or merges that a topic starts at once.
-pub const ROUND_RESIZES_MAX: usize = 8;
+const ROUND_RESIZES_MAX: usize = 8;
 /// The number of futile splits in a row after which a partition is not split again. One is too
 /// few: two busy keys fall into the same half every second time.
 pub const FUTILE_SPLITS_MAX: u32 = 2;

@@ -30,7 +30,7 @@ use crate::zoo::is_planted;
 pub const WINDOW_MESSAGES_MAX: usize = 1_000;
 /// The maximum unacknowledged bytes of a subscription in one partition. The last message may exceed
 /// the limit.
-pub const WINDOW_BYTES_MAX: usize = 16 << 20;
+const WINDOW_BYTES_MAX: usize = 16 << 20;
 /// The maximum waiting retries of a subscription in one partition. At this limit the subscription
 /// receives no new messages until a retry is due.
 pub const RETRIES_MAX: usize = 1_000_000;

@@ -337,8 +337,7 @@ impl Failover {
     }
 
     /// Returns whether work is pending even if no further input arrives.
-    #[must_use]
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         // Nodes that timed out are queried again.
         self.round.is_some() || !self.to_check.is_empty() || self.timeouts > 0
     }
