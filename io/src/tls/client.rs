@@ -75,22 +75,22 @@ pub(crate) fn server_verifier(
     + Sync
     + 'static,
 ) -> Arc<dyn ServerCertVerifier> {
-    Arc::new(ServerVerifier(Box::new(check)))
+    Arc::new(ServerVerifier(check))
 }
 
-type ServerCheck = dyn Fn(&CertificateDer<'_>, &[CertificateDer<'_>], &ServerName<'_>, UnixTime) -> Result<(), Error>
-    + Send
-    + Sync;
+struct ServerVerifier<F>(F);
 
-struct ServerVerifier(Box<ServerCheck>);
-
-impl fmt::Debug for ServerVerifier {
+impl<F> fmt::Debug for ServerVerifier<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("ServerVerifier")
     }
 }
 
-impl ServerCertVerifier for ServerVerifier {
+impl<F> ServerCertVerifier for ServerVerifier<F>
+where
+    F: Fn(&CertificateDer, &[CertificateDer], &ServerName, UnixTime) -> Result<(), Error>,
+    F: Send + Sync,
+{
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
