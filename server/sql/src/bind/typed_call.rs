@@ -1,6 +1,6 @@
 //! Gives functions their typed form, and binds casts.
 
-use sprawl_core::streams::expression::{Arithmetic, Function, Operation, Operator, RegexFunction};
+use sprawl_core::streams::expression::{Arithmetic, Function, Operation, RegexFunction};
 use sprawl_core::streams::plan::Column;
 use sprawl_core::streams::{DataType as T, Expr, Value};
 use sqlparser::ast::{self, CastKind, CharacterLength};
