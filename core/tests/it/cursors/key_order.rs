@@ -179,7 +179,7 @@ fn replay_keeps_the_order_of_messages_whose_priority_was_dropped() {
     let mut it = Fixture::group("b");
     it.publish_with("a", urgent.clone());
     it.run(commit(2));
-    it.publish_with("a", urgent);
+    it.publish_with("a", urgent.clone());
     it.run(commit(0));
     it.crash();
     let replayed = it.pull(A);

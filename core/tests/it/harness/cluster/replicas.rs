@@ -538,7 +538,7 @@ impl ReplicaCluster {
                 Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
             let draft = Draft { envelope, payload: Bytes::from_static(b"payload") };
             let records =
-                ctx.replica.append_batch(vec![(draft.into(), Some(hash))], None, None, time);
+                ctx.replica.append_batch(vec![(draft.into(), Some(hash))], &[], None, None, time);
             index = Some(records[0].header().index);
             replication.appended(records, ctx);
         });
