@@ -199,7 +199,7 @@ fn restored_group_stays_a_group_and_gets_a_coordinator() {
         beyond: source.view.partitions.last_id(),
         subscribers: vec![RestoredSubscription { id, topics, from, delivery: Delivery::default() }],
     };
-    let request = ControlRequest::RestoreTopicWithSettings(topic, settings.collect());
+    let request = ControlRequest::RestoreTopic(topic, settings.collect());
     // The old level cannot store the group's tagged frame, and takes the positional one.
     for level in [OLDEST_LEVEL, SAFE_DEFAULTS_LEVEL] {
         let mut node = upgraded();
