@@ -250,7 +250,7 @@ fn progress(view: &View, mirror: &Mirror) -> (Option<&'static str>, Option<Strin
     let stage = mirror.stage(view).map(|stage| match stage {
         PromotionStage::RollingBack => "rolling_back",
         PromotionStage::Promoting => "promoting",
-        PromotionStage::SwitchingOver => "switching_over",
+        PromotionStage::SwitchingOver { .. } => "switching_over",
     });
     (stage, mirror.attempt(view).and_then(|attempt| Some(attempt.rollback?.reason)))
 }
