@@ -116,7 +116,7 @@ pub(crate) async fn predictions(
     let query = parse_query(query)?;
     let resource = query.resource;
     let horizon = query.horizon;
-    let prediction = service.insights().predict(&caller).await?;
+    let prediction = service.insights().predict(&caller, query).await?;
     let estimate = prediction.estimate.as_ref();
     let body = LoadPrediction {
         status: ModelState::of(estimate.is_some()),
