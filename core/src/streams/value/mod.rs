@@ -116,7 +116,8 @@ impl Value {
     }
 
     /// Returns the value as JSON.
-    pub(crate) fn to_json(&self) -> String {
+    #[must_use]
+    pub fn to_json(&self) -> String {
         let mut json = Vec::new();
         self.write_json(&mut json);
         String::from_utf8(json).expect("JSON is UTF-8")

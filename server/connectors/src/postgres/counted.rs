@@ -1,59 +1,30 @@
 //! A stream wrapper that adds its traffic to the node's total.
 
-use std::io;
-use std::pin::Pin;
-use std::task::{Context, Poll, ready};
-
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::io::{InspectReader, InspectWriter};
 
 use crate::traffic::count_outside_bytes;
 
-pub(super) struct CountedStream<S>(pub(super) S);
+type Counter = fn(&[u8]);
 
-impl<S: AsyncRead + Unpin> AsyncRead for CountedStream<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.0).poll_read(context, buffer))?;
-        count_outside_bytes(buffer.filled().len() - before);
-        Poll::Ready(Ok(()))
-    }
-}
+pub(super) type CountedStream<S> = InspectReader<InspectWriter<S, Counter>, Counter>;
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for CountedStream<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let written = ready!(Pin::new(&mut self.0).poll_write(context, bytes))?;
-        count_outside_bytes(written);
-        Poll::Ready(Ok(written))
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
-    }
+pub(super) fn counted<S: AsyncRead + AsyncWrite>(stream: S) -> CountedStream<S> {
+    let count: Counter = |bytes| count_outside_bytes(bytes.len());
+    InspectReader::new(InspectWriter::new(stream, count), count)
 }
 
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-    use super::CountedStream;
+    use super::counted;
     use crate::traffic::outside_bytes;
 
     #[tokio::test]
     async fn both_directions_count_as_outside_bytes() {
         let (near, mut far) = tokio::io::duplex(64);
-        let mut near = CountedStream(near);
+        let mut near = counted(near);
         let before = outside_bytes();
         near.write_u32(1).await.expect("it has room");
         far.write_u64(2).await.expect("it has room");

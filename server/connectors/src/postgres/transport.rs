@@ -17,7 +17,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
-use super::counted::CountedStream;
+use super::counted::{CountedStream, counted};
 use super::url::SslMode;
 use crate::allow_list::Destination;
 use crate::error::{ConfigError, ConnectorError};
@@ -85,7 +85,7 @@ impl Endpoint {
         self.address = Some(socket.peer_addr()?);
         socket.set_nodelay(true)?;
         SockRef::from(&socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_TIME))?;
-        let Some(config) = self.tls.clone() else { return Ok(CountedStream(Either::Left(socket))) };
+        let Some(config) = self.tls.clone() else { return Ok(counted(Either::Left(socket))) };
         let mut request = BytesMut::new();
         frontend::ssl_request(&mut request);
         socket.write_all(&request).await?;
@@ -95,6 +95,6 @@ impl Endpoint {
         }
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let stream = TlsConnector::from(config).connect(name, socket).await?;
-        Ok(CountedStream(Either::Right(Box::new(stream))))
+        Ok(counted(Either::Right(Box::new(stream))))
     }
 }

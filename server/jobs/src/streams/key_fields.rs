@@ -41,8 +41,8 @@ fn of_keyed_plan(plan: &Plan) -> KeyFields {
     let mut parts = Vec::new();
     for part in plan.key.iter().map(without_casts) {
         let mut fields = selected_as(plan, |expr| expr == part);
-        let copied = input_column(plan, part).and_then(field_name);
-        fields.extend(copied.filter(|name| is_kept_by_star(plan, name)).cloned());
+        let copied = input_column(plan, part).and_then(Column::field_name);
+        fields.extend(copied.filter(|name| is_kept_by_star(plan, name)).map(str::to_owned));
         parts.push(fields);
     }
     KeyFields { parts, whole: Vec::new(), follows_changes: plan.emits_changes(false) }
@@ -56,7 +56,8 @@ fn passed_on(plan: &Plan, input: &KeyFields) -> KeyFields {
     };
     let renamed = |names: &Vec<String>| {
         let mut fields = selected_as(plan, |expr| {
-            first_source(expr).and_then(field_name).is_some_and(|name| names.contains(name))
+            let field = first_source(expr).and_then(Column::field_name);
+            names.iter().any(|name| field == Some(name.as_str()))
         });
         fields.extend(names.iter().filter(|name| is_kept_by_star(plan, name)).cloned());
         fields
@@ -93,14 +94,6 @@ fn is_kept_by_star(plan: &Plan, field: &str) -> bool {
 fn input_column<'a>(plan: &'a Plan, expr: &Expr) -> Option<&'a Column> {
     let Expr::Column(index) = expr else { return None };
     plan.sources().flat_map(|source| &source.columns).nth(*index as usize)
-}
-
-fn field_name(column: &Column) -> Option<&String> {
-    match column {
-        Column::Field(name) => Some(name),
-        Column::Typed(field) => Some(&field.name),
-        _ => None,
-    }
 }
 
 /// A sink converts a key to the type of its column, as a cast has converted the field.

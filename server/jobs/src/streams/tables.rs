@@ -75,16 +75,14 @@ impl Jobs {
         let has_message_keys = plan.key.is_empty() && plan.aggregation.is_none();
         let value = |KeyBound { text, json }| {
             let json = json.filter(|json| !has_message_keys || matches!(json, Value::Text(_)));
-            let mut written = Vec::new();
             let value = json.unwrap_or_else(|| Value::Text(text.clone()));
-            match value {
+            let written = match value {
                 _ if !plan.is_revised => return value,
                 // The text has all digits of a number.
-                Value::Float(_) => written.extend(text.trim().bytes()),
-                _ => value.write_json(&mut written),
-            }
-            let key_type = sprawl_sql::key_type(plan);
-            Value::read(&String::from_utf8_lossy(&written), key_type).unwrap_or(value)
+                Value::Float(_) => text.trim().to_owned(),
+                _ => value.to_json(),
+            };
+            Value::read(&written, sprawl_sql::key_type(plan)).unwrap_or(value)
         };
         let from = from.map(value);
         let to = to.map(value);

@@ -195,9 +195,7 @@ impl Binder<'_> {
         let Expr::Literal(text) = without_offset(literal.clone(), target) else {
             return Ok(literal.clone());
         };
-        let mut json = Vec::new();
-        text.write_json(&mut json);
-        let value = Value::read(&String::from_utf8_lossy(&json), target);
+        let value = Value::read(&text.to_json(), target);
         value.map(Expr::Literal).map_err(|reason| error(self.at, reason, CAST_HINT))
     }
 

@@ -108,9 +108,7 @@ fn constant_text(expr: &Expr) -> Option<Expr> {
             if !matches!(value, Value::Null | Value::Text(_)) {
                 return None;
             }
-            let mut json = Vec::new();
-            value.write_json(&mut json);
-            Some(Expr::Literal(Value::Text(String::from_utf8(json).ok()?)))
+            Some(Expr::Literal(Value::Text(value.to_json())))
         }
         _ => None,
     }

@@ -89,9 +89,7 @@ pub(crate) fn evaluate(expression: &str, fields: &[(&str, &str)]) -> Result<Stri
     };
     let row: Vec<_> = plan.source.columns.iter().map(value).collect();
     let [Selected::Named(_, expr)] = &plan.select[..] else { panic!("not one column") };
-    let mut json = Vec::new();
-    expr.evaluate(&row, &Environment::new(&View::default(), &Fixture))?.write_json(&mut json);
-    Ok(String::from_utf8(json).expect("JSON is UTF-8"))
+    Ok(expr.evaluate(&row, &Environment::new(&View::default(), &Fixture))?.to_json())
 }
 
 /// Runs a one-off query over payloads, and returns its rows.
