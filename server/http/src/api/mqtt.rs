@@ -17,43 +17,11 @@ use super::codec::schema::Deleted;
 use super::json;
 use crate::problem::{Kind, Problem};
 
-/// The session of an MQTT client.
-#[derive(Serialize, ToSchema)]
-pub(super) struct MqttSession {
-    /// Client id.
-    client_id: String,
-    /// Whether the client is connected.
-    connected: bool,
-    /// Name of the node to which the client is connected, or `null` if it is not connected.
-    #[schema(required = true)]
-    node: Option<String>,
-    /// Seconds for which the session outlives its connection.
-    expiry: u64,
-    /// The subscriptions that are stored with the session.
-    subscriptions: Vec<MqttSubscription>,
-    /// Number of messages that the client has not acknowledged yet.
-    queued: u64,
-    /// Whether the session has a will.
-    has_will: bool,
-    /// The grant that a will waits for, if it is due and its owner may no longer publish it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    will_paused: Option<String>,
-}
-
-/// A subscription of an MQTT session.
-#[derive(Serialize, ToSchema)]
-struct MqttSubscription {
-    /// MQTT topic filter.
-    filter: String,
-    /// Granted quality of service: 0, 1 or 2.
-    qos: u8,
-}
-
 /// A page of MQTT sessions.
 #[derive(Serialize, ToSchema)]
 pub(super) struct MqttSessions {
     /// The sessions, sorted by client id.
-    sessions: Vec<MqttSession>,
+    sessions: Vec<MqttSessionInfo>,
     /// The value of `after` that continues the list, or `null` at its end.
     #[schema(required = true)]
     next: Option<String>,
@@ -116,23 +84,6 @@ pub(super) struct MqttRetainedMessages {
     next: Option<String>,
 }
 
-impl From<MqttSessionInfo> for MqttSession {
-    fn from(info: MqttSessionInfo) -> Self {
-        let subscriptions = info.subscriptions.into_iter();
-        let subscriptions = subscriptions.map(|(filter, qos)| MqttSubscription { filter, qos });
-        Self {
-            client_id: info.client_id,
-            connected: info.node.is_some(),
-            node: info.node,
-            expiry: info.expiry.as_secs(),
-            subscriptions: subscriptions.collect(),
-            queued: info.queued,
-            has_will: info.has_will,
-            will_paused: info.will_paused,
-        }
-    }
-}
-
 impl MqttRetainedMessage {
     fn new(info: RetainedInfo, service: &Service) -> Self {
         let RetainedInfo { name, topic, qos, bytes, expires } = info;
@@ -184,15 +135,14 @@ pub(super) async fn list_mqtt_sessions(
     let limit = query.number("limit", MESSAGES_DEFAULT)?;
     query.finish("limit, after")?;
     let page = service.mqtt().sessions(&caller, after.as_deref(), limit).await?;
-    let sessions = page.items.into_iter().map(Into::into).collect();
-    Ok(json(StatusCode::OK, &MqttSessions { sessions, next: page.next }))
+    Ok(json(StatusCode::OK, &MqttSessions { sessions: page.items, next: page.next }))
 }
 
 /// Returns the state and the subscriptions of an MQTT session.
 #[utoipa::path(
     get, path = "/mqtt/sessions/{client_id}", tag = "mqtt",
     responses(
-        (status = 200, description = "The session", body = MqttSession),
+        (status = 200, description = "The session", body = MqttSessionInfo),
         (status = 503),
         (status = 504, description = "The request timed out; retry"),
     )
@@ -203,7 +153,7 @@ pub(super) async fn get_mqtt_session(
     PathParam(client_id): PathParam,
 ) -> Result<Response, Problem> {
     let info = service.mqtt().session(&caller, &client_id).await?;
-    Ok(json(StatusCode::OK, &MqttSession::from(info)))
+    Ok(json(StatusCode::OK, &info))
 }
 
 /// Deletes an MQTT session with its subscriptions and queued messages, and closes its connection.

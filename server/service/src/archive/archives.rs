@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use serde::Serialize;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::topic::Topic;
 use sprawl_core::ids::{ClusterId, NUMBER_MAX, SubscriptionId, TopicName};
 use sprawl_io::archive::{ArchiveClient, ArchiveReadError};
 use tokio::time::Instant;
+use utoipa::ToSchema;
 
 use super::Archives;
 use crate::authorization::Need;
@@ -44,27 +46,29 @@ pub struct ArchiveContents {
     pub has_catalog: bool,
 }
 
-/// A position in an archived topic.
-#[derive(Clone, Copy)]
+/// The position at which to continue a check.
+#[derive(Clone, Copy, Serialize, ToSchema)]
+#[schema(as = Next)]
 pub struct ArchivePosition {
-    /// The number of the partition in its topic.
+    /// Partition number.
     pub partition: u32,
-    /// An offset in that partition.
-    pub offset: u64,
+    /// Offset in the partition.
+    pub from: u64,
 }
 
-/// The result of verifying part of an archived topic.
-#[derive(Default)]
+/// The result of one archive check.
+#[derive(Default, Serialize, ToSchema)]
+#[schema(as = Checked)]
 pub struct VerifyOutcome {
-    /// The number of objects that were checked.
+    /// Number of objects read.
     pub objects: u64,
-    /// The number of messages in them.
+    /// Number of messages in the objects that were read.
     pub messages: u64,
-    /// Their size in bytes.
+    /// Number of bytes in the objects that were read.
     pub bytes: u64,
-    /// Descriptions of the first few corrupt objects.
+    /// The first few problems found.
     pub problems: Vec<String>,
-    /// The position to resume from; `None` at the end of the topic.
+    /// Position at which to continue, or `null` if the check has reached the end of the topic.
     pub next: Option<ArchivePosition>,
 }
 
@@ -113,21 +117,21 @@ impl<'a> Archives<'a> {
         self.service.access().authorize(caller, Need::ADMIN)?;
         let archive = self.client()?;
         let backup = read_backup(archive, cluster).await?;
-        if start.offset > NUMBER_MAX {
-            let reason = format!("{} is above {NUMBER_MAX}", start.offset);
+        if start.from > NUMBER_MAX {
+            let reason = format!("{} is above {NUMBER_MAX}", start.from);
             return Err(ServiceError::invalid("from", reason));
         }
         let mut outcome = VerifyOutcome::default();
         let started = Instant::now();
         let partitions = (0..).zip(&archived_topic(&backup, topic)?.partitions);
         for (partition, range) in partitions.filter(|(number, _)| *number >= start.partition) {
-            let from = if partition == start.partition { start.offset } else { 0 };
+            let from = if partition == start.partition { start.from } else { 0 };
             let archived =
                 outcome.record(archive.restore_point(&backup, range.partition).await)?.flatten();
             let segments = archived.into_iter().flat_map(|archived| archived.segments);
             for (home, segment) in segments.filter(|(_, segment)| segment.end.0 > from) {
                 if outcome.objects > 0 && started.elapsed() >= CHECK_MAX {
-                    outcome.next = Some(ArchivePosition { partition, offset: segment.start.0 });
+                    outcome.next = Some(ArchivePosition { partition, from: segment.start.0 });
                     return Ok(outcome);
                 }
                 if let Some(read) = outcome.record(archive.check(home, segment).await)? {

@@ -1,9 +1,11 @@
 //! Reports how far a restored topic has copied the objects of its source (rule O6a).
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde::Serialize;
 use sprawl_core::broker::command::{BackupCommand, BackupTarget};
 use sprawl_core::cluster::remote::RemotePartition;
 use sprawl_core::ids::TopicName;
+use utoipa::ToSchema;
 
 use super::Archives;
 use super::restore::CONCURRENT_LOOKUPS;
@@ -11,14 +13,14 @@ use crate::authorization::Need;
 use crate::topics::{find_topic, partitions_of};
 use crate::{Caller, ServiceError};
 
-/// The part of a topic that is still only in another cluster's archive.
-#[derive(Default)]
-pub struct CopyStatus {
-    /// The number of partitions that need that archive.
+/// The part of a restored topic that is still only in another cluster's archive.
+#[derive(Default, Serialize, ToSchema)]
+pub struct CopyProgress {
+    /// Number of partitions that need that archive. The copy is complete at 0.
     pub partitions_left: u64,
-    /// The size of the objects that they have yet to copy.
+    /// Number of bytes that they have yet to copy.
     pub bytes_left: u64,
-    /// The reason why the first of them is failing, if it is.
+    /// The reason why the first of them is failing, or `null`. It keeps trying.
     pub problem: Option<String>,
 }
 
@@ -28,7 +30,7 @@ impl Archives<'_> {
         self,
         caller: &Caller,
         name: &TopicName,
-    ) -> Result<CopyStatus, ServiceError> {
+    ) -> Result<CopyProgress, ServiceError> {
         self.service.access().authorize(caller, Need::ADMIN)?;
         let archive = self.client()?;
         // Another node may just have restored the topic.
@@ -44,7 +46,7 @@ impl Archives<'_> {
             }
         }
         let left: Vec<_> = stream::iter(lookups).buffered(CONCURRENT_LOOKUPS).try_collect().await?;
-        let mut status = CopyStatus::default();
+        let mut status = CopyProgress::default();
         for (number, bytes) in numbers.into_iter().zip(left) {
             let Some(bytes) = bytes else { continue };
             if status.partitions_left == 0 {

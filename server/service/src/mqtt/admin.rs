@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, future, stream};
+use serde::Serialize;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{
     CLIENT_ID_BYTES_MAX, MqttSubscription, MqttTopic, PAGE_ITEMS_MAX, RETAINED_PARTITION,
@@ -12,6 +13,7 @@ use sprawl_core::tasks::mqtt::{
 };
 use sprawl_core::time::WallTime;
 use tokio::time::{Instant, sleep, timeout};
+use utoipa::ToSchema;
 
 use super::MqttStore;
 use crate::authorization::Need;
@@ -35,23 +37,38 @@ pub struct MqttPage<T> {
     pub next: Option<String>,
 }
 
-/// The state of a session.
-#[derive(Debug)]
+/// The session of an MQTT client.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = MqttSession)]
 pub struct MqttSessionInfo {
-    /// The client id, which names the session.
+    /// Client id.
     pub client_id: String,
-    /// The name of the node that holds the connection, while there is one.
+    /// Whether the client is connected.
+    pub connected: bool,
+    /// Name of the node to which the client is connected, or `null` if it is not connected.
+    #[schema(required = true)]
     pub node: Option<String>,
-    /// How long the session outlives its connection.
-    pub expiry: Duration,
-    /// The stored subscriptions, each a filter and a QoS.
-    pub subscriptions: Vec<(String, u8)>,
-    /// The number of queued messages.
+    /// Seconds for which the session outlives its connection.
+    pub expiry: u64,
+    /// The subscriptions that are stored with the session.
+    pub subscriptions: Vec<MqttSubscriptionInfo>,
+    /// Number of messages that the client has not acknowledged yet.
     pub queued: u64,
-    /// Whether the client has set a will.
+    /// Whether the session has a will.
     pub has_will: bool,
-    /// The reason why a will that is due has not been published.
+    /// The grant that a will waits for, if it is due and its owner may no longer publish it.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub will_paused: Option<String>,
+}
+
+/// A subscription of an MQTT session.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = MqttSubscription)]
+pub struct MqttSubscriptionInfo {
+    /// MQTT topic filter.
+    pub filter: String,
+    /// Granted quality of service: 0, 1 or 2.
+    pub qos: u8,
 }
 
 /// A retained message without its payload.
@@ -240,11 +257,15 @@ impl MqttStore<'_> {
         summary: SessionSummary,
         subscriptions: &[MqttSubscription],
     ) -> MqttSessionInfo {
-        let describe = |one: &MqttSubscription| (one.filter.to_string(), one.options.qos.level());
+        let describe = |one: &MqttSubscription| MqttSubscriptionInfo {
+            filter: one.filter.to_string(),
+            qos: one.options.qos.level(),
+        };
         MqttSessionInfo {
             client_id: summary.client,
+            connected: summary.connection.is_some(),
             node: summary.connection.map(|id| node_name(&self.service.view(), id.node.disk)),
-            expiry: Duration::from_secs(summary.expiry_secs.into()),
+            expiry: summary.expiry_secs.into(),
             subscriptions: subscriptions.iter().map(describe).collect(),
             queued: summary.queued.into(),
             has_will: summary.has_will,

@@ -14,7 +14,7 @@ use sprawl_server_formats::duration::Span;
 use sprawl_server_service::archive::archives::{
     ArchiveContents, ArchiveInfo, ArchivePosition, VerifyOutcome,
 };
-use sprawl_server_service::archive::copy_status::CopyStatus;
+use sprawl_server_service::archive::copy_status::CopyProgress;
 use sprawl_server_service::archive::restore::{RestoreOptions, parse_until};
 use sprawl_server_service::topics::topic_settings::check_lifetime;
 use sprawl_server_service::{Caller, Service};
@@ -130,17 +130,6 @@ pub(crate) struct CopyQuestion {
     topic: String,
 }
 
-/// The part of a restored topic that is still only in another cluster's archive.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct CopyProgress {
-    /// Number of partitions that need that archive. The copy is complete at 0.
-    partitions_left: u64,
-    /// Number of bytes that they have yet to copy.
-    bytes_left: u64,
-    /// The reason why the first of them is failing, or `null`. It keeps trying.
-    problem: Option<String>,
-}
-
 /// A request to verify the archive of a topic.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -159,30 +148,6 @@ pub(crate) struct Check {
     #[serde(default, deserialize_with = "integer::optional")]
     #[schema(value_type = Option<schema::Position>, inline)]
     from: Option<u64>,
-}
-
-/// The result of one archive check.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct Checked {
-    /// Number of objects read.
-    objects: u64,
-    /// Number of messages in the objects that were read.
-    messages: u64,
-    /// Number of bytes in the objects that were read.
-    bytes: u64,
-    /// The first few problems found.
-    problems: Vec<String>,
-    /// Position at which to continue, or `null` if the check has reached the end of the topic.
-    next: Option<Next>,
-}
-
-/// The position at which to continue a check.
-#[derive(Serialize, ToSchema)]
-struct Next {
-    /// Partition number.
-    partition: u32,
-    /// Offset in the partition.
-    from: u64,
 }
 
 pub(super) fn parse_name<T: FromStr<Err: Display>>(text: String) -> Result<T, Problem> {
@@ -301,9 +266,7 @@ pub(crate) async fn copy_status(
     let buffered = body::read(&service, request).await?;
     let CopyQuestion { topic } = decode::parse(&buffered.bytes)?;
     let name: TopicName = PathParam(topic).stored_topic()?;
-    let CopyStatus { partitions_left, bytes_left, problem } =
-        service.archives().copy_status(&caller, &name).await?;
-    Ok(json(StatusCode::OK, &CopyProgress { partitions_left, bytes_left, problem }))
+    Ok(json(StatusCode::OK, &service.archives().copy_status(&caller, &name).await?))
 }
 
 /// Verifies the archived data of a topic.
@@ -313,7 +276,7 @@ pub(crate) async fn copy_status(
     post, path = "/store/archives/check", tag = "store",
     request_body = Check,
     responses(
-        (status = 200, description = "The result of the check", body = Checked),
+        (status = 200, description = "The result of the check", body = VerifyOutcome),
         (status = 404, description = "The cluster or topic is not in the archive"),
         (status = 409, description = "The node has no object store"),
         (status = 503, description = "The object store is unavailable; retry"),
@@ -328,9 +291,6 @@ pub(crate) async fn check(
     let Check { cluster_id, topic, partition, from } = decode::parse(&buffered.bytes)?;
     let cluster: ClusterId = parse_name(cluster_id)?;
     let name: TopicName = PathParam(topic).stored_topic()?;
-    let start = ArchivePosition { partition: partition.unwrap_or(0), offset: from.unwrap_or(0) };
-    let VerifyOutcome { objects, messages, bytes, problems, next } =
-        service.archives().verify(&caller, cluster, &name, start).await?;
-    let next = next.map(|next| Next { partition: next.partition, from: next.offset });
-    Ok(json(StatusCode::OK, &Checked { objects, messages, bytes, problems, next }))
+    let start = ArchivePosition { partition: partition.unwrap_or(0), from: from.unwrap_or(0) };
+    Ok(json(StatusCode::OK, &service.archives().verify(&caller, cluster, &name, start).await?))
 }
