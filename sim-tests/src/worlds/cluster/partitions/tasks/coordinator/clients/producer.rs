@@ -189,7 +189,7 @@ impl<'a> ProducerClient<'a> {
             self.end(producer).await;
         };
         let (reply, ()) = join(
-            context.call::<TransactionReply>(add.to_request(self.context.cluster.view().level)),
+            context.call::<TransactionReply>(add.to_request(context.cluster.view().level)),
             end,
         )
         .await;
