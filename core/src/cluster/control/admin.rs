@@ -11,6 +11,7 @@ use crate::cluster::event::{
 };
 use crate::cluster::metadata::{
     CatalogChange, Change, ClusterDefaults, Requester, RestoredTopic, SettingKey, SettingValue,
+    TopicBasis,
 };
 use crate::cluster::topic::{ConfigPatch, KeyRange};
 use crate::error::Refused;
@@ -145,11 +146,7 @@ impl Control {
             }
             ControlRequest::CreateTopic { name, config, routing, basis } => {
                 let change = self.topic_creation(name, config, routing, basis.as_ref());
-                let refused = self.propose_valid(id, change, since, effects);
-                if let Some(pending) = self.pending_changes.get_mut(&id) {
-                    pending.defaults = basis.map(|basis| basis.defaults);
-                }
-                refused
+                self.propose_creation(id, change, basis, since, effects)
             }
             ControlRequest::Resize { topic, resize } => {
                 let change = self.view.resizing(&topic, resize, self.requester(id));
@@ -163,18 +160,14 @@ impl Control {
             ControlRequest::RestoreCluster(restore) => {
                 self.propose_change(id, Change::RestoreCluster(restore), since, effects)
             }
-            ControlRequest::ReplaceLostPartitions { topic, partitions } => self.propose_change(
-                id,
-                Change::ReplaceLostPartitions { topic, partitions },
-                since,
-                effects,
-            ),
-            ControlRequest::SetObjectStore { store, instead_of } => self.propose_change(
-                id,
-                Change::SetObjectStore { store, instead_of },
-                since,
-                effects,
-            ),
+            ControlRequest::ReplaceLostPartitions { topic, partitions } => {
+                let change = Change::ReplaceLostPartitions { topic, partitions };
+                self.propose_change(id, change, since, effects)
+            }
+            ControlRequest::SetObjectStore { store, instead_of } => {
+                let change = Change::SetObjectStore { store, instead_of };
+                self.propose_change(id, change, since, effects)
+            }
             ControlRequest::Set(updates) => {
                 let valid = self.view.validate_settings(&updates).map_err(Refused::Settings);
                 let change = valid.map(|()| fence(Change::Set { updates }));
@@ -364,6 +357,22 @@ impl Control {
         effects: &mut Vec<ControlEffect>,
     ) -> Option<Refused> {
         change.map_or_else(Some, |change| self.propose_change(id, change, since, effects))
+    }
+
+    /// Like [`Self::propose_valid`], and keeps the defaults for a correction of the new topic.
+    fn propose_creation(
+        &mut self,
+        id: RequestId,
+        change: Result<Change, Refused>,
+        basis: Option<TopicBasis>,
+        since: Time,
+        effects: &mut Vec<ControlEffect>,
+    ) -> Option<Refused> {
+        let refused = self.propose_valid(id, change, since, effects);
+        if let Some(pending) = self.pending_changes.get_mut(&id) {
+            pending.defaults = basis.map(|basis| basis.defaults);
+        }
+        refused
     }
 
     /// Sets whether a full disk still has room for the changes that consumers need.
