@@ -79,10 +79,8 @@ impl RawOptions {
             }
             other => Ok(other),
         })?;
-        let mut layout = S3Layout::default();
-        layout.addressing = addressing.unwrap_or_default();
-        layout.prefix = self.parsed(OptionId::S3Prefix, str::parse)?.unwrap_or_default();
-        Ok(layout)
+        let prefix = self.parsed(OptionId::S3Prefix, str::parse)?.unwrap_or_default();
+        Ok(S3Layout { addressing: addressing.unwrap_or_default(), prefix })
     }
 
     /// Warns about an endpoint without TLS, unless it is on loopback.

@@ -206,9 +206,11 @@ pub(super) async fn restore_backup(
     let from = address(name, query)?;
     let RestoreRequest { topics, retention, access } =
         decode::parse_or_default(&body::read(&service, request).await?.bytes)?;
-    let mut plan = RestorePlan::default();
-    plan.retention = nullable_duration(retention);
-    plan.has_access = access.unwrap_or(true);
+    let mut plan = RestorePlan {
+        topics: Vec::new(),
+        retention: nullable_duration(retention),
+        has_access: access.unwrap_or(true),
+    };
     for RestoredName { topic, target } in topics {
         let target = PathParam(target.unwrap_or_else(|| topic.clone())).stored_topic()?;
         plan.topics.push((PathParam(topic).stored_topic()?, target));
