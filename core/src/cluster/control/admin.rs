@@ -5,13 +5,11 @@ use std::time::Duration;
 
 use super::Control;
 use super::subscribe::PendingSubscribe;
-use crate::cluster::access::AccessChange;
 use crate::cluster::event::{
     ControlEffect, ControlRequest, ControlResponse, ControlStatus, Report,
 };
 use crate::cluster::metadata::{
     CatalogChange, Change, ClusterDefaults, Requester, RestoredTopic, SettingKey, SettingValue,
-    TopicBasis,
 };
 use crate::cluster::topic::{ConfigPatch, KeyRange};
 use crate::error::Refused;
@@ -115,7 +113,8 @@ impl Control {
         }
         let level = self.view.level;
         let fence = |change: Change| change.fenced_by(mirror, level);
-        let refused = match request {
+        let mut defaults = None;
+        let change = match request {
             ControlRequest::Mirrored(token, request) => {
                 let mirror = Some(token);
                 let inner = ReceivedRequest { id, request: *request, received_at: since, mirror };
@@ -125,59 +124,53 @@ impl Control {
             | ControlRequest::CreateGroup { .. }
             | ControlRequest::ConfigureGroup { .. } => {
                 let received = ReceivedRequest { id, request, received_at: since, mirror };
-                self.define_subscription(received, None, now, effects)
+                let refused = self.define_subscription(received, None, now, effects);
+                return reject_if(id, refused, effects);
             }
             ControlRequest::CreatingOnly(topics, request) => {
                 let inner = ReceivedRequest { id, request: *request, received_at: since, mirror };
-                self.define_subscription(inner, Some(topics), now, effects)
+                let refused = self.define_subscription(inner, Some(topics), now, effects);
+                return reject_if(id, refused, effects);
             }
             ControlRequest::ExtendGroup { id: group, topics } => {
-                let change = self.group_extension(group, topics, now).map(fence);
-                self.propose_valid(id, change, since, effects)
+                self.group_extension(group, topics, now).map(fence)
             }
-            ControlRequest::Unsubscribe { id: name } => {
-                self.propose_valid(id, self.unsubscription(name, id), since, effects)
-            }
+            ControlRequest::Unsubscribe { id: name } => self.unsubscription(name, id),
             ControlRequest::ConfigureTopic { name, patch, reset } => {
-                self.propose_valid(id, self.topic_change(name, patch, reset), since, effects)
+                self.topic_change(name, patch, reset)
             }
-            ControlRequest::RestoreTopic(topic, settings) => {
-                self.propose_valid(id, self.restoration(topic, settings, now), since, effects)
-            }
+            ControlRequest::RestoreTopic(topic, settings) => self.restoration(topic, settings, now),
             ControlRequest::CreateTopic { name, config, routing, basis } => {
                 let change = self.topic_creation(name, config, routing, basis.as_ref());
-                self.propose_creation(id, change, basis, since, effects)
+                defaults = basis.map(|basis| basis.defaults);
+                change
             }
             ControlRequest::Resize { topic, resize } => {
-                let change = self.view.resizing(&topic, resize, self.requester(id));
-                self.propose_valid(id, change, since, effects)
+                self.view.resizing(&topic, resize, self.requester(id))
             }
             ControlRequest::UpdateSubscription { id: name, patch } => {
-                let change =
-                    self.view.subscriptions.update_of(&name, patch, self.clock.at(now)).map(fence);
-                self.propose_valid(id, change.ok_or(Refused::NoSubscription(name)), since, effects)
+                let change = self.view.subscriptions.update_of(&name, patch, self.clock.at(now));
+                change.map(fence).ok_or(Refused::NoSubscription(name))
             }
-            ControlRequest::RestoreCluster(restore) => {
-                self.propose_change(id, Change::RestoreCluster(restore), since, effects)
-            }
+            ControlRequest::RestoreCluster(restore) => Ok(Change::RestoreCluster(restore)),
             ControlRequest::ReplaceLostPartitions { topic, partitions } => {
-                let change = Change::ReplaceLostPartitions { topic, partitions };
-                self.propose_change(id, change, since, effects)
+                Ok(Change::ReplaceLostPartitions { topic, partitions })
             }
             ControlRequest::SetObjectStore { store, instead_of } => {
-                let change = Change::SetObjectStore { store, instead_of };
-                self.propose_change(id, change, since, effects)
+                Ok(Change::SetObjectStore { store, instead_of })
             }
             ControlRequest::Set(updates) => {
                 let valid = self.view.validate_settings(&updates).map_err(Refused::Settings);
-                let change = valid.map(|()| fence(Change::Set { updates }));
-                self.propose_valid(id, change, since, effects)
+                valid.map(|()| fence(Change::Set { updates }))
             }
-            ControlRequest::Access(change) => self.change_access(id, change, since, effects),
-            ControlRequest::EditCatalog { basis, change } => {
-                self.propose_valid(id, self.catalog_change(id, basis, change), since, effects)
+            ControlRequest::Access(change) => {
+                self.view.plan_access(&change).map(|_| Change::Access(change))
             }
-            ControlRequest::Rebalance => self.rebalance(id, now, effects),
+            ControlRequest::EditCatalog { basis, change } => self.catalog_change(id, basis, change),
+            ControlRequest::Rebalance => {
+                let refused = self.rebalance(id, now, effects);
+                return reject_if(id, refused, effects);
+            }
             ControlRequest::ReportLoad(report) => {
                 self.controller.on_load_report(&report, &self.view, now);
                 return acknowledge(id, effects);
@@ -193,18 +186,18 @@ impl Control {
             ControlRequest::Shutdown => return self.start_shutdown(id, now, effects),
             ControlRequest::Status => return self.reply_with_status(id, now, effects),
             ControlRequest::Decommission { disk, how } => {
-                let change =
-                    self.view.nodes.get(&disk).map(|_| Change::Decommission { disk, mode: how });
-                self.propose_valid(id, change.ok_or(Refused::NoNode(disk)), since, effects)
+                let node = self.view.nodes.get(&disk).ok_or(Refused::NoNode(disk));
+                node.map(|_| Change::Decommission { disk, mode: how })
             }
             ControlRequest::DeleteTopic { name } => {
-                let change = self.view.deletion(&name, self.requester(id));
-                self.propose_valid(id, change.ok_or(Refused::NoTopic(name)), since, effects)
+                self.view.deletion(&name, self.requester(id)).ok_or(Refused::NoTopic(name))
             }
         };
-        if let Some(refused) = refused {
-            reject(id, refused, effects);
+        let refused = self.propose_valid(id, change, since, effects);
+        if let Some(pending) = self.pending_changes.get_mut(&id) {
+            pending.defaults = defaults;
         }
+        reject_if(id, refused, effects);
     }
 
     /// Serves a request that gives a subscription or group its topics.
@@ -242,17 +235,6 @@ impl Control {
     fn reply_with_status(&self, id: RequestId, now: Now, effects: &mut Vec<ControlEffect>) {
         let response = ControlResponse::Status(self.status(now));
         effects.push(ControlEffect::Reply { id, response });
-    }
-
-    fn change_access(
-        &mut self,
-        id: RequestId,
-        change: AccessChange,
-        since: Time,
-        effects: &mut Vec<ControlEffect>,
-    ) -> Option<Refused> {
-        let change = self.view.plan_access(&change).map(|_| Change::Access(change));
-        self.propose_valid(id, change, since, effects)
     }
 
     /// Checks a change of the catalog against this node's view and limits.
@@ -357,22 +339,6 @@ impl Control {
         effects: &mut Vec<ControlEffect>,
     ) -> Option<Refused> {
         change.map_or_else(Some, |change| self.propose_change(id, change, since, effects))
-    }
-
-    /// Like [`Self::propose_valid`], and keeps the defaults for a correction of the new topic.
-    fn propose_creation(
-        &mut self,
-        id: RequestId,
-        change: Result<Change, Refused>,
-        basis: Option<TopicBasis>,
-        since: Time,
-        effects: &mut Vec<ControlEffect>,
-    ) -> Option<Refused> {
-        let refused = self.propose_valid(id, change, since, effects);
-        if let Some(pending) = self.pending_changes.get_mut(&id) {
-            pending.defaults = basis.map(|basis| basis.defaults);
-        }
-        refused
     }
 
     /// Sets whether a full disk still has room for the changes that consumers need.
@@ -579,4 +545,10 @@ fn acknowledge(id: RequestId, effects: &mut Vec<ControlEffect>) {
 
 pub(super) fn reject(id: RequestId, error: Refused, effects: &mut Vec<ControlEffect>) {
     effects.push(ControlEffect::Reply { id, response: ControlResponse::Refused(error) });
+}
+
+fn reject_if(id: RequestId, refused: Option<Refused>, effects: &mut Vec<ControlEffect>) {
+    if let Some(refused) = refused {
+        reject(id, refused, effects);
+    }
 }

@@ -152,7 +152,7 @@ fn is_cut_off(files: &dyn FileSystem, id: FileId, bytes: u64) -> bool {
 
 impl SegmentStore {
     /// Returns the entries in the files that are missing, or shorter than they were written.
-    pub(crate) fn cut_off_entries(&self) -> Vec<(PartitionId, Range<EntryIndex>)> {
+    pub fn cut_off_entries(&self) -> Vec<(PartitionId, Range<EntryIndex>)> {
         let mut named: Vec<_> = self.index().usage().iter().collect();
         named.retain(|(id, it)| it.live_bytes > 0 && is_cut_off(&*self.files, *id, it.bytes));
         // New writes must not follow into such a file. The flush puts all rows into the table.
