@@ -5,7 +5,7 @@ use std::time::Duration;
 use sprawl_connectors::{
     Changes, Connector, ConnectorError, ConnectorFuture, SourceBatch, SourceMessage, Sweep,
 };
-use sprawl_core::tasks::connectors::{LogPosition, PartialTransaction, Timeline};
+use sprawl_core::tasks::connectors::{LogPosition, PartialTransaction, SourceTable, Timeline};
 use tokio::time::sleep;
 
 use super::ConnectorsWorkload;
@@ -106,9 +106,8 @@ impl Database {
         let checkpoint = serde_json::to_vec(&position).expect("it can be serialized");
         let has_more = position.lsn < self.log.len() as u64;
         let batch = SourceBatch { messages, checkpoint, has_more, lag_bytes: 0 };
-        let mut changes = Changes::from(batch);
-        changes.sweeps = sweeps;
-        changes
+        let targets = vec![0; batch.messages.len()];
+        Changes { sweeps, batch, targets, tables: vec![SourceTable::default()] }
     }
 }
 
