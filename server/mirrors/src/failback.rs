@@ -12,6 +12,7 @@ use sprawl_core::small_limits::Limit;
 use sprawl_core::zoo::is_planted;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError};
+use utoipa::ToSchema;
 
 use crate::Mirrors;
 use crate::admin::{check_room, storing};
@@ -39,18 +40,23 @@ pub enum DivergedPolicy {
     Discard,
 }
 
-/// A range of such messages.
-#[derive(Clone, Debug)]
+/// Messages of the former primary that the promoted cluster lacks.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+#[schema(as = DivergedRange)]
 pub struct Diverged {
-    /// The name of the topic.
+    /// Topic name.
+    #[schema(value_type = String)]
     pub topic: TopicName,
-    /// The number of the partition in its topic.
+    /// Partition number.
     pub partition: u32,
-    /// The first diverged offset.
+    /// First offset.
+    #[schema(value_type = u64)]
     pub from: Offset,
-    /// The end of the diverged range.
+    /// Offset after the last one.
+    #[schema(value_type = u64)]
     pub until: Offset,
-    /// The topic that keeps a copy.
+    /// Topic that holds a copy of them.
+    #[schema(value_type = Option<String>)]
     pub kept_in: Option<TopicName>,
 }
 

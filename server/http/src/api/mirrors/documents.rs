@@ -236,22 +236,7 @@ struct PromotedPartition {
 pub(super) struct FailbackReport {
     pub(super) mirror: Mirror,
     /// The messages that the promoted cluster lacked.
-    pub(super) diverged: Vec<DivergedRange>,
-}
-
-/// Messages of the former primary that the promoted cluster lacks.
-#[derive(Serialize, ToSchema)]
-pub(super) struct DivergedRange {
-    /// Topic name.
-    topic: String,
-    /// Partition number.
-    partition: u32,
-    /// First offset.
-    from: u64,
-    /// Offset after the last one.
-    until: u64,
-    /// Topic that holds a copy of them.
-    kept_in: Option<String>,
+    pub(super) diverged: Vec<Diverged>,
 }
 
 impl From<MirrorDefinition> for NewMirror {
@@ -406,17 +391,5 @@ impl From<Promotion> for PromotionReport {
         };
         let topics = promotion.topics.into_iter().map(topic).collect();
         Self { forced: promotion.is_forced, promoted_at: rfc3339(promotion.at), topics }
-    }
-}
-
-impl From<Diverged> for DivergedRange {
-    fn from(Diverged { topic, partition, from, until, kept_in }: Diverged) -> Self {
-        Self {
-            topic: topic.to_string(),
-            partition,
-            from: from.0,
-            until: until.0,
-            kept_in: kept_in.map(|name| name.to_string()),
-        }
     }
 }

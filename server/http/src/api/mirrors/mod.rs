@@ -7,7 +7,9 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use serde::Serialize;
-use sprawl_server_mirrors::{Failback, Mirrors, PromotionOptions, SealRequest, SourceRequest};
+use sprawl_server_mirrors::{
+    Diverged, Failback, Mirrors, PromotionOptions, SealRequest, SourceRequest,
+};
 use sprawl_server_service::{Caller, Service, ServiceError};
 
 use crate::api::codec::query::{PathParam, Query};
@@ -15,8 +17,8 @@ use crate::api::codec::{body, decode};
 use crate::api::json;
 use crate::problem::{self, Problem, ProblemDocument};
 use documents::{
-    DivergedRange, FailbackOptions, FailbackReport, Mirror, MirrorChange, MirrorDefinition,
-    MirrorList, PromoteOptions, PromotionReport,
+    FailbackOptions, FailbackReport, Mirror, MirrorChange, MirrorDefinition, MirrorList,
+    PromoteOptions, PromotionReport,
 };
 
 /// Lists the mirrors.
@@ -224,7 +226,6 @@ pub(super) async fn fail_back(
     let Failback { mirror, diverged } =
         mirrors.fail_back(&caller, (name, connection), policy).await?;
     let count: u64 = diverged.iter().map(|range| range.until.0 - range.from.0).sum();
-    let diverged = diverged.into_iter().map(Into::into).collect();
     Ok(match mirror {
         Some(info) => json(StatusCode::OK, &FailbackReport { mirror: info.into(), diverged }),
         None => refuse_failback(count, diverged),
@@ -232,12 +233,12 @@ pub(super) async fn fail_back(
 }
 
 /// Returns the problem document of a refused failback, with the diverged ranges.
-fn refuse_failback(count: u64, diverged: Vec<DivergedRange>) -> Response {
+fn refuse_failback(count: u64, diverged: Vec<Diverged>) -> Response {
     #[derive(Serialize)]
     struct Refusal<'a> {
         #[serde(flatten)]
         problem: ProblemDocument<'a>,
-        diverged: Vec<DivergedRange>,
+        diverged: Vec<Diverged>,
     }
     let problem = Problem::from(ServiceError::Conflict(format!(
         "this cluster has up to {count} messages that the promoted one lacks. Its topics are now \
