@@ -120,6 +120,13 @@ pub(super) fn recipient(record: &Record) -> Option<String> {
     recipient_in(&record.body().ok()?).map(str::to_owned)
 }
 
+/// Whether a copy was redriven to another topic than this one. Release 0.3.0 stored such a message
+/// with its headers when a client forwarded it.
+pub(super) fn is_from_other_topic(copy: &Record, topic: &TopicName) -> bool {
+    let Ok(Some(message)) = copy.message() else { return false };
+    header(&message, REDRIVEN_FROM).is_some() && parse_redriven_from(&message, topic).is_none()
+}
+
 /// Returns a copy of `partition` as one that is meant for every consumer.
 pub(super) fn without_recipient(record: &Record, partition: PartitionId) -> Record {
     let Ok(mut body) = record.body() else { return record.clone() };

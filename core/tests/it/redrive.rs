@@ -4,7 +4,9 @@ use sprawl_core::broker::command::CursorAction;
 use sprawl_core::broker::log::{
     CommitStamp, CommittedOffset, Isolation, Period, PublishOptions, RedriveConditions,
 };
-use sprawl_core::broker::origin_headers::{REDRIVEN_TO, copy_id, remove_redrive_headers};
+use sprawl_core::broker::origin_headers::{
+    REDRIVEN_FROM, REDRIVEN_TO, copy_id, remove_redrive_headers,
+};
 use sprawl_core::broker::request::{LocalRequest, LogRead, Request, Response};
 use sprawl_core::cluster::metadata::Change;
 use sprawl_core::cluster::subscription::DeliveryPatch;
@@ -105,6 +107,22 @@ fn only_a_forwarded_copy_loses_its_recipient() {
 #[test]
 fn subscription_skips_the_copies_for_others() {
     assert_eq!(offsets(&mut with_copies()), [1, 2]);
+}
+
+#[test]
+fn stored_copy_from_another_topic_reaches_every_reader() {
+    let mut node = subscribed(DeliveryPatch::default());
+    for (number, from) in [(0, "orders/0/7"), (1, "mail/0/7"), (2, "orders.eu/0/7")] {
+        let mut draft = draft(copy_id(IdHash(number)).as_str());
+        draft.envelope.headers = vec![
+            (REDRIVEN_FROM.to_owned(), from.to_owned()),
+            (REDRIVEN_TO.to_owned(), "other".to_owned()),
+        ];
+        node.publish_draft(draft, PublishOptions::default());
+        node.sync();
+    }
+    assert_eq!(kafka_offsets(&mut node), [1, 2]);
+    assert_eq!(offsets(&mut node), [1, 2]);
 }
 
 #[test]

@@ -14,7 +14,8 @@
 //! Kafka consumer therefore gets the copy.
 //!
 //! Compaction removes the original in favour of the copy. Once that may have happened, the
-//! partition serves the copy to every reader, because one that skipped it could miss the key.
+//! partition serves the copy to every reader, because one that skipped it could miss the key. It
+//! does the same with a copy that a client has forwarded from another topic.
 //!
 //! *Without it:* the redrive of a failed email also charges the customer again, and doubles the
 //! order in a SQL sum.
@@ -22,7 +23,9 @@
 use super::partition_log::PartitionLog;
 use crate::broker::context::Context;
 use crate::broker::log::{CacheRead, Period, Record};
-use crate::broker::origin_headers::{is_for_other, recipient, without_recipient};
+use crate::broker::origin_headers::{
+    is_for_other, is_from_other_topic, recipient, without_recipient,
+};
 use crate::broker::redrive::Marks;
 use crate::broker::tombstone_copies::is_redundant_copy;
 use crate::error::Refused;
@@ -71,7 +74,7 @@ impl CachedMarks {
     ) -> Vec<Offset> {
         let is_skipped = |one: &mut Record| {
             is_for_other(one, Some(id.as_str()))
-                && (is_redundant_copy(one) || !may_replace_original(one, log))
+                && (is_redundant_copy(one) || !is_for_every_reader(one, log))
         };
         let mut taken: Vec<Record> = records.extract_if(.., is_skipped).collect();
         let marks = self.redriven(log, ctx);
@@ -85,12 +88,19 @@ impl CachedMarks {
 pub(super) fn address_copies(records: &mut Vec<Record>, is_kafka: bool, log: &PartitionLog) {
     records.retain_mut(|record| {
         let Some(name) = recipient(record) else { return true };
-        if may_replace_original(record, log) {
+        if is_for_every_reader(record, log) {
             *record = without_recipient(record, log.view.id);
             return true;
         }
         !is_kafka || is_read_by_kafka(&name, log)
     });
+}
+
+/// Whether every reader gets a copy, although it names a recipient.
+fn is_for_every_reader(copy: &Record, log: &PartitionLog) -> bool {
+    // A restore may have renamed the topic, so that its own copies name another one.
+    let is_forwarded = log.view.origin.is_none() && is_from_other_topic(copy, &log.view.topic);
+    is_forwarded || may_replace_original(copy, log)
 }
 
 /// Whether compaction may have removed the original of a copy.
