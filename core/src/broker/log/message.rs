@@ -108,7 +108,7 @@ pub(super) struct ExtendedFrame<'a> {
     batch: Option<Cow<'a, WriterBatch>>,
 }
 
-/// What follows the frame of an extended message. The order of the variants is the format.
+/// The kind of payload after an extended message's frame. The order of the variants is the format.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
 enum Content {
     Null,

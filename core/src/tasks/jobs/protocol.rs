@@ -41,7 +41,7 @@ pub enum JobReply {
     Status {
         /// Its progress.
         progress: JobProgress,
-        /// What it waits for, if anything.
+        /// The reason why the job waits, if it does.
         waiting_for: Option<String>,
     },
     /// A page of a table, of about 1 MiB at most.
