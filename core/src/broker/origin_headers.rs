@@ -120,11 +120,12 @@ pub(super) fn recipient(record: &Record) -> Option<String> {
     recipient_in(&record.body().ok()?).map(str::to_owned)
 }
 
-/// Whether a copy was redriven to another topic than this one. Release 0.3.0 stored such a message
-/// with its headers when a client forwarded it.
-pub(super) fn is_from_other_topic(copy: &Record, topic: &TopicName) -> bool {
-    let Ok(Some(message)) = copy.message() else { return false };
-    header(&message, REDRIVEN_FROM).is_some() && parse_redriven_from(&message, topic).is_none()
+/// Returns the topic to which a copy was redriven. Release 0.3.0 stored a copy with its headers
+/// when a client forwarded it, so this can be another topic than the one that has the message.
+pub(super) fn redriven_topic(copy: &Record) -> Option<TopicName> {
+    let message = copy.message().ok()??;
+    let (topic, _position) = header(&message, REDRIVEN_FROM)?.split_once('/')?;
+    TopicName::parse_any(topic).ok()
 }
 
 /// Returns a copy of `partition` as one that is meant for every consumer.

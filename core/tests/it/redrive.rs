@@ -8,7 +8,7 @@ use sprawl_core::broker::origin_headers::{
     REDRIVEN_FROM, REDRIVEN_TO, copy_id, remove_redrive_headers,
 };
 use sprawl_core::broker::request::{LocalRequest, LogRead, Request, Response};
-use sprawl_core::cluster::metadata::Change;
+use sprawl_core::cluster::metadata::{Change, former_name_setting};
 use sprawl_core::cluster::subscription::DeliveryPatch;
 use sprawl_core::ids::{IdHash, Offset};
 use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
@@ -122,7 +122,13 @@ fn stored_copy_from_another_topic_reaches_every_reader() {
         node.sync();
     }
     assert_eq!(kafka_offsets(&mut node), [1, 2]);
-    assert_eq!(offsets(&mut node), [1, 2]);
+
+    // After a restore under a new name, the topic's own copies have the former one.
+    let (key, value) = former_name_setting(&topic(), &"mail".parse().expect("a valid name"));
+    node.unsynced.push_back(Unsynced::Change(Change::Set { updates: vec![(key, Some(value))] }));
+    node.sync();
+    assert_eq!(kafka_offsets(&mut node), [2]);
+    assert_eq!(offsets(&mut node), [2]);
 }
 
 #[test]

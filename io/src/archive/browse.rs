@@ -9,7 +9,7 @@ use sprawl_core::broker::replication::RestorePoint;
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{
     RestoreAborts, RestoreCut, RestoredSubscription, RestoredTopic, SettingKey, SettingScope,
-    SettingValue, View, WriteMode,
+    SettingValue, View, WriteMode, former_name_setting,
 };
 use sprawl_core::cluster::remote::{Origin, RemotePartition};
 use sprawl_core::cluster::topic::{Topic, TopicConfig};
@@ -84,6 +84,10 @@ impl ArchivedTopic {
             self.settings.retain(|(key, _)| matches!(key.scope, SettingScope::Topic(_)));
             for (key, _) in &mut self.settings {
                 key.scope = SettingScope::Topic(name.clone());
+            }
+            let former = former_name_setting(&name, &self.name);
+            if !self.settings.contains(&former) {
+                self.settings.push(former);
             }
             self.name = name;
             self.subscribers = Vec::new();

@@ -196,7 +196,7 @@ impl Partition {
         });
         let redriven = self.marks.redriven(&self.log, ctx);
         records.retain(|record| !redriven.covers(record));
-        address_copies(&mut records, fetch.is_kafka, &self.log);
+        address_copies(&mut records, fetch.is_kafka, &self.log, ctx);
         fetch.from =
             if before > 1 && is_planted("last-read-again") { Offset(next.0 - 1) } else { next };
         if let Some(filters) = &fetch.filters {

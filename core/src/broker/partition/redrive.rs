@@ -23,9 +23,7 @@
 use super::partition_log::PartitionLog;
 use crate::broker::context::Context;
 use crate::broker::log::{CacheRead, Period, Record};
-use crate::broker::origin_headers::{
-    is_for_other, is_from_other_topic, recipient, without_recipient,
-};
+use crate::broker::origin_headers::{is_for_other, recipient, redriven_topic, without_recipient};
 use crate::broker::redrive::Marks;
 use crate::broker::tombstone_copies::is_redundant_copy;
 use crate::error::Refused;
@@ -74,7 +72,7 @@ impl CachedMarks {
     ) -> Vec<Offset> {
         let is_skipped = |one: &mut Record| {
             is_for_other(one, Some(id.as_str()))
-                && (is_redundant_copy(one) || !is_for_every_reader(one, log))
+                && (is_redundant_copy(one) || !is_for_every_reader(one, log, ctx))
         };
         let mut taken: Vec<Record> = records.extract_if(.., is_skipped).collect();
         let marks = self.redriven(log, ctx);
@@ -85,10 +83,15 @@ impl CachedMarks {
 
 /// Prepares the copies among the records of a fetch. Any reader but a Kafka consumer passes
 /// those for other consumers by itself.
-pub(super) fn address_copies(records: &mut Vec<Record>, is_kafka: bool, log: &PartitionLog) {
+pub(super) fn address_copies(
+    records: &mut Vec<Record>,
+    is_kafka: bool,
+    log: &PartitionLog,
+    ctx: &Context<'_>,
+) {
     records.retain_mut(|record| {
         let Some(name) = recipient(record) else { return true };
-        if is_for_every_reader(record, log) {
+        if is_for_every_reader(record, log, ctx) {
             *record = without_recipient(record, log.view.id);
             return true;
         }
@@ -97,9 +100,10 @@ pub(super) fn address_copies(records: &mut Vec<Record>, is_kafka: bool, log: &Pa
 }
 
 /// Whether every reader gets a copy, although it names a recipient.
-fn is_for_every_reader(copy: &Record, log: &PartitionLog) -> bool {
-    // A restore may have renamed the topic, so that its own copies name another one.
-    let is_forwarded = log.view.origin.is_none() && is_from_other_topic(copy, &log.view.topic);
+fn is_for_every_reader(copy: &Record, log: &PartitionLog, ctx: &Context<'_>) -> bool {
+    let settings = &ctx.resources.view.settings;
+    let is_forwarded =
+        redriven_topic(copy).is_some_and(|name| !settings.is_name_of(&name, &log.view.topic));
     is_forwarded || may_replace_original(copy, log)
 }
 

@@ -69,7 +69,7 @@ pub use node_table::Nodes;
 pub use partition_table::Partitions;
 pub use pins::{PINS_MAX, Pins};
 pub use restore_cut::RestoreCut;
-pub use restored::RestoreAborts;
+pub use restored::{RestoreAborts, former_name_setting};
 pub(crate) use retention::source_table_key;
 pub use settings::{SettingKey, SettingScope, SettingUpdate, SettingValue, Settings};
 pub use snapshot::{BadSnapshot, snapshot_level};

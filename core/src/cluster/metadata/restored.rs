@@ -1,5 +1,5 @@
-//! The settings that a restore leaves on a topic: its time (rule O16), and the messages of the
-//! transactions that it aborts (rule O15).
+//! The settings that a restore leaves on a topic: its time (rule O16), the messages of the
+//! transactions that it aborts (rule O15), and the names that the topic had before.
 //!
 //! # O16. Retention counts from the restore
 //!
@@ -13,13 +13,15 @@ use serde::{Deserialize, Serialize};
 
 use super::{SettingKey, SettingScope, SettingValue, Settings, View};
 use crate::cluster::remote::RemotePartition;
-use crate::ids::{Offset, TopicName};
+use crate::ids::{IdHash, Offset, TopicName};
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::time::WallTime;
 use crate::zoo::is_planted;
 
 const TIME: &str = "restore.time";
 const ABORTS: &str = "restore.aborts";
+/// The prefix of a flag for each name under which the topic has stored messages before.
+const FORMER_NAME: &str = "restore.former-name.";
 
 /// The messages that the restore of a topic aborts, because it has only a part of their
 /// transactions. This is a stored form.
@@ -53,6 +55,12 @@ impl RestoreAborts {
     }
 }
 
+/// Returns the setting which records that a restore has renamed `former` to `topic`.
+#[must_use]
+pub fn former_name_setting(topic: &TopicName, former: &TopicName) -> (SettingKey, SettingValue) {
+    (former_name_key(topic, former), SettingValue::Flag(true))
+}
+
 impl View {
     /// Records the time of a topic's restore.
     pub(super) fn record_restore_time(&mut self, topic: &TopicName, at: WallTime) {
@@ -73,6 +81,11 @@ impl Settings {
         if let SettingValue::Number(time) = value { Some(WallTime(*time)) } else { None }
     }
 
+    /// Whether `name` is the topic's name, or was before a restore.
+    pub(crate) fn is_name_of(&self, name: &TopicName, topic: &TopicName) -> bool {
+        name == topic || self.get(&former_name_key(topic, name)).is_some()
+    }
+
     /// Returns the messages that the restore of a topic aborts.
     #[must_use]
     pub fn restore_aborts(&self, topic: &TopicName) -> RestoreAborts {
@@ -83,6 +96,12 @@ impl Settings {
 /// Whether a setting describes one restore, so that the next restore does not carry it over.
 pub(super) fn is_of_one_restore(key: &SettingKey) -> bool {
     [TIME, ABORTS].contains(&key.name.as_str())
+}
+
+/// A topic's name can be longer than that of a setting, so the key has its hash.
+fn former_name_key(topic: &TopicName, former: &TopicName) -> SettingKey {
+    let hash = IdHash::of(former.as_str().as_bytes());
+    key(topic, &format!("{FORMER_NAME}{:032x}", hash.0))
 }
 
 fn key(topic: &TopicName, name: &str) -> SettingKey {

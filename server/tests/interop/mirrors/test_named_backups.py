@@ -72,6 +72,24 @@ def test_deleted_topic_comes_back_under_any_name(tmp_path, store):
         assert consume(node, 16) == [*range(5, 20), 100]
 
 
+def test_topic_restored_under_another_name_counts_a_redriven_message_once(tmp_path, store):
+    with Node(tmp_path, store) as node:
+        node.create_topic("orders")
+        subscribe(node)
+        node.call("POST", "/publish", {"topic": "orders", "payload": {"n": 1}})
+        (message,) = node.get("/subscriptions/billing/messages?wait=10s")["messages"]
+        rejection = {"tokens": [message["ack_token"]], "dead_letter": True}
+        node.call("POST", "/subscriptions/billing/nack", rejection)
+        wait_for("the topic", lambda: node.request("GET", "/topics/_dead.orders")[0] == 200)
+        wait_for("the dead letter", lambda: messages(node, "_dead.orders"))
+        assert node.call("POST", "/topics/_dead.orders/redrive", {})["redriven"] == 1
+        ctl(node, "backup", "--name", "before")
+        ctl(node, "restore", "--backup", "before", "orders", "--as", "copy")
+        assert len(messages(node, "copy")) == 2
+        rows = node.call("POST", "/sql", {"sql": "SELECT n FROM copy (n BIGINT)"})["rows"]
+        assert rows == [{"n": 1}]
+
+
 def test_restore_to_a_time_takes_a_re_created_topic_from_its_backup(tmp_path, store):
     with Node(tmp_path, store, name="old") as old:
         publish(old, "orders", range(3))
