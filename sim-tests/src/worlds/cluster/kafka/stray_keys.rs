@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use kafka_protocol::records::Compression;
 use serde_json::{Value, json};
+use sprawl_core::broker::log::Record;
 use sprawl_core::broker::request::{Request, Response, Settlement};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
 use sprawl_core::cluster::topic::{Resize, Routing, TopicConfig};
-use sprawl_core::ids::{Offset, SubscriptionId, TopicName};
+use sprawl_core::ids::{NUMBER_MAX, Offset, SubscriptionId, TopicName};
 use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 use tokio::time::timeout;
 
@@ -156,15 +157,15 @@ impl Client {
 
     /// Reads a partition, and returns whether the key's newest message deletes it, if it has one.
     async fn newest_is_tombstone(&mut self, key: &str, partition: u32) -> Option<Option<bool>> {
+        // Only a fetch beyond the end proves that the leader has not been replaced (rule R9).
+        let (_, end) = self.fetch_strays(partition, Offset(NUMBER_MAX)).await?;
         let mut newest = None;
         let mut from = Offset(0);
-        loop {
-            let request = fetch(&topic(), partition, from, 1_000, Duration::ZERO);
-            let response = timeout(RESPONSE_TIMEOUT, self.pick_node()?.request(request)).await;
-            let Response::Fetched { records, next, .. } = response.ok()? else { return None };
-            // Only a fetch at the end proves that the leader has not been replaced (rule R9).
+        while from < end {
+            let (records, next) = self.fetch_strays(partition, from).await?;
             if next <= from {
-                return Some(newest);
+                // A replaced leader has answered, and lacks the rest.
+                return None;
             }
             for record in &records {
                 if let Some(found) = record.key().expect("the record is valid")
@@ -175,6 +176,19 @@ impl Client {
             }
             from = next;
         }
+        Some(newest)
+    }
+
+    /// Fetches once, and returns the records and the offset at which to continue.
+    async fn fetch_strays(
+        &mut self,
+        partition: u32,
+        from: Offset,
+    ) -> Option<(Vec<Record>, Offset)> {
+        let request = fetch(&topic(), partition, from, 1_000, Duration::ZERO);
+        let response = timeout(RESPONSE_TIMEOUT, self.pick_node()?.request(request)).await;
+        let Response::Fetched { records, next, .. } = response.ok()? else { return None };
+        Some((records, next))
     }
 
     /// Pulls once, and checks that a published key is deleted only by its own tombstone. A copy
