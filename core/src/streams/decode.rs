@@ -133,10 +133,10 @@ pub(super) fn read_row(
         Column::Offset => number(input.offset.0),
     };
     let mut row: Vec<Value> = source.columns.iter().map(initial).collect();
-    if json.trim_start().starts_with('{') {
-        read_fields(&source.columns, json, &mut row)?;
-    } else if !source.columns.iter().any(|one| one.message_part() == Some(DataType::Payload)) {
-        return Err(RowError::PayloadNotObject);
+    match read_object(source, json, &mut row) {
+        Err(RowError::PayloadNotObject | RowError::InvalidPayload(_)) if takes_any_text(source) => {
+        }
+        outcome => outcome?,
     }
     if let Some(index) = source.columns.iter().position(|one| matches!(one, Column::DecodedKey))
         && let Some(key) = input.decoded_key(env)
@@ -145,6 +145,36 @@ pub(super) fn read_row(
         row[index] = Value::Text(text.to_owned());
     }
     Ok(row)
+}
+
+/// Sets the columns that come from a JSON object. A field also hides `_payload` or `_headers`.
+fn read_object(source: &Source, json: &str, row: &mut [Value]) -> Result<(), RowError> {
+    if !json.trim_start().starts_with('{') {
+        return Err(RowError::PayloadNotObject);
+    }
+    read_fields(&source.columns, json, row)
+}
+
+/// Whether a payload that is not a JSON object is a row of the source, in which fields are NULL.
+fn takes_any_text(source: &Source) -> bool {
+    !needs_payload(source)
+        || source.columns.iter().any(|one| one.message_part() == Some(DataType::Payload))
+}
+
+/// Whether a source has a column besides the key, the headers, the time and the position. If not,
+/// every message is a row, whatever its payload holds.
+pub(super) fn needs_payload(source: &Source) -> bool {
+    source.columns.iter().any(|column| match column {
+        Column::Field(_) | Column::Payload => true,
+        Column::Typed(field) => field.data_type != DataType::Headers,
+        Column::Key
+        | Column::DecodedKey
+        | Column::Timestamp
+        | Column::Partition
+        | Column::Offset
+        | Column::Element
+        | Column::Ordinal => false,
+    })
 }
 
 /// A payload as the value of its JSON, or else as text.

@@ -2,7 +2,7 @@
 
 use super::evaluation::{Evaluated, Origin};
 use super::{Mode, Step, timed_sources};
-use crate::streams::decode::{InputMessage, event_time, read_row};
+use crate::streams::decode::{InputMessage, event_time, needs_payload, read_row};
 use crate::streams::encode::json_array;
 use crate::streams::extensions::FormatError;
 use crate::streams::groups::is_late;
@@ -51,7 +51,10 @@ impl Step<'_> {
         }
         let text =
             if self.is_revised { input.exact_text(root, self.env) } else { input.text(self.env) };
-        if may_wait && matches!(text, Err(FormatError::UnknownSchema(_))) {
+        if may_wait
+            && matches!(text, Err(FormatError::UnknownSchema(_)))
+            && root.sources().any(|source| source.topic == input.topic && needs_payload(source))
+        {
             return false;
         }
         let created = input.message.created.unwrap_or(input.stored);
@@ -70,7 +73,8 @@ impl Step<'_> {
                 let row = match &text {
                     Ok(Some(json)) => self.decode(source, input, json),
                     Ok(None) => Ok(None),
-                    Err(error) => Err(unreadable_format(error)),
+                    Err(error) if needs_payload(source) => Err(unreadable_format(error)),
+                    Err(_) => self.decode(source, input, ""),
                 };
                 if let Err(Rejection { reason, error, exceeds_limit }) =
                     self.route(side, input, row)
