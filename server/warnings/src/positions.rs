@@ -94,7 +94,7 @@ fn of_job(info: JobInfo, view: &View) -> Reader {
 
 fn of_sink(sink: SinkProgress) -> Reader {
     let condition = match sink.status {
-        ConnectorStatus::Running => Condition::Running,
+        ConnectorStatus::Running | ConnectorStatus::Degraded => Condition::Running,
         ConnectorStatus::Paused => Condition::Paused,
         ConnectorStatus::Suspended => Condition::Suspended,
         ConnectorStatus::Retrying => Condition::Retrying,

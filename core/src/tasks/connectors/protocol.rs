@@ -87,6 +87,9 @@ pub struct ConnectorState {
     pub transferred: u64,
     /// The number of messages that went to the dead-letter topic.
     pub dead_letters: u64,
+    /// The dead letters since the latest commit that transferred more messages than it rejected.
+    #[serde(default, with = "wire::tagged::only")]
+    pub recent_dead_letters: u64,
     /// The latest report.
     pub health: ConnectorHealth,
 }

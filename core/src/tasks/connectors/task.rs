@@ -60,6 +60,8 @@ struct Progress {
     checkpoint: Bytes,
     transferred: u64,
     dead_letters: u64,
+    #[serde(default, with = "wire::tagged::only")]
+    recent_dead_letters: u64,
 }
 
 /// The stored form of a row.
@@ -162,12 +164,18 @@ impl ConnectorTask {
         if !self.update_routes(&commit.messages, ctx)? {
             return Ok(ConnectorReply::Rejected(RejectedCommit::OutboxFull));
         }
+        let recent_dead_letters = if commit.transferred > commit.dead_letters {
+            0
+        } else {
+            self.progress.recent_dead_letters.saturating_add(commit.dead_letters)
+        };
         self.progress = Progress {
             version: self.progress.version + 1,
             commit: id,
             checkpoint: commit.checkpoint,
             transferred: self.progress.transferred.saturating_add(commit.transferred),
             dead_letters: self.progress.dead_letters.saturating_add(commit.dead_letters),
+            recent_dead_letters,
         };
         let row = wire::encode_at(ctx.view.level, &ConnectorRow::ProgressV1(self.progress.clone()));
         ctx.put(PROGRESS_KEY, row).expect("a checked commit fits the step");
@@ -227,13 +235,14 @@ impl ConnectorTask {
     }
 
     fn state(&self, ctx: &TaskContext<'_>) -> ConnectorState {
-        let Progress { version, transferred, dead_letters, .. } = self.progress;
+        let Progress { version, transferred, dead_letters, recent_dead_letters, .. } = self.progress;
         ConnectorState {
             partition: ctx.term().0,
             version,
             checkpoint: self.progress.checkpoint.clone(),
             transferred,
             dead_letters,
+            recent_dead_letters,
             health: self.health.clone(),
         }
     }

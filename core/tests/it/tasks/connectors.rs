@@ -219,3 +219,18 @@ fn report_survives_a_failover_and_is_fenced_by_the_version() {
     assert_eq!(health.lag, Some(9));
     assert_eq!(health.failure.map(|one| one.message), Some("é".repeat(FAILURE_BYTES_MAX / 2)));
 }
+
+#[test]
+fn recent_dead_letters_survive_a_failover_and_end_with_a_mostly_written_batch() {
+    let mut fixture = Fixture::new();
+    let steps = [(5, 0, 0), (0, 2, 2), (0, 0, 2), (1, 3, 5), (4, 1, 0)];
+    for (version, (transferred, dead_letters, expected)) in (0..).zip(steps) {
+        let plan = fixture.plan(version, version + 1, Vec::new());
+        let commit = ConnectorCommit { transferred, dead_letters, ..plan };
+        assert_eq!(fixture.ask(&ConnectorRequest::Commit(commit)), ConnectorReply::Done);
+        if version == 1 {
+            fixture.fail_over();
+        }
+        assert_eq!(fixture.state().recent_dead_letters, expected, "after commit {version}");
+    }
+}

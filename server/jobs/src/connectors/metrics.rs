@@ -2,7 +2,6 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Mutex, PoisonError};
 
 /// The counts of this node's connectors. The totals start with the node.
 #[derive(Debug, Default)]
@@ -37,29 +36,10 @@ pub(super) struct ConnectorCounters {
 pub(super) struct WorkerFlags {
     pub(super) is_retrying: AtomicBool,
     pub(super) is_failed: AtomicBool,
-    /// Whether a source has dead letters, so that its topics lack changes.
-    pub(super) is_incomplete: AtomicBool,
-    /// The text of the latest failure.
-    reason: Mutex<String>,
     /// Whether a step has succeeded since the supervisor last looked.
     pub(super) has_stepped: AtomicBool,
     /// Whether the check of idle sources may have replaced the health that the worker stored.
     pub(super) is_health_stale: AtomicBool,
-}
-
-impl WorkerFlags {
-    pub(super) fn set_reason(&self, reason: &str) {
-        reason.clone_into(&mut self.reason.lock().unwrap_or_else(PoisonError::into_inner));
-    }
-
-    /// Returns why the worker has failed or is retrying.
-    pub(super) fn failure(&self) -> Option<String> {
-        let is_failing = self.is_failed.load(Relaxed) || self.is_retrying.load(Relaxed);
-        if !is_failing {
-            return None;
-        }
-        Some(self.reason.lock().unwrap_or_else(PoisonError::into_inner).clone())
-    }
 }
 
 impl ConnectorCounters {

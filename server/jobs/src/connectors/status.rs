@@ -22,6 +22,8 @@ use crate::streams::may_lose_json_nulls;
 const JSON_NULL_LOSS: &str = "the sink may write JSON null as SQL NULL, because a job before it \
     reads both as NULL; let it read the source's topic, or set accept_json_null_loss";
 
+/// The wait for each answer that a health check needs.
+const HEALTH_WAIT: Duration = Duration::from_millis(400);
 /// The pause before a task that is not ready is asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -30,6 +32,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 pub enum ConnectorStatus {
     /// At work.
     Running,
+    /// At work, but its messages end as dead letters, which nobody has handled yet.
+    Degraded,
     /// Stopped by a user, until it is resumed.
     Paused,
     /// Waiting until its owner has a grant or a quota again.
@@ -125,6 +129,59 @@ impl Connectors {
         future::join_all(sinks.into_iter().map(|one| self.sink_progress(one))).await
     }
 
+    /// Names the connectors of the cluster that have failed, are retrying or are degraded, with
+    /// their reasons. Checks no permission.
+    pub async fn failing_connectors(&self) -> Vec<(String, String)> {
+        let all: Vec<Definition> = Definition::all(&self.service.view()).collect();
+        let reasons = future::join_all(all.iter().map(|one| self.failure_reason(one))).await;
+        let named = all.iter().zip(reasons);
+        named.filter_map(|(one, reason)| Some((one.name().to_owned(), reason?))).collect()
+    }
+
+    async fn failure_reason(&self, definition: &Definition) -> Option<String> {
+        // A task that does not answer has a finding of its own.
+        let state = timeout(HEALTH_WAIT, self.connector_state(&definition.log)).await.ok()?.ok()?;
+        let ownership = self.service.actors().status(definition.actor(), definition.is_paused);
+        match status_of(definition, Some(&state), &ownership) {
+            ConnectorStatus::Failed | ConnectorStatus::Retrying => {
+                definition.failure(&state).map(|failure| failure.message.clone())
+            }
+            ConnectorStatus::Running | ConnectorStatus::Degraded => {
+                self.degradation(definition, &state, HEALTH_WAIT).await
+            }
+            ConnectorStatus::Paused | ConnectorStatus::Suspended | ConnectorStatus::Unavailable => {
+                None
+            }
+        }
+    }
+
+    /// Says why a running connector is degraded, if it is. A sink recovers when it writes messages
+    /// again. A source's topics lack changes until its dead letters are handled.
+    async fn degradation(
+        &self,
+        definition: &Definition,
+        state: &ConnectorState,
+        wait: Duration,
+    ) -> Option<String> {
+        let topic = &definition.settings.dead_letter_topic;
+        let is_sink = definition.start.is_some();
+        let count = if is_sink { state.recent_dead_letters } else { state.dead_letters };
+        if count == 0 || !self.holds_messages(topic, wait).await {
+            return None;
+        }
+        Some(if is_sink {
+            format!(
+                "its latest messages became dead letters, {count} so far; topic \"{topic}\" has \
+                 the reasons; correct the cause, then redrive or purge them"
+            )
+        } else {
+            format!(
+                "it has left out changes; correct the rows that the dead letters in topic \
+                 \"{topic}\" name, then purge those"
+            )
+        })
+    }
+
     async fn sink_progress(&self, definition: Definition) -> SinkProgress {
         let state = self.await_connector_state(&definition.log).await;
         let ownership = self.service.actors().status(definition.actor(), definition.is_paused);
@@ -165,10 +222,7 @@ impl Connectors {
             let reader = Self { service: service.clone(), state: Arc::default() };
             let info = reader.connector_info(source).await;
             let cause = match info.status {
-                ConnectorStatus::Running
-                    if info.dead_letters.is_some_and(|count| count > 0)
-                        && reader.holds_messages(&info.dead_letter_topic).await =>
-                {
+                ConnectorStatus::Degraded => {
                     "has left out changes, which its dead letters describe"
                 }
                 ConnectorStatus::Running => continue,
@@ -190,9 +244,9 @@ impl Connectors {
     }
 
     /// Returns whether a topic exists, and is not known to be empty.
-    pub(super) async fn holds_messages(&self, topic: &TopicName) -> bool {
+    async fn holds_messages(&self, topic: &TopicName, wait: Duration) -> bool {
         let count = self.service.view().topics.get(topic).map_or(0, |one| one.partitions.len());
-        match timeout(REPORT_WAIT, self.sink_bounds(topic, count as u32)).await {
+        match timeout(wait, self.sink_bounds(topic, count as u32)).await {
             Ok(Ok(pages)) => pages.iter().any(|page| page.start < page.end),
             Ok(Err(_)) | Err(_) => true,
         }
@@ -208,6 +262,13 @@ impl Connectors {
         let obstacle = if has_failed { None } else { ownership.obstacle() };
         let suspension = obstacle.map(ToString::to_string);
         let status = status_of(&definition, state.as_ref(), &ownership);
+        let degradation = match &state {
+            Some(state) if status == ConnectorStatus::Running => {
+                self.degradation(&definition, state, REPORT_WAIT).await
+            }
+            Some(_) | None => None,
+        };
+        let status = if degradation.is_some() { ConnectorStatus::Degraded } else { status };
         let lag = match (&state, &definition.start) {
             (Some(state), Some(start)) => {
                 self.sink_lag(&definition.settings.topic, start, state).await
@@ -215,7 +276,7 @@ impl Connectors {
             (Some(state), None) => state.health.lag,
             (None, _) => None,
         };
-        let error = suspension.or(failure.map(|failure| failure.message.clone()));
+        let error = suspension.or(failure.map(|failure| failure.message.clone())).or(degradation);
         let warning =
             loses_json_nulls(&self.service.view(), &definition).then(|| JSON_NULL_LOSS.to_owned());
         let name = definition.name().to_owned();

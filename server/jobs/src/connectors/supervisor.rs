@@ -99,23 +99,6 @@ impl Connectors {
             .read(workers.lock().values().filter(is_admitted).map(|worker| &*worker.flags))
     }
 
-    /// Names the connectors of this node that have failed or are retrying, with their reasons.
-    pub fn failing_connectors(&self) -> Vec<(String, String)> {
-        let describe = |worker: &RunningWorker| {
-            let reason = worker.flags.failure()?;
-            let status = self.service.actors().status(worker.definition.actor(), false);
-            status.suspension.is_none().then(|| (worker.definition.name().to_owned(), reason))
-        };
-        self.state.lock().values().filter_map(describe).collect()
-    }
-
-    /// Names the sources of this node whose dead letters show that their topics lack changes.
-    pub fn incomplete_sources(&self) -> Vec<String> {
-        let workers = self.state.lock();
-        let incomplete = workers.values().filter(|one| one.flags.is_incomplete.load(Relaxed));
-        incomplete.map(|one| one.definition.name().to_owned()).collect()
-    }
-
     /// Names the sinks of this node that may write JSON `null` as SQL `NULL`.
     pub fn sinks_losing_json_nulls(&self) -> Vec<String> {
         let view = self.service.view();

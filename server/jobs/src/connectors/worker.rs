@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use sprawl_core::backoff::Backoff;
 use sprawl_core::tasks::connectors::{ConnectorFailure, ConnectorHealth, Gap};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::checkpoint::CheckpointStore;
 use super::definition::Definition;
@@ -26,8 +26,6 @@ const CONFLICT_PAUSE: Duration = Duration::from_millis(500);
 /// The interval at which a failed worker reads its state. The late report of a deposed worker can
 /// replace the failure, and the status would then be wrong.
 const FAILURE_RECHECK: Duration = Duration::from_secs(30);
-/// The time between checks whether the dead letters of a source have been removed.
-const DEAD_LETTERS_RECHECK: Duration = Duration::from_secs(2);
 
 /// The worker of one connector.
 pub(super) struct Worker {
@@ -49,9 +47,6 @@ impl Worker {
             let log = self.definition.log.clone();
             let mut store = CheckpointStore::load(connectors, log, self.definition.actor()).await;
             let has_failed = self.definition.has_failed(store.state());
-            if let Some(failure) = self.definition.failure(store.state()) {
-                self.flags.set_reason(&failure.message);
-            }
             self.flags.is_failed.store(has_failed, Relaxed);
             if has_failed {
                 sleep(FAILURE_RECHECK).await;
@@ -79,21 +74,11 @@ impl Worker {
         let lag = store.state().health.lag;
         store.report(ConnectorHealth { failure: None, lag }).await?;
         let mut pause = Duration::ZERO;
-        let mut recheck_at = Instant::now();
         loop {
             let (result, lag) = match &mut transfer {
                 Transfer::Sink(sink) => (sink.step(store).await, None),
                 Transfer::Source(source) => (source.step(store).await, source.lag()),
             };
-            if matches!(transfer, Transfer::Source(_))
-                && store.state().dead_letters > 0
-                && Instant::now() >= recheck_at
-            {
-                let topic = &self.definition.settings.dead_letter_topic;
-                let is_incomplete = self.connectors.holds_messages(topic).await;
-                self.flags.is_incomplete.store(is_incomplete, Relaxed);
-                recheck_at = Instant::now() + DEAD_LETTERS_RECHECK;
-            }
             if let Transfer::Sink(sink) = &transfer
                 && sink.has_parked()
             {
@@ -159,7 +144,6 @@ impl Worker {
         is_fatal: bool,
         gap: Option<Gap>,
     ) -> Result<(), Interruption> {
-        self.flags.set_reason(&message);
         self.connectors.state.counters.errors.fetch_add(1, Relaxed);
         let connector = self.definition.name();
         let known = store.state().health.clone();

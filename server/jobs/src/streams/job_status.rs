@@ -15,7 +15,7 @@ use sprawl_server_service::cluster::node::StatsByPartition;
 use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, REPORT_WAIT, bad_reply};
 use sprawl_server_service::owners::ActorStatus;
 use sprawl_server_service::{Caller, ServiceError};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::advice::{advice, expiring_rows, lost_json_nulls, lost_snapshot};
 use super::job::{JobEntry, no_job};
@@ -129,6 +129,12 @@ impl Jobs {
         self.inspect_jobs(jobs, REPORT_WAIT).await
     }
 
+    /// Describes all jobs by those of their tasks that respond at once. Checks no permission.
+    pub async fn responding_jobs(&self) -> Vec<JobInfo> {
+        let jobs = JobEntry::all(&self.service.view()).map(with_all_tasks).collect();
+        self.inspect_jobs(jobs, SCRAPE_WAIT).await
+    }
+
     /// Describes one job.
     pub async fn describe_job(&self, caller: &Caller, name: &str) -> Result<JobInfo, ServiceError> {
         self.service.catch_up_view().await;
@@ -201,10 +207,10 @@ impl Jobs {
         // Out of order, so that a task that does not respond delays no other job.
         let reports = stream::iter(jobs).map(|(job, tasks)| self.ask_tasks(job, tasks, deadline));
         let reports = reports.buffer_unordered(CONCURRENT_COMMANDS_MAX).collect::<Vec<_>>();
-        let (stats, mut reports) =
-            future::join(self.service.partition_stats(partitions), reports).await;
+        let stats = timeout_at(deadline, self.service.partition_stats(partitions));
+        let (stats, mut reports) = future::join(stats, reports).await;
         reports.sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
-        let stats = stats.unwrap_or_default();
+        let stats = stats.ok().and_then(Result::ok).unwrap_or_default();
         let describe = |(job, reports): (JobEntry, _)| {
             summarize(&view, &stats, job.ownership(&self.service, &view), job, reports)
         };

@@ -79,7 +79,7 @@ pub enum HealthCode {
     NearLimit,
     /// SQL jobs have failed.
     JobsFailed,
-    /// Connectors have failed, or are retrying.
+    /// Connectors have failed, are retrying, or are degraded.
     ConnectorsFailing,
     /// Mirrors have failed, are retrying, or leave topics out.
     MirrorsFailing,

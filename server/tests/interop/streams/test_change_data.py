@@ -162,7 +162,7 @@ class Pipeline:
         for name in self.connectors:
             connector = self.node.get(f"/connectors/{name}")
             role = name.removeprefix(self.name).lstrip("-") or "source"
-            if connector["status"] != "running":
+            if connector["status"] not in ("running", "degraded"):
                 found[f"{role} connector"] = f"is {connector['status']}: {connector['error']}"
             if connector["dead_letters"]:
                 reasons = dead_reasons(self.node, name, connector["dead_letters"])

@@ -570,7 +570,7 @@ def test_conflict_waits_for_the_change_that_frees_its_value(
     append(node, name, [("-1", {"id": -1, "n": 1})])
     wait_for_reason(node, name, "conflicts with another row")
     node.call("PATCH", f"/connectors/{name}", {"config": {"on_error": "dead_letter"}})
-    wait_until(node, name, status="running", dead_letters=1)
+    wait_until(node, name, status="degraded", dead_letters=1)
 
 
 def test_rows_of_inheriting_tables_are_updated_and_deleted(

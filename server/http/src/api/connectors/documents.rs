@@ -61,9 +61,10 @@ pub(super) struct Connector {
     start: Option<&'static str>,
     /// The topic for messages that cannot be transferred.
     dead_letter_topic: String,
-    /// `running`, `paused`, `suspended`, `retrying`, `failed`, or `unavailable` without a leader.
+    /// `running`, `degraded` if its messages end as dead letters, `paused`, `suspended`,
+    /// `retrying`, `failed`, or `unavailable` without a leader.
     status: &'static str,
-    /// The reason why the connector is retrying or has failed, or `null`.
+    /// The reason why the connector is degraded, is retrying or has failed, or `null`.
     #[schema(required = true)]
     error: Option<String>,
     /// Unwritten messages of a sink, or unread bytes of a source's log; `null` if unknown.
@@ -123,6 +124,7 @@ impl From<ConnectorInfo> for Connector {
             rate_quotas,
             status: match info.status {
                 ConnectorStatus::Running => "running",
+                ConnectorStatus::Degraded => "degraded",
                 ConnectorStatus::Paused => "paused",
                 ConnectorStatus::Suspended => "suspended",
                 ConnectorStatus::Retrying => "retrying",

@@ -103,7 +103,7 @@ pub(crate) async fn health(
 ) -> Result<Response, Problem> {
     let service = &state.service;
     let mut report = service.health().report(&caller).await?;
-    report.findings.extend(super::worker_health::findings(&state, &caller).await);
+    report.findings.extend(super::worker_health::findings(&state).await);
     report.findings.extend(state.warnings.findings(&caller));
     let findings: Vec<Finding> = report.findings.iter().map(Finding::from).collect();
     let status = findings.iter().map(|finding| finding.status).max().unwrap_or(Level::Ok);

@@ -1,12 +1,11 @@
 //! The health findings about jobs, connectors, mirrors and backups, which the service layer does
-//! not know.
+//! not know. Every node reports those of the whole cluster.
 
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::join3;
 use sprawl_server_jobs::streams::JobState;
 use sprawl_server_mirrors::MirrorStatus;
-use sprawl_server_service::Caller;
 use sprawl_server_service::cluster::health::HealthFinding;
 use sprawl_server_service::cluster::health_code::HealthCode;
 use tokio::time::timeout;
@@ -16,10 +15,11 @@ use crate::api::ApiState;
 /// The wait for their status. What delays it has a finding of its own.
 const STATUS_WAIT: Duration = Duration::from_secs(1);
 
-pub(super) async fn findings(state: &ApiState, caller: &Caller) -> Vec<HealthFinding> {
-    let jobs = timeout(STATUS_WAIT, state.jobs.led_jobs(caller));
-    let (jobs, mirrors) = join(jobs, timeout(STATUS_WAIT, state.mirrors.mirror_metrics())).await;
-    let jobs: Vec<_> = jobs.into_iter().flatten().flatten().collect();
+pub(super) async fn findings(state: &ApiState) -> Vec<HealthFinding> {
+    let jobs = timeout(STATUS_WAIT, state.jobs.responding_jobs());
+    let mirrors = timeout(STATUS_WAIT, state.mirrors.following_mirrors());
+    let (jobs, mirrors, connectors) = join3(jobs, mirrors, check_connectors(state)).await;
+    let jobs: Vec<_> = jobs.unwrap_or_default();
     let text = ("jobs have left out rows that exceed a limit", "their errors topics name the rows");
     let names = jobs.iter().filter(|it| it.is_incomplete).map(|it| it.job.name.clone());
     let incomplete = HealthFinding::listing(HealthCode::JobsIncomplete, "jobs", text, names);
@@ -36,10 +36,9 @@ pub(super) async fn findings(state: &ApiState, caller: &Caller) -> Vec<HealthFin
         text,
         jobs.map(|it| it.job.name.clone()),
     );
-    let mirrors = mirrors.into_iter().flatten().filter_map(|mirror| {
-        let info = mirror.info?;
+    let mirrors = mirrors.into_iter().flatten().filter_map(|info| {
         let is_failing = matches!(info.status, MirrorStatus::Retrying | MirrorStatus::Failed);
-        (is_failing || !info.conflicts.is_empty()).then_some(mirror.name)
+        (is_failing || !info.conflicts.is_empty()).then_some(info.mirror.name)
     });
     let text = ("mirrors do not copy all their topics", "`sprawlctl mirror` shows why");
     let mirrors = HealthFinding::listing(HealthCode::MirrorsFailing, "mirrors", text, mirrors);
@@ -53,7 +52,7 @@ pub(super) async fn findings(state: &ApiState, caller: &Caller) -> Vec<HealthFin
     let failing = state.backups.failing_schedules().into_iter().map(|name| name.to_string());
     let backups = HealthFinding::listing(HealthCode::BackupsFailing, "backups", text, failing);
     let found = jobs.into_iter().chain(incomplete).chain(mirrors).chain(stuck).chain(backups);
-    found.chain(outdated).chain(check_connectors(state)).chain(check_json_nulls(state)).collect()
+    found.chain(outdated).chain(connectors).chain(check_json_nulls(state)).collect()
 }
 
 fn check_json_nulls(state: &ApiState) -> Option<HealthFinding> {
@@ -65,17 +64,10 @@ fn check_json_nulls(state: &ApiState) -> Option<HealthFinding> {
     HealthFinding::listing(HealthCode::ConnectorsFailing, "connectors", text, names)
 }
 
-fn check_connectors(state: &ApiState) -> Option<HealthFinding> {
-    let failing = state.connectors.failing_connectors().into_iter();
-    let failing = failing.map(|(name, reason)| format!("{name} ({reason})"));
-    let incomplete = state.connectors.incomplete_sources();
-    let what = if incomplete.is_empty() {
-        "connectors have failed or are retrying"
-    } else {
-        "connectors have failed, are retrying or have left out changes"
-    };
-    let remedy = "correct the rows that its dead letters name, then purge those";
-    let names = failing.chain(incomplete.iter().map(|name| format!("{name} ({remedy})")));
-    let text = (what, "`sprawlctl connectors` lists them");
+async fn check_connectors(state: &ApiState) -> Option<HealthFinding> {
+    let failing = state.connectors.failing_connectors().await.into_iter();
+    let names = failing.map(|(name, reason)| format!("{name} ({reason})"));
+    let text =
+        ("connectors have failed, are retrying or are degraded", "`sprawlctl connectors` lists them");
     HealthFinding::listing(HealthCode::ConnectorsFailing, "connectors", text, names)
 }
