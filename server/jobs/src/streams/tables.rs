@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future;
 use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::{Offset, TopicName};
-use sprawl_core::streams::{QUERY_BYTES_MAX, Value, sort_key};
+use sprawl_core::streams::{DataType, QUERY_BYTES_MAX, Value, sort_key};
 use sprawl_core::tasks::jobs::{InputProgress, JobReply, JobRequest, Staleness};
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::groups::commands::{CHANGE_WAIT, bad_reply};
@@ -31,6 +31,23 @@ pub struct KeyBound {
     pub text: String,
     /// The value of the text, if it is a JSON scalar.
     pub json: Option<Value>,
+}
+
+impl KeyBound {
+    /// Returns the JSON value, or else the text.
+    fn as_json(&self) -> Value {
+        self.json.clone().unwrap_or_else(|| Value::Text(self.text.clone()))
+    }
+
+    /// Returns the text, without the quotes if it is a JSON string.
+    fn as_text(&self) -> Value {
+        if self.is_ambiguous() { Value::Text(self.text.clone()) } else { self.as_json() }
+    }
+
+    /// Returns whether this may be a text or another value, like `7` or `true`.
+    fn is_ambiguous(&self) -> bool {
+        self.json.as_ref().is_some_and(|json| !matches!(json, Value::Text(_)))
+    }
 }
 
 /// A scan of a table in the order of its keys. Each task has a part of the keys.
@@ -73,21 +90,35 @@ impl Jobs {
         self.service.quotas().fetch_allowance(caller, &table.definition.output, 1)?;
         let plan = &table.definition.plan;
         let has_message_keys = plan.key.is_empty() && plan.aggregation.is_none();
-        let value = |KeyBound { text, json }| {
-            let json = json.filter(|json| !has_message_keys || matches!(json, Value::Text(_)));
-            let value = json.unwrap_or_else(|| Value::Text(text.clone()));
+        let key_type = sprawl_sql::key_type(plan);
+        let is_text = has_message_keys || key_type == DataType::Text;
+        let value = |bound: &KeyBound| {
+            let value = if is_text { bound.as_text() } else { bound.as_json() };
             let written = match value {
                 _ if !plan.is_revised => return value,
                 // The text has all digits of a number.
-                Value::Float(_) => text.trim().to_owned(),
+                Value::Float(_) => bound.text.trim().to_owned(),
                 _ => value.to_json(),
             };
-            Value::read(&written, sprawl_sql::key_type(plan)).unwrap_or(value)
+            Value::read(&written, key_type).unwrap_or(value)
         };
-        let from = from.map(value);
-        let to = to.map(value);
+        let is_ambiguous = !is_text
+            && key_type == DataType::Any
+            && [&from, &to].into_iter().flatten().any(KeyBound::is_ambiguous);
+        let mut lowest = from.as_ref().map(value);
+        let mut highest = to.as_ref().map(value);
         let deadline = Instant::now() + CHANGE_WAIT;
-        let mut reader = self.table_reader(caller, table, from.as_ref(), to.as_ref(), deadline);
+        if is_ambiguous {
+            // Only the stored keys show whether `1001` means a number. Text sorts after numbers.
+            let end = highest.clone().unwrap_or(Value::Text(String::new()));
+            let mut probe =
+                self.table_reader(caller, table.clone(), lowest.as_ref(), Some(&end), deadline);
+            if !probe.has_rows().await? {
+                lowest = from.as_ref().map(KeyBound::as_text);
+                highest = to.as_ref().map(KeyBound::as_text);
+            }
+        }
+        let mut reader = self.table_reader(caller, table, lowest.as_ref(), highest.as_ref(), deadline);
         let mut result = QueryRows::default();
         let mut bytes = 0;
         // One more row than the limit shows whether the range continues.
@@ -191,6 +222,14 @@ impl TableReader<'_> {
             bytes,
         );
         Ok(Some(rows).filter(|rows| !rows.is_empty()))
+    }
+
+    /// Returns whether a row is left, without taking it.
+    async fn has_rows(&mut self) -> Result<bool, ServiceError> {
+        while self.tasks.iter().any(TaskScan::needs_page) {
+            self.fill(1).await?;
+        }
+        Ok(self.tasks.iter().any(|task| !task.rows.is_empty()))
     }
 
     /// Says why the table does not follow its input, if it does not.

@@ -15,8 +15,8 @@ use crate::problem::{Kind, Problem};
 
 /// Returns the rows of a table in the order of their keys.
 ///
-/// `key`, `from` and `to` apply to the first key column. A value that is a JSON scalar, such as `7`
-/// or `"7"`, is read as JSON, and any other as text.
+/// `key`, `from` and `to` apply to the first key column. A value such as `7` or `true` is read as
+/// JSON, unless the column is text, or has no type and no such key. `"7"` is always text.
 #[utoipa::path(
     get, path = "/tables/{name}/rows", tag = "streams",
     params(
