@@ -26,6 +26,9 @@ pub(crate) struct Arguments {
     /// Only events with this outcome
     #[arg(long, value_parser = ["success", "failure", "denied"])]
     outcome: Option<String>,
+    /// Only events with this text in one of their fields, ignoring case
+    #[arg(long)]
+    text: Option<String>,
 }
 
 impl Arguments {
@@ -37,6 +40,7 @@ impl Arguments {
             ("principal", self.principal.clone()),
             ("action", self.action.clone()),
             ("outcome", self.outcome.clone()),
+            ("text", self.text.clone()),
         ];
         let given = parameters.into_iter().filter_map(|(name, value)| Some((name, value?)));
         url.query_pairs_mut().extend_pairs(given);

@@ -59,6 +59,9 @@ pub(crate) struct Range {
     /// Start after this client id or name
     #[arg(long, value_name = "NAME")]
     after: Option<String>,
+    /// Only rows with this text in their client id, node, name or topic, ignoring case
+    #[arg(long)]
+    text: Option<String>,
 }
 
 /// Runs a subcommand of `mqtt`.
@@ -123,7 +126,7 @@ impl Range {
         let wanted = self.limit.unwrap_or(usize::MAX);
         while items.len() < wanted {
             let limit = (wanted - items.len()).min(PAGE_MAX).to_string();
-            let query = [("filter", filter), ("limit", Some(&limit)), ("after", after.as_deref())];
+            let query = [("filter", filter), ("limit", Some(&limit)), ("after", after.as_deref()), ("text", self.text.as_deref())];
             let page = client.get(&path(&[resource], &query)).await?;
             let page = models::MqttPage::read(&page);
             items.extend(page.sessions);

@@ -49,6 +49,7 @@ pub mod settings;
 pub(crate) mod spans;
 pub mod statistics;
 #[cfg(not(madsim))]
+pub mod text_filter;
 pub mod tls;
 pub mod tls_options;
 pub mod topics;

@@ -9,6 +9,7 @@ use serde::Serialize;
 use sprawl_core::tasks::mqtt::RetainedMessage;
 use sprawl_server_formats::duration;
 use sprawl_server_service::mqtt::admin::{MqttSessionInfo, RetainedInfo};
+use sprawl_server_service::text_filter::TextFilter;
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
@@ -119,6 +120,9 @@ impl From<RetainedMessage> for MqttRetainedPayload {
         ("limit" = Option<usize>, Query, minimum = 1, maximum = 1000,
             description = "Maximum number of sessions; 100 by default"),
         ("after" = Option<String>, Query, description = "Only sessions after this client id"),
+        ("text" = Option<String>, Query,
+            description = "Only sessions with this text in their client id or node, ignoring \
+                case. A page may then be short or empty before the last one"),
     ),
     responses(
         (status = 200, description = "The sessions", body = MqttSessions),
@@ -133,8 +137,9 @@ pub(super) async fn list_mqtt_sessions(
 ) -> Result<Response, Problem> {
     let after = query.take("after");
     let limit = query.number("limit", MESSAGES_DEFAULT)?;
-    query.finish("limit, after")?;
-    let page = service.mqtt().sessions(&caller, after.as_deref(), limit).await?;
+    let text = TextFilter::new(query.take("text").as_deref());
+    query.finish("limit, after, text")?;
+    let page = service.mqtt().sessions(&caller, &text, after.as_deref(), limit).await?;
     Ok(json(StatusCode::OK, &MqttSessions { sessions: page.items, next: page.next }))
 }
 
@@ -183,6 +188,9 @@ pub(super) async fn delete_mqtt_session(
         ("limit" = Option<usize>, Query, minimum = 1, maximum = 1000,
             description = "Maximum number of messages; 100 by default"),
         ("after" = Option<String>, Query, description = "Only messages after this name"),
+        ("text" = Option<String>, Query,
+            description = "Only messages with this text in their name or topic, ignoring case. A \
+                page may then be short or empty before the last one"),
     ),
     responses(
         (status = 200, description = "The messages", body = MqttRetainedMessages),
@@ -198,8 +206,9 @@ pub(super) async fn list_mqtt_retained(
     let filter = query.take("filter").unwrap_or_else(|| "#".to_owned());
     let after = query.take("after");
     let limit = query.number("limit", MESSAGES_DEFAULT)?;
-    query.finish("filter, limit, after")?;
-    let page = service.mqtt().retained(&caller, &filter, after.as_deref(), limit).await?;
+    let text = TextFilter::new(query.take("text").as_deref());
+    query.finish("filter, limit, after, text")?;
+    let page = service.mqtt().retained(&caller, &filter, &text, after.as_deref(), limit).await?;
     let messages =
         page.items.into_iter().map(|info| MqttRetainedMessage::new(info, &service)).collect();
     Ok(json(StatusCode::OK, &MqttRetainedMessages { messages, next: page.next }))

@@ -5,3 +5,4 @@ pub(crate) mod caller;
 pub(crate) mod certificates;
 pub(crate) mod identity_providers;
 pub mod quota;
+pub(crate) mod selector;

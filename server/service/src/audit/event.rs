@@ -95,6 +95,13 @@ impl AuditRecord {
             detail: event.detail.map(|text| truncated(text, DETAIL_BYTES_MAX)),
         }
     }
+
+    /// Returns the fields in which a search looks for its text.
+    pub(super) fn texts(&self) -> impl Iterator<Item = &str> {
+        let optional = [&self.principal, &self.address, &self.protocol, &self.detail];
+        let always = [&self.time, &self.node, &self.action, &self.resource];
+        always.into_iter().chain(optional.into_iter().flatten()).map(String::as_str)
+    }
 }
 
 fn truncated(mut text: String, bytes_max: usize) -> String {

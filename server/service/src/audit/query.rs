@@ -9,6 +9,7 @@ use sprawl_core::ids::Offset;
 
 use super::{Audit, AuditOutcome, AuditRecord, audit_topic};
 use crate::messages::fetch::FetchRequest;
+use crate::text_filter::TextFilter;
 use crate::{Caller, MESSAGES_MAX, Page, ServiceError};
 
 /// The maximum number of events that one search examines.
@@ -30,6 +31,8 @@ pub struct AuditQuery {
     pub action: Option<String>,
     /// Selects the events with this outcome.
     pub outcome: Option<AuditOutcome>,
+    /// Selects the events that have a text in one of their fields.
+    pub text: TextFilter,
 }
 
 /// The result of a search.
@@ -47,6 +50,7 @@ impl AuditQuery {
         self.outcome.is_none_or(|outcome| outcome == record.outcome)
             && (self.principal.is_none() || self.principal == record.principal)
             && self.action.as_deref().is_none_or(|one| one == record.action || Some(one) == kind)
+            && self.text.matches(record.texts())
     }
 }
 

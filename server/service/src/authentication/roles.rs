@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use sprawl_core::cluster::access::{
-    AccessEdit, AccessKey, AccessName, AccessPolicy, AccessRecord, AclSet, Grant, Role, RolePatch,
+    AccessEdit, AccessKey, AccessName, AccessPolicy, AccessRecord, AclSet, Grant, Role, RolePatch, Selector,
 };
 
 use super::{Authentication, check_description, not_found, stale_edit};
+use crate::access::selector::check_single;
 use crate::{Caller, ServiceError};
 
 impl Authentication<'_> {
@@ -39,6 +40,7 @@ impl Authentication<'_> {
     pub async fn create_role(self, caller: &Caller, role: &Role) -> Result<(), ServiceError> {
         self.edit_as_admin(caller, |policy| {
             validate(role)?;
+            role.members.iter().try_for_each(|member| check_single("members", member))?;
             if policy.role(role.name.as_str()).is_some() {
                 return Err(ServiceError::Conflict(format!("role '{}' exists", role.name)));
             }
@@ -59,6 +61,9 @@ impl Authentication<'_> {
             let role =
                 patch.apply(name, current).map_err(|error| stale_edit("role", name, error))?;
             validate(&role)?;
+            // A list that an earlier release stored must not block the removal of access.
+            let is_new = |member: &&Selector| current.is_none_or(|it| !it.members.contains(*member));
+            role.members.iter().filter(is_new).try_for_each(|one| check_single("members", one))?;
             Ok((AccessRecord::Role(role.clone()).into(), (role, current.is_none())))
         })
         .await

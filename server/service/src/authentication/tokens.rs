@@ -139,15 +139,15 @@ impl Authentication<'_> {
         .await
     }
 
-    /// Revokes an API token or a session, and returns its id.
+    /// Revokes an API token or a session, and returns its id and its principal.
     pub async fn revoke_token(
         self,
         caller: &Caller,
         key: &AccessName,
-    ) -> Result<TokenId, ServiceError> {
+    ) -> Result<(TokenId, Principal), ServiceError> {
         self.edit_as_admin(caller, |policy| {
-            let id = find(policy, key)?.id;
-            Ok((AccessEdit::Remove(AccessKey::Token(id)), id))
+            let token = find(policy, key)?;
+            Ok((AccessEdit::Remove(AccessKey::Token(token.id)), (token.id, token.principal.clone())))
         })
         .await
     }

@@ -19,6 +19,7 @@ use super::MqttStore;
 use crate::authorization::Need;
 use crate::cluster::node_name;
 use crate::groups::commands::{CHANGE_WAIT, CONCURRENT_COMMANDS_MAX, REPORT_WAIT, bad_reply};
+use crate::text_filter::TextFilter;
 use crate::{Caller, ErrorKind, ServiceError};
 
 /// The number of subscriptions after which a page takes no further sessions.
@@ -87,10 +88,11 @@ pub struct RetainedInfo {
 }
 
 impl MqttStore<'_> {
-    /// Lists the sessions of the cluster, sorted by client id.
+    /// Lists the sessions whose client id or node has a text, sorted by client id.
     pub async fn sessions(
         self,
         caller: &Caller,
+        text: &TextFilter,
         after: Option<&str>,
         limit: usize,
     ) -> Result<MqttPage<MqttSessionInfo>, ServiceError> {
@@ -99,12 +101,8 @@ impl MqttStore<'_> {
         if after.is_some_and(|after| after.len() > CLIENT_ID_BYTES_MAX) {
             return Err(ServiceError::invalid("after", "too long for a client id"));
         }
-        // One more than the limit shows whether the list continues.
-        let count_max = PAGE_ITEMS_MAX.min(limit as u32 + 1);
-        let pages = (0..RETAINED_PARTITION)
-            .map(|partition| self.session_summaries(partition, after, count_max));
-        let pages = future::try_join_all(pages).await?;
-        let MqttPage { items, next } = merge(pages, limit, count_max as usize);
+        let found = self.matching_sessions(text, after, limit).await?;
+        let MqttPage { items, next } = first_sessions(found, limit);
         let sessions = stream::iter(items).map(|summary| self.with_subscriptions(summary));
         let commands_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
         let sessions: Vec<_> = sessions.buffered(commands_max).try_collect().await?;
@@ -133,12 +131,14 @@ impl MqttStore<'_> {
         reply.map(drop).ok_or_else(|| no_session(client_id))
     }
 
-    /// Lists the retained messages that match a filter, sorted by name. Messages that have one
-    /// name but different Sprawl topics stay on one page, even if it then exceeds `limit`.
+    /// Lists the retained messages that match a filter, and whose name or Sprawl topic has a text,
+    /// sorted by name. Messages that have one name but different Sprawl topics stay on one page,
+    /// even if it then exceeds `limit`.
     pub async fn retained(
         self,
         caller: &Caller,
         filter: &str,
+        text: &TextFilter,
         after: Option<&str>,
         limit: usize,
     ) -> Result<MqttPage<RetainedInfo>, ServiceError> {
@@ -148,24 +148,32 @@ impl MqttStore<'_> {
         let filter = filter.map_err(|error| ServiceError::invalid("filter", error))?;
         let mut next = after.map(|after| parse_name("after", after)).transpose()?;
         self.await_retained(&filter).await?;
-        let mut items = Vec::new();
+        let mut items: Vec<RetainedInfo> = Vec::new();
         let deadline = Instant::now() + REPORT_WAIT;
         loop {
+            let count_max =
+                if text.is_empty() { (limit - items.len()) as u32 } else { PAGE_ITEMS_MAX };
             let request = SessionRequest::ReadRetained(ReadRetained {
                 filter: Some(filter.clone()),
                 after: next.take(),
                 ends: Vec::new(),
-                count_max: (limit - items.len()) as u32,
+                count_max,
             });
             let Some(reply) = self.administer_sessions(request).await? else { break };
             let SessionReply::Retained(page) = reply else { return Err(bad_reply()) };
-            items.extend(page.messages.iter().map(retained_info));
+            let found = page.messages.iter().map(retained_info);
+            items.extend(found.filter(|one| text.matches([one.name.as_str(), one.topic.as_str()])));
             next = page.next;
             if next.is_none() || items.len() >= limit || Instant::now() >= deadline {
                 break;
             }
         }
-        Ok(MqttPage { items, next: next.map(String::from) })
+        let mut next = next.map(String::from);
+        if let Some(end) = (limit..items.len()).find(|&at| items[at].name != items[at - 1].name) {
+            items.truncate(end);
+            next = items.last().map(|last| last.name.clone());
+        }
+        Ok(MqttPage { items, next })
     }
 
     /// Deletes the retained message of one MQTT topic name.
@@ -203,6 +211,44 @@ impl MqttStore<'_> {
         let reply = timeout(SCRAPE_WAIT, self.call_session_task(&request)).await.ok()?.ok()?;
         let SessionReply::Statistics(statistics) = reply else { return None };
         Some((partition, statistics))
+    }
+
+    /// Reads sessions until `limit` of them match, the list ends, or the time is up. The page has
+    /// every match up to its `next`, in any order.
+    async fn matching_sessions(
+        self,
+        text: &TextFilter,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Result<MqttPage<SessionSummary>, ServiceError> {
+        // One more than the limit shows whether the list continues.
+        let wanted = if text.is_empty() { limit as u32 + 1 } else { PAGE_ITEMS_MAX };
+        let count_max = wanted.min(PAGE_ITEMS_MAX);
+        let view = self.service.view();
+        let matches = |one: &SessionSummary| {
+            let node = one.connection.map(|id| node_name(&view, id.node.disk));
+            text.matches([one.client.as_str(), node.as_deref().unwrap_or_default()])
+        };
+        let deadline = Instant::now() + REPORT_WAIT;
+        let mut items = Vec::new();
+        let mut next = after.map(str::to_owned);
+        loop {
+            let reads: Vec<_> = (0..RETAINED_PARTITION)
+                .map(|partition| self.session_summaries(partition, next.as_deref(), count_max))
+                .collect();
+            let pages = future::try_join_all(reads).await?;
+            // Beyond the end of a full page, its partition may have sessions that were not read.
+            let full = pages.iter().filter(|page| page.len() >= count_max as usize);
+            next = full.filter_map(|page| Some(page.last()?.client.clone())).min();
+            for session in pages.into_iter().flatten() {
+                if next.as_ref().is_none_or(|end| session.client <= *end) && matches(&session) {
+                    items.push(session);
+                }
+            }
+            if next.is_none() || items.len() >= limit || Instant::now() >= deadline {
+                return Ok(MqttPage { items, next });
+            }
+        }
     }
 
     async fn session_summaries(
@@ -309,14 +355,9 @@ impl MqttStore<'_> {
     }
 }
 
-/// Merges pages of at most `count_max` sessions, one from each partition, into one page.
-fn merge(
-    pages: Vec<Vec<SessionSummary>>,
-    limit: usize,
-    count_max: usize,
-) -> MqttPage<SessionSummary> {
-    let has_full_page = pages.iter().any(|page| page.len() >= count_max);
-    let mut items: Vec<SessionSummary> = pages.into_iter().flatten().collect();
+/// Sorts sessions, and keeps those that fit one page.
+fn first_sessions(found: MqttPage<SessionSummary>, limit: usize) -> MqttPage<SessionSummary> {
+    let MqttPage { mut items, mut next } = found;
     items.sort_unstable_by(|one, other| one.client.cmp(&other.client));
     let mut subscriptions = 0;
     let fitting = items.iter().take(limit).take_while(|one| {
@@ -326,9 +367,10 @@ fn merge(
         has_room
     });
     let count = fitting.count();
-    let continues = has_full_page || count < items.len();
-    items.truncate(count);
-    let next = if continues { items.last().map(|last| last.client.clone()) } else { None };
+    if count < items.len() {
+        items.truncate(count);
+        next = items.last().map(|last| last.client.clone());
+    }
     MqttPage { items, next }
 }
 

@@ -11,6 +11,7 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::NUMBER_MAX;
 
 use super::Quotas;
+use crate::access::selector::check_single;
 use super::budget::{Limit, TopicScope};
 use super::storage::{partitions_in, total_bytes};
 use crate::authorization::Need;
@@ -192,7 +193,10 @@ impl QuotaSettings {
     fn validate(&self, name: &AccessName, old: Option<&Quota>) -> Result<Quota, ServiceError> {
         let principal = match (&self.principal, old) {
             (Some(text), _) => {
-                text.parse().map_err(|error| ServiceError::invalid("principal", error))?
+                let selector: Selector =
+                    text.parse().map_err(|error| ServiceError::invalid("principal", error))?;
+                check_single("principal", &selector)?;
+                selector
             }
             (None, Some(old)) => old.principal.clone(),
             (None, None) => Selector::everyone(),

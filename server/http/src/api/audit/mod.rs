@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
 use sprawl_server_service::audit::{AuditOutcome, AuditQuery, AuditRecord};
+use sprawl_server_service::text_filter::TextFilter;
 use sprawl_server_service::{Caller, MESSAGES_MAX, Service};
 use utoipa::ToSchema;
 
@@ -46,6 +47,8 @@ pub(crate) struct StoredAuditRecord {
         ("action" = Option<String>, Query,
             description = "Only this action, such as `topic.delete`, or kind, such as `topic`"),
         ("outcome" = Option<AuditOutcome>, Query, description = "Only events with this outcome"),
+        ("text" = Option<String>, Query,
+            description = "Only events with this text in one of their fields, ignoring case"),
     ),
     responses((status = 200, description = "The events", body = AuditEvents), (status = 503))
 )]
@@ -65,8 +68,9 @@ pub(crate) async fn search_audit(
         principal: query.take("principal"),
         action: query.take("action"),
         outcome: query.take("outcome").as_deref().map(parse_outcome).transpose()?,
+        text: TextFilter::new(query.take("text").as_deref()),
     };
-    query.finish("limit, before, principal, action, outcome")?;
+    query.finish("limit, before, principal, action, outcome, text")?;
     let page = service.audit().search(&caller, &search, |json| decode::parse(json).ok()).await?;
     let events =
         page.events.into_iter().map(|(offset, record)| StoredAuditRecord { offset, record });

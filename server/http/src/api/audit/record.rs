@@ -1,6 +1,7 @@
 //! Records administrative requests in the audit log.
 //!
-//! The route table names the action of each route. Request bodies are never recorded.
+//! The route table names the action of each route. Request bodies are never recorded. A handler
+//! attaches to its response what the log needs and the client does not.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,8 @@ use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
-use serde_json::value::RawValue;
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
 use sprawl_server_service::audit::{AuditEvent, AuditOutcome};
 use sprawl_server_service::{Caller, Service};
 
@@ -58,6 +60,52 @@ const RECORDED_FIELDS: [&str; 30] = [
 /// The top-level fields of a response.
 type Fields = BTreeMap<String, Box<RawValue>>;
 
+/// Further fields for the detail of a response's event.
+#[derive(Clone)]
+struct Details(Fields);
+
+/// Marks the response to a request that only checked whether its action would succeed.
+#[derive(Clone)]
+struct DryRun;
+
+/// The values of a setting before and after a change.
+#[derive(Serialize)]
+struct Change<'a> {
+    from: &'a RawValue,
+    to: &'a RawValue,
+}
+
+/// Makes the event of a response a dry run: `mirror.promote` becomes `mirror.promote.dry_run`.
+pub(crate) fn as_dry_run(mut response: Response) -> Response {
+    response.extensions_mut().insert(DryRun);
+    response
+}
+
+/// Adds a field to the detail of a response's event. It must hold no secret and no payload.
+pub(crate) fn with_detail(mut response: Response, name: &str, value: &impl Serialize) -> Response {
+    let value = to_raw_value(value).expect("a detail is JSON");
+    response.extensions_mut().insert(Details([(name.to_owned(), value)].into()));
+    response
+}
+
+/// Adds the fields in which two documents of settings differ, as `changed`.
+pub(crate) fn with_changes<T: Serialize>(response: Response, before: &T, after: &T) -> Response {
+    let before = fields_of(before);
+    let after = fields_of(after);
+    let mut changed = BTreeMap::new();
+    for (name, to) in &after {
+        if let Some(from) = before.get(name).filter(|from| from.get() != to.get()) {
+            changed.insert(name, Change { from, to });
+        }
+    }
+    with_detail(response, "changed", &changed)
+}
+
+fn fields_of(document: &impl Serialize) -> Fields {
+    let json = serde_json::to_vec(document).expect("settings are JSON");
+    decode::parse(&json).unwrap_or_default()
+}
+
 /// Starts the event of an administrative request. Returns `None` if the audit log is off.
 pub(crate) fn begin(
     service: &Service,
@@ -102,7 +150,7 @@ pub(crate) struct PendingEvent {
 impl PendingEvent {
     /// Records the event with the outcome that its response shows.
     pub(crate) async fn finish(mut self: Box<Self>, response: Response) -> Response {
-        let (response, body) = inspect(response).await;
+        let (mut response, body) = inspect(response).await;
         let status = response.status();
         // The service records denials, and a wrong method asks for no action.
         let skipped =
@@ -124,7 +172,12 @@ impl PendingEvent {
                 event.resource = format!("{}?{range}", event.resource);
             }
             event.may_have_effect = !status.is_client_error();
-            (event.outcome, event.detail) = outcome(status, body);
+            if response.extensions_mut().remove::<DryRun>().is_some() {
+                event.action.push_str(".dry_run");
+                event.may_have_effect = false;
+            }
+            let details = response.extensions_mut().remove::<Details>();
+            (event.outcome, event.detail) = outcome(status, body, details);
         }
         response
     }
@@ -150,13 +203,14 @@ async fn inspect(response: Response) -> (Response, Fields) {
     (Response::from_parts(parts, Body::from(bytes)), fields)
 }
 
-fn outcome(status: StatusCode, mut fields: Fields) -> (AuditOutcome, Option<String>) {
+fn outcome(status: StatusCode, mut fields: Fields, details: Option<Details>) -> (AuditOutcome, Option<String>) {
     if !status.is_success() {
         // A problem's detail may quote the request, and so a secret.
         let title = fields.get("title").and_then(|title| decode::string(title)).unwrap_or_default();
         return (AuditOutcome::Failure, Some(format!("{} {title}", status.as_u16())));
     }
     fields.retain(|name, value| RECORDED_FIELDS.contains(&name.as_str()) && value.get() != "null");
+    fields.extend(details.into_iter().flat_map(|details| details.0));
     let detail = if fields.is_empty() { None } else { serde_json::to_string(&fields).ok() };
     (AuditOutcome::Success, detail)
 }

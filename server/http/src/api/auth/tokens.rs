@@ -13,6 +13,7 @@ use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
 use super::fields::{parse, parse_all, secret_json};
+use crate::api::audit::record;
 use crate::api::codec::query::PathParam;
 use crate::api::codec::schema::Deleted;
 use crate::api::codec::{body, decode, integer, schema, texts};
@@ -320,6 +321,7 @@ pub(in crate::api) async fn revoke_token(
     caller: Caller,
     id: PathParam,
 ) -> Result<Response, Problem> {
-    let id = service.authentication().revoke_token(&caller, &id.parse()?).await?;
-    Ok(json(StatusCode::OK, &Deleted::named(id)))
+    let (id, principal) = service.authentication().revoke_token(&caller, &id.parse()?).await?;
+    let response = json(StatusCode::OK, &Deleted::named(id));
+    Ok(record::with_detail(response, "principal", &principal))
 }

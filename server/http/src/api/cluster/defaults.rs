@@ -11,6 +11,7 @@ use sprawl_server_service::cluster::defaults::DefaultEdit;
 use sprawl_server_service::{Caller, Service, ServiceError};
 use utoipa::ToSchema;
 
+use crate::api::audit::record;
 use crate::api::codec::schema::{given, nullable_duration};
 use crate::api::codec::{body, byte_size, decode, integer, schema};
 use crate::api::json;
@@ -83,7 +84,7 @@ pub(crate) async fn get_defaults(
     State(service): State<Service>,
     caller: Caller,
 ) -> Result<Response, Problem> {
-    Ok(respond(&service.cluster().defaults(&caller).await?))
+    Ok(json(StatusCode::OK, &document(&service.cluster().defaults(&caller).await?)))
 }
 
 /// Changes the defaults for topics and consumer groups.
@@ -108,12 +109,14 @@ pub(crate) async fn update_defaults(
     let buffered = body::read(&service, request).await?;
     let change: DefaultsChange = decode::parse(&buffered.bytes)?;
     let edits = change.into_edits()?;
-    Ok(respond(&service.cluster().change_defaults(&caller, &edits).await?))
+    let before = document(&service.view().settings.defaults());
+    let after = document(&service.cluster().change_defaults(&caller, &edits).await?);
+    Ok(record::with_changes(json(StatusCode::OK, &after), &before, &after))
 }
 
-fn respond(defaults: &ClusterDefaults) -> Response {
+fn document(defaults: &ClusterDefaults) -> DefaultsDocument {
     let topic = defaults.topic(None);
-    let document = DefaultsDocument {
+    DefaultsDocument {
         partitions: topic.partitions,
         replication: topic.replication,
         min_in_sync: topic.min_in_sync,
@@ -122,8 +125,7 @@ fn respond(defaults: &ClusterDefaults) -> Response {
         max_message_bytes: topic.message_bytes_max,
         group_expires: defaults.group().lifetime().map(|time| time.as_secs_f64()),
         configured: defaults.0.keys().map(|setting| setting.name().to_owned()).collect(),
-    };
-    json(StatusCode::OK, &document)
+    }
 }
 
 impl DefaultsChange {

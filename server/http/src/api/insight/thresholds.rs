@@ -12,6 +12,7 @@ use sprawl_server_service::{Caller, Service};
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
+use crate::api::audit::record;
 use crate::api::codec::schema::given;
 use crate::api::codec::{body, decode};
 use crate::api::json;
@@ -137,7 +138,10 @@ pub(crate) async fn put_thresholds(
 ) -> Result<Response, Problem> {
     let buffered = body::read(&service, request).await?;
     let values: ThresholdValues = decode::parse(&buffered.bytes)?;
-    Ok(respond(service.insights().update_thresholds(&caller, &values.updates()).await?))
+    let updates = values.updates();
+    let response = respond(service.insights().update_thresholds(&caller, &updates).await?);
+    let set: BTreeMap<_, _> = updates.iter().map(|(one, value)| (one.name(), *value)).collect();
+    Ok(record::with_detail(response, "set", &set))
 }
 
 /// Makes every node read the thresholds in its configuration file again.

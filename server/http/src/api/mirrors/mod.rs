@@ -12,6 +12,7 @@ use sprawl_server_mirrors::{
 };
 use sprawl_server_service::{Caller, Service, ServiceError};
 
+use crate::api::audit::record;
 use crate::api::codec::query::{PathParam, Query};
 use crate::api::codec::{body, decode};
 use crate::api::json;
@@ -189,11 +190,14 @@ pub(super) async fn promote_mirror(
         return Err(ServiceError::invalid("dry_run", "applies only to a planned switchover").into());
     }
     if dry_run {
-        let differences = mirrors.compare_mirror(&caller, &name).await?.summary();
-        if !allow_differences && let Some(differences) = differences {
-            return Err(ServiceError::Conflict(differences).into());
-        }
-        return Ok(StatusCode::NO_CONTENT.into_response());
+        let differences = mirrors.compare_mirror(&caller, &name).await.map(|found| found.summary());
+        return Ok(record::as_dry_run(match differences {
+            Ok(Some(differences)) if !allow_differences => {
+                Problem::from(ServiceError::Conflict(differences)).into_response()
+            }
+            Ok(_) => StatusCode::NO_CONTENT.into_response(),
+            Err(error) => Problem::from(error).into_response(),
+        }));
     }
     let timeout = timeout.map(|span| span.0);
     let options =

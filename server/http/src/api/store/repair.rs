@@ -4,13 +4,14 @@ use std::num::NonZeroU64;
 
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use serde::{Deserialize, Serialize};
 use sprawl_core::broker::integrity::{LostEntries, ReplicaDamage};
 use sprawl_server_service::cluster::repair::{DamageReport, describe_loss, name_entries};
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
+use crate::api::audit::record;
 use crate::api::codec::query::PathParam;
 use crate::api::codec::{body, decode, integer, schema};
 use crate::api::json;
@@ -193,7 +194,10 @@ pub(crate) async fn salvage(
     let buffered = body::read(&service, request).await?;
     let NamedLoss { topic, partition, entries, dry_run } = decode::parse(&buffered.bytes)?;
     let partition = (&PathParam(topic).topic(&service, &caller)?, partition.unwrap_or(0));
-    let lost =
-        service.cluster().salvage(&caller, partition, &entries, dry_run == Some(true)).await?;
-    Ok(json(StatusCode::OK, &Loss::from(&lost)))
+    let is_dry_run = dry_run == Some(true);
+    let response = match service.cluster().salvage(&caller, partition, &entries, is_dry_run).await {
+        Ok(lost) => json(StatusCode::OK, &Loss::from(&lost)),
+        Err(error) => Problem::from(error).into_response(),
+    };
+    Ok(if is_dry_run { record::as_dry_run(response) } else { response })
 }

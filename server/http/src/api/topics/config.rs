@@ -18,6 +18,7 @@ use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
 use super::auto_split::{AutoSplitField, AutoSplitState};
+use crate::api::audit::record;
 use crate::api::codec::query::{PathParam, Query};
 use crate::api::codec::schema::{Deleted, given, nullable_duration};
 use crate::api::codec::{body, byte_size, decode, integer, schema};
@@ -264,9 +265,16 @@ async fn configure(
         auto_split: body.auto_split.take().map(|field| field?.0),
     };
     let subject = body.schema.take().map(|schema| Some(schema?.subject));
+    let earlier = service.view();
+    let before = earlier.topics.get(&topic).map(|topic| Config::of(&earlier, topic));
     let ConfigureOutcome { view, topic, warnings } =
         service.topics().configure(caller, target, body.into(), partitioning, subject).await?;
-    Ok(json(StatusCode::OK, &Config { warnings, ..Config::of(&view, &topic) }))
+    let after = Config { warnings, ..Config::of(&view, &topic) };
+    let response = json(StatusCode::OK, &after);
+    Ok(match before {
+        Some(before) => record::with_changes(response, &before, &after),
+        None => record::with_detail(response, "config", &after),
+    })
 }
 
 /// Deletes a topic and all its messages.
