@@ -105,15 +105,16 @@ pub(crate) async fn jobs(
 fn list(response: &Value) -> anyhow::Result<()> {
     let titles = ["JOB", "KIND", "STATUS", "LAG", "IN", "OUT", "LATE", "FAILED", "SOURCES"];
     show::table(&models::JobList::read(response).jobs, &titles, |job| {
+        let total = |sum: Option<u64>| sum.filter(|_| !job.partial);
         row![
             job.name,
             job.kind,
             job.status,
-            job.lag,
-            job.rows_in,
-            job.rows_out,
-            job.rows_late,
-            job.rows_failed,
+            total(job.lag),
+            total(job.rows_in),
+            total(job.rows_out),
+            total(job.rows_late),
+            total(job.rows_failed),
             job.sources
         ]
     })
@@ -126,6 +127,7 @@ pub(crate) fn status_line(job: &models::Job) -> String {
 
 /// Prints a job's fields, its statement and its inputs.
 pub(crate) fn describe(job: &models::Job) -> anyhow::Result<()> {
+    let total = |sum: Option<u64>| sum.filter(|_| !job.partial);
     output::table(&[
         row!["name", job.name],
         row!["kind", job.kind],
@@ -136,14 +138,14 @@ pub(crate) fn describe(job: &models::Job) -> anyhow::Result<()> {
         row!["errors_topic", job.errors_topic],
         row!["parallelism", job.parallelism],
         row!["created_at", job.created_at],
-        row!["lag", job.lag],
+        row!["lag", total(job.lag)],
         row!["watermark", job.watermark],
-        row!["state_bytes", job.state_bytes],
+        row!["state_bytes", total(job.state_bytes)],
         row!["state_limit", job.state_limit],
-        row!["rows_in", job.rows_in],
-        row!["rows_out", job.rows_out],
-        row!["rows_late", job.rows_late],
-        row!["rows_failed", job.rows_failed],
+        row!["rows_in", total(job.rows_in)],
+        row!["rows_out", total(job.rows_out)],
+        row!["rows_late", total(job.rows_late)],
+        row!["rows_failed", total(job.rows_failed)],
         row!["owner", job.owner],
         row!["rate_quotas", job.rate_quotas],
         row!["revision", job.revision],

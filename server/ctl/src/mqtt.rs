@@ -126,7 +126,12 @@ impl Range {
         let wanted = self.limit.unwrap_or(usize::MAX);
         while items.len() < wanted {
             let limit = (wanted - items.len()).min(PAGE_MAX).to_string();
-            let query = [("filter", filter), ("limit", Some(&limit)), ("after", after.as_deref()), ("text", self.text.as_deref())];
+            let query = [
+                ("filter", filter),
+                ("limit", Some(&limit)),
+                ("after", after.as_deref()),
+                ("text", self.text.as_deref()),
+            ];
             let page = client.get(&path(&[resource], &query)).await?;
             let page = models::MqttPage::read(&page);
             items.extend(page.sessions);

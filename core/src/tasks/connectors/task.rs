@@ -235,7 +235,8 @@ impl ConnectorTask {
     }
 
     fn state(&self, ctx: &TaskContext<'_>) -> ConnectorState {
-        let Progress { version, transferred, dead_letters, recent_dead_letters, .. } = self.progress;
+        let Progress { version, transferred, dead_letters, recent_dead_letters, .. } =
+            self.progress;
         ConnectorState {
             partition: ctx.term().0,
             version,

@@ -23,6 +23,7 @@ models! {
         errors_topic: Option<String>,
         parallelism: Option<u64>,
         created_at: Option<String>,
+        partial: bool,
         lag: Option<u64>,
         watermark: Option<i64>,
         state_bytes: Option<u64>,

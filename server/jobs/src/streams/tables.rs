@@ -118,7 +118,8 @@ impl Jobs {
                 highest = to.as_ref().map(KeyBound::as_text);
             }
         }
-        let mut reader = self.table_reader(caller, table, lowest.as_ref(), highest.as_ref(), deadline);
+        let mut reader =
+            self.table_reader(caller, table, lowest.as_ref(), highest.as_ref(), deadline);
         let mut result = QueryRows::default();
         let mut bytes = 0;
         // One more row than the limit shows whether the range continues.

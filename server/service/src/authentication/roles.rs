@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use sprawl_core::cluster::access::{
-    AccessEdit, AccessKey, AccessName, AccessPolicy, AccessRecord, AclSet, Grant, Role, RolePatch, Selector,
+    AccessEdit, AccessKey, AccessName, AccessPolicy, AccessRecord, AclSet, Grant, Role, RolePatch,
+    Selector,
 };
 
 use super::{Authentication, check_description, not_found, stale_edit};
@@ -62,7 +63,8 @@ impl Authentication<'_> {
                 patch.apply(name, current).map_err(|error| stale_edit("role", name, error))?;
             validate(&role)?;
             // A list that an earlier release stored must not block the removal of access.
-            let is_new = |member: &&Selector| current.is_none_or(|it| !it.members.contains(*member));
+            let is_new =
+                |member: &&Selector| current.is_none_or(|it| !it.members.contains(*member));
             role.members.iter().filter(is_new).try_for_each(|one| check_single("members", one))?;
             Ok((AccessRecord::Role(role.clone()).into(), (role, current.is_none())))
         })

@@ -147,7 +147,10 @@ impl Authentication<'_> {
     ) -> Result<(TokenId, Principal), ServiceError> {
         self.edit_as_admin(caller, |policy| {
             let token = find(policy, key)?;
-            Ok((AccessEdit::Remove(AccessKey::Token(token.id)), (token.id, token.principal.clone())))
+            Ok((
+                AccessEdit::Remove(AccessKey::Token(token.id)),
+                (token.id, token.principal.clone()),
+            ))
         })
         .await
     }

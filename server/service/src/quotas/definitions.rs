@@ -11,9 +11,9 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::NUMBER_MAX;
 
 use super::Quotas;
-use crate::access::selector::check_single;
 use super::budget::{Limit, TopicScope};
 use super::storage::{partitions_in, total_bytes};
+use crate::access::selector::check_single;
 use crate::authorization::Need;
 use crate::{Caller, ServiceError};
 

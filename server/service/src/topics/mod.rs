@@ -316,9 +316,12 @@ impl TopicInfo {
         self.partitions.iter().map(count).sum()
     }
 
-    /// Returns the size of the smallest in-sync replica set.
-    pub fn replication_in_effect(&self) -> usize {
-        self.partitions.iter().map(|one| one.metadata.in_sync.len()).min().unwrap_or(0)
+    /// Returns the lowest number of in-sync replicas of a partition that are up in `observed`.
+    pub fn replication_in_effect(&self, observed: &View) -> usize {
+        let running = |one: &PartitionInfo| {
+            one.metadata.members().filter(|disk| observed.nodes.is_up(*disk)).count()
+        };
+        self.partitions.iter().map(running).min().unwrap_or(0)
     }
 
     /// Returns the nodes that hold a replica.

@@ -203,7 +203,11 @@ async fn inspect(response: Response) -> (Response, Fields) {
     (Response::from_parts(parts, Body::from(bytes)), fields)
 }
 
-fn outcome(status: StatusCode, mut fields: Fields, details: Option<Details>) -> (AuditOutcome, Option<String>) {
+fn outcome(
+    status: StatusCode,
+    mut fields: Fields,
+    details: Option<Details>,
+) -> (AuditOutcome, Option<String>) {
     if !status.is_success() {
         // A problem's detail may quote the request, and so a secret.
         let title = fields.get("title").and_then(|title| decode::string(title)).unwrap_or_default();

@@ -67,7 +67,9 @@ fn check_json_nulls(state: &ApiState) -> Option<HealthFinding> {
 async fn check_connectors(state: &ApiState) -> Option<HealthFinding> {
     let failing = state.connectors.failing_connectors().await.into_iter();
     let names = failing.map(|(name, reason)| format!("{name} ({reason})"));
-    let text =
-        ("connectors have failed, are retrying or are degraded", "`sprawlctl connectors` lists them");
+    let text = (
+        "connectors have failed, are retrying or are degraded",
+        "`sprawlctl connectors` lists them",
+    );
     HealthFinding::listing(HealthCode::ConnectorsFailing, "connectors", text, names)
 }

@@ -51,6 +51,8 @@ pub(crate) struct Job {
     suspension: Option<Suspension>,
     /// The owner's quotas that limit its rate.
     rate_quotas: Vec<String>,
+    /// Whether a task did not respond, so that the lag, the state size and the rows are too low.
+    partial: bool,
     /// Number of messages that some task has yet to read.
     lag: u64,
     /// Event time below which windows are closed, in epoch milliseconds, or `null`.
@@ -151,6 +153,7 @@ impl From<JobInfo> for Job {
             errors_topic: definition.errors.to_string(),
             parallelism: job.parallelism,
             created_at: duration::rfc3339(definition.created),
+            partial: tasks.len() < job.parallelism as usize,
             lag: info.lag(),
             watermark: tasks.iter().map(|task| task.progress.watermark).min().flatten(),
             state_bytes: sum(|progress| progress.state_bytes),

@@ -54,6 +54,9 @@ pub(super) struct Summary {
     partitions: usize,
     /// Approximate bytes on disk of one replica of each partition. `null` if one is unknown.
     size_bytes: Option<u64>,
+    /// The topic that receives its undeliverable messages, if its settings name one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dead_letter_topic: Option<String>,
 }
 
 /// The full description of a topic.
@@ -63,8 +66,8 @@ pub(super) struct Topic {
     name: String,
     /// Topic settings.
     config: Config,
-    /// Size of the smallest in-sync replica set among the partitions. Normally `replication` or the
-    /// number of nodes, whichever is less.
+    /// Lowest number of running in-sync replicas among the partitions. Normally `replication` or
+    /// the number of nodes, whichever is less.
     replication_in_effect: usize,
     /// Number of retained messages. `null` while the leader of one of the partitions is
     /// unavailable.
@@ -184,6 +187,7 @@ pub(super) async fn one(
     let describe =
         |one: &PartitionInfo| describe_partition(view, one, hot.contains(&one.metadata.id));
     let route = DeadLetterRoute::of(view, &name);
+    let observed = service.cluster().observed_view(&service.cluster().raft_status().await);
     let shown = Topic {
         dead_letter_paused: route
             .as_ref()
@@ -191,7 +195,7 @@ pub(super) async fn one(
         dead_letter_owner: route.and_then(|route| Some(route.owner?.principal().to_string())),
         name: name.to_string(),
         config: Config::of(view, &info.topic),
-        replication_in_effect: info.replication_in_effect(),
+        replication_in_effect: info.replication_in_effect(&observed),
         message_count: info.message_count(),
         subscribers: info.subscribers().iter().map(ToString::to_string).collect(),
         storage_tier: info.oldest_tier().name(),
@@ -214,6 +218,7 @@ fn summary(info: &TopicInfo) -> Summary {
         storage_tier: info.oldest_tier().name(),
         partitions: info.partitions.len(),
         size_bytes: info.partitions.iter().map(|one| Some(one.stats.as_ref()?.bytes)).sum(),
+        dead_letter_topic: info.topic.config.dead_letter_topic.as_ref().map(ToString::to_string),
     }
 }
 
