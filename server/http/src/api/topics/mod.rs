@@ -187,7 +187,7 @@ pub(super) async fn one(
     let describe =
         |one: &PartitionInfo| describe_partition(view, one, hot.contains(&one.metadata.id));
     let route = DeadLetterRoute::of(view, &name);
-    let observed = service.cluster().observed_view(&service.cluster().raft_status().await);
+    let observed = service.cluster().observed_view(&service.node().group());
     let shown = Topic {
         dead_letter_paused: route
             .as_ref()
