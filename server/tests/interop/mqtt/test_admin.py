@@ -30,6 +30,9 @@ def test_sessions_are_listed_described_and_deleted(node, connect):
     assert (second["client_id"], second["connected"], second["expiry"]) == ("b/1", False, 600)
     assert second["subscriptions"] == [{"filter": "lamps/+", "qos": 2}]
 
+    assert node.get("/mqtt/sessions?limit=1&text=B/") == {"sessions": [second], "next": None}
+    assert node.get(f"/mqtt/sessions?text={node.name}")["sessions"] == [first]
+
     node.call("DELETE", "/mqtt/sessions/a")
     assert online.wait_until_closed() >= 0x80
     node.call("DELETE", "/mqtt/sessions/b%2F1")
@@ -48,6 +51,9 @@ def test_retained_messages_are_listed_and_deleted(node, connect):
     (message,) = page["messages"]
     assert (message["name"], message["topic"], message["qos"]) == ("lamps/1", "mqtt", 1)
     assert page["next"] == "lamps/1"
+    assert node.get("/mqtt/retained?text=LAMPS&limit=1") == page
+    page = node.get("/mqtt/retained?text=s/2&limit=1")
+    assert ([one["name"] for one in page["messages"]], page["next"]) == (["lamps/2"], None)
     assert node.request("GET", "/mqtt/retained?filter=a%23")[0] == 422
 
     node.call("DELETE", "/mqtt/retained?name=lamps/1")

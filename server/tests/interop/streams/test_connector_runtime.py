@@ -268,6 +268,30 @@ def test_registered_format_arrives_as_json(node, webhook, name):
     assert webhook.payloads(name) == [{"n": 7}]
 
 
+def test_every_node_reports_a_sink_whose_messages_become_dead_letters(tmp_path, webhook, flags):
+    name = next(NAMES)
+    webhook.statuses[f"/{name}"] = 500
+    with running_cluster([Node(tmp_path, flags, f"node-{n}") for n in range(3)]) as nodes:
+        node = nodes[0]
+
+        def reports():
+            return {f"{name} (its latest" in one.request("GET", "/health")[1] for one in nodes}
+
+        node.create_topic(name)
+        body = definition(webhook, name)
+        body["config"]["max_attempts"] = 1
+        node.call("POST", "/connectors", body)
+        publish(node, name, [1, 2])
+        connector = wait_until(node, name, status="degraded", dead_letters=2, lag=0)
+        assert f"_dead.connectors.{name}" in connector["error"]
+        wait_for("the findings", lambda: reports() == {True})
+
+        del webhook.statuses[f"/{name}"]
+        publish(node, name, [3])
+        wait_until(node, name, status="running", error=None, messages=1)
+        assert reports() == {False}
+
+
 def test_connector_cannot_publish_to_a_topic_that_requires_a_schema(node, webhook, name):
     node.call("PUT", "/topics/strict", {"schema": {"subject": "strict-value"}})
     url = f"postgres://user@127.0.0.1:{webhook.server_port}/db?sslmode=disable"

@@ -134,6 +134,22 @@ def test_expressions_equal_postgresql(tmp_path):
             assert "no longer writes it" in run(node, f"SELECT * FROM {topic}")["stale"]
 
 
+@pytest.mark.parametrize("columns", ["", "(code TEXT)"])
+def test_lookup_finds_text_keys_that_look_like_other_values(node, name, columns):
+    codes = ["0999", "1001", "12.50", "true"]
+    publish(node, name, [{"code": code} for code in codes])
+    run(node, f"CREATE TABLE {name}_n AS SELECT code, COUNT(*) FROM {name} {columns} GROUP BY 1")
+    settle(node, f"{name}_n")
+
+    def found(query):
+        return [row["code"] for row in node.get(f"/tables/{name}_n/rows?{query}")["rows"]]
+
+    for code in codes:
+        assert found(f"key={code}") == found(f"key=%22{code}%22") == [code]
+    assert found("from=1001") == codes[1:]
+    assert found("to=1001") == codes[:2]
+
+
 def test_declared_types_pass_through_jobs(node, name):
     times = ["2026-01-01T10:00:00.000001Z", "2026-01-01T11:00:00.000001+01:00", "soon"]
     publish(node, name, [{"at": at, "price": price} for price, at in enumerate(times, 1)])

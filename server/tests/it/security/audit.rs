@@ -85,21 +85,46 @@ fn changes_of_mirrors_are_recorded_and_their_reads_are_not() {
         ("POST", "/mirror-source", json!({"action": "list", "names": ["orders"]})),
         ("POST", "/mirror-source/seal", json!({"topics": [], "read_only": false})),
         ("POST", "/mirrors", mirror),
+        ("POST", "/mirrors/absent/promote", json!({"dry_run": true})),
         ("POST", "/mirrors/dr/promote", json!({"force": true})),
         ("POST", "/mirrors/dr/failback", source),
     ] {
         node.admin(method, path, &body.to_string());
     }
     node.admin("DELETE", "/mirrors/dr", "");
-    let recorded = events(&node, "principal=admin:bootstrap", 5);
+    let recorded = events(&node, "principal=admin:bootstrap", 6);
     let expected = [
         "admin:bootstrap topic.seal success",
         "admin:bootstrap mirror.create success",
+        "admin:bootstrap mirror.promote.dry_run failure",
         "admin:bootstrap mirror.promote success",
         "admin:bootstrap mirror.failback failure",
         "admin:bootstrap mirror.delete success",
     ];
     assert_eq!(recorded.iter().map(summary).collect::<Vec<_>>(), expected);
+}
+
+#[test]
+fn events_say_what_changed_and_are_found_by_text() {
+    let node = SecureNode::start();
+    let detail = |query: &str| {
+        let found = events(&node, query, 1);
+        assert_eq!(found.len(), 1, "{query}: {found:?}");
+        serde_json::from_str::<Value>(found[0]["detail"].as_str().expect("a detail")).expect("JSON")
+    };
+    node.admin("PUT", "/topics/orders", r#"{"retention":"1h"}"#);
+    node.admin("PATCH", "/topics/orders", r#"{"retention":"2h"}"#);
+    node.admin("PUT", "/ai/thresholds", r#"{"cpu_scale_up_threshold":91}"#);
+    let token = node.admin("POST", "/auth/tokens", r#"{"name":"deploy"}"#).json();
+    node.admin("DELETE", &format!("/auth/tokens/{}", token["id"].as_str().expect("an id")), "");
+
+    let changed = json!({"retention": {"from": 3600.0, "to": 7200.0}});
+    assert_eq!(detail("text=7200")["changed"], changed);
+    assert_eq!(detail("action=thresholds")["set"], json!({"cpu_scale_up_threshold": 91.0}));
+    assert_eq!(detail("action=token.delete&text=DEPLOY")["principal"], "token:deploy");
+    let arguments = ["audit", "--text", "cpu_scale"];
+    let shown = lines(&run(ctl(&node.address).env("SPRAWL_TOKEN", ADMIN_TOKEN).args(arguments)));
+    assert!(shown.len() == 2 && shown[1].contains("thresholds.update"), "{shown:?}");
 }
 
 #[test]
