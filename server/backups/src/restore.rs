@@ -30,7 +30,7 @@ use tokio::time::sleep;
 
 use crate::commands::{failure, is_transient};
 use crate::load::PartitionLoad;
-use crate::manifest::{Manifest, PartitionCopy};
+use crate::manifest::{Manifest, PartitionCopy, Summary};
 use crate::runner::{OperationRunner, Outcome, TRANSFERS_MAX};
 use crate::transactions;
 
@@ -59,7 +59,7 @@ impl OperationRunner {
         let before = self.service.view();
         let mut problems = match plan.topics.is_empty() {
             true => self.restore_cluster(&source, plan).boxed().await?,
-            false => self.restore_topics(&source, plan).boxed().await?,
+            false => self.restore_topics(&source, &summary, plan).boxed().await?,
         };
         problems.extend(self.find_shortfalls(&source, &summary, plan, &before).boxed().await?);
         Ok(problems)
@@ -114,16 +114,30 @@ impl OperationRunner {
         Ok(problems)
     }
 
-    async fn restore_topics(&self, source: &Source, plan: &RestorePlan) -> Outcome {
+    async fn restore_topics(
+        &self,
+        source: &Source,
+        summary: &Summary,
+        plan: &RestorePlan,
+    ) -> Outcome {
         let view = self.service.view();
         let mut problems = Vec::new();
         let mut wanted = Vec::new();
+        let would_expire = |name: &TopicName| {
+            let retention = plan.retention.unwrap_or(source.view.topics[name].config.retention);
+            summary.topic(name).is_some_and(|topic| self.would_expire(topic, retention))
+        };
         for (name, target) in &plan.topics {
             if !source.view.topics.contains_key(name) {
                 problems.push(format!("the backup has no topic '{name}'"));
             } else if view.topics.contains_key(target) && !source.is_restored(name, &view, target) {
                 problems
                     .push(format!("topic '{target}' exists; delete it, or choose another name"));
+            } else if !view.topics.contains_key(target) && would_expire(name) {
+                // An empty topic would be in the way of the next attempt.
+                problems.push(format!(
+                    "topic '{target}' has only expired messages; restore it with a longer retention"
+                ));
             } else {
                 wanted.push((name, target));
             }

@@ -1,4 +1,4 @@
-//! Finds the restored topics that lack their messages, although they were loaded.
+//! Finds the topics that lack their messages after a restore, or would.
 
 use std::time::Duration;
 
@@ -6,6 +6,7 @@ use sprawl_core::broker::command::{Command, CommandResponse, MirrorCommand};
 use sprawl_core::cluster::backups::RestorePlan;
 use sprawl_core::cluster::metadata::{View, is_own_topic};
 use sprawl_core::ids::TopicName;
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 use sprawl_server_service::ServiceError;
 use sprawl_server_service::groups::commands::bad_reply;
 
@@ -16,7 +17,7 @@ use crate::runner::{OperationRunner, Outcome};
 
 impl OperationRunner {
     /// Describes the topics that an earlier operation has restored, which this one has skipped, and
-    /// that have changed since. Also describes the named topics that retention is about to empty.
+    /// that have changed since.
     pub(crate) async fn find_shortfalls(
         &self,
         source: &Source,
@@ -36,7 +37,6 @@ impl OperationRunner {
             let is_repeat = self.caller.is_some()
                 && (is_restored(before) || is_whole && before.is_restored_from(&source.view));
             let retention = view.topics.get(target).and_then(|it| it.config.retention);
-            let expiry = expiry_millis(topic, retention);
             let problem = if !is_restored(&view) {
                 is_repeat.then_some("was deleted after an earlier restore; restore it by name")
             } else if is_repeat && plan.retention.is_some_and(|wanted| wanted != retention) {
@@ -44,17 +44,18 @@ impl OperationRunner {
             } else if is_repeat && self.has_lost_messages(topic, &view, target).await? {
                 Some("has lost messages since an earlier restore; delete it first")
             } else {
-                // Before the upgrade is complete, retention does not count from the restore.
-                let keeps_age = view.settings.restore_time(target).is_none();
-                let is_expired = !is_whole
-                    && keeps_age
-                    && expiry.is_some_and(|at| at < self.service.cluster_time().0);
-                is_expired
-                    .then_some("has only expired messages; restore it with a longer retention")
+                None
             };
             problems.extend(problem.map(|problem| format!("topic '{target}' {problem}")));
         }
         Ok(problems)
+    }
+
+    /// Returns whether retention would empty a topic as soon as it is restored. That happens only
+    /// before the upgrade is complete, when retention does not count from the restore yet.
+    pub(crate) fn would_expire(&self, topic: &TopicSummary, retention: Option<Duration>) -> bool {
+        self.service.view().level < SAFE_DEFAULTS_LEVEL
+            && expiry_millis(topic, retention).is_some_and(|at| at < self.service.cluster_time().0)
     }
 
     async fn has_lost_messages(

@@ -9,6 +9,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::client::{Client, RequestError};
+use crate::deletion::{Consent, announce};
 use crate::output::{self, Format, plain, row};
 use crate::{input_file, models, show, url_path};
 
@@ -52,6 +53,8 @@ pub(crate) enum Command {
         /// Also remove the schemas, so that their messages can no longer be decoded
         #[arg(long)]
         permanent: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -106,7 +109,13 @@ pub(crate) async fn schemas(
         Command::Compatibility { subject, set } => {
             compatibility(client, subject, set, format).await
         }
-        Command::Delete { subject, version, permanent } => {
+        Command::Delete { subject, version, permanent, consent } => {
+            let only = version.map(|number| format!("&version={number}")).unwrap_or_default();
+            let report = subject.path(&["consequences"], None);
+            let report = format!("{report}?permanent={permanent}{only}");
+            if announce(client, &report, &subject.path(&["versions"], Some("deleted"))).await {
+                consent.ask()?;
+            }
             delete(client, &subject, version, permanent, format).await
         }
     }

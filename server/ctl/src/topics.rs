@@ -9,10 +9,10 @@ use serde_json::{Map, Value, json};
 use sprawl_core::ids::TopicName;
 
 use crate::client::Client;
-use crate::deletion::{Consent, Deletion};
+use crate::deletion::{Consent, announce};
 use crate::output::{Format, plain, row};
 use crate::topic_limit::TopicLimit;
-use crate::{models, output, show, values};
+use crate::{models, output, show, url_path, values};
 
 /// A topic, named by position or with `--topic` as for `publish`.
 #[derive(Debug, Args)]
@@ -233,15 +233,9 @@ pub(crate) async fn topics(
             let mut needs_consent = settings.explain_units();
             let mut fields = settings.fields();
             let reset: Vec<String> = reset.iter().map(|flag| flag.replace('-', "_")).collect();
-            if reset.iter().any(|name| name == "retention" || name == "retention_bytes") {
-                output::warn(&format!("a default retention may delete messages in topic {topic}"));
-                needs_consent = true;
-            }
+            needs_consent |= announce_update(client, &topic, &fields, &reset).await;
             fields.extend(values::object([("reset", values::non_empty(reset))]));
             anyhow::ensure!(!fields.is_empty(), "no setting was given; try --help");
-            if let Some(deletion) = Deletion::of_settings(&fields) {
-                needs_consent |= deletion.announce(client, &topic).await;
-            }
             if needs_consent {
                 consent.ask()?;
             }
@@ -257,20 +251,18 @@ pub(crate) async fn topics(
         }
         Command::Purge { topic, partition, before, consent } => {
             let topic = topic.name()?;
-            let deletion = Deletion::Range { partition, before };
-            if deletion.announce(client, &topic).await {
+            let partition = partition.map(|one| format!("partition={one}")).unwrap_or_default();
+            let before = before.map(|offset| format!("&before={offset}")).unwrap_or_default();
+            let path = format!("/topics/{topic}");
+            let report = format!("{path}/consequences?of=purge&{partition}{before}");
+            if announce(client, &report, &path).await {
                 consent.ask()?;
             }
-            let partition = partition.map(|one| format!("?partition={one}")).unwrap_or_default();
-            let before = before.map(|offset| format!("&before={offset}")).unwrap_or_default();
-            (Method::DELETE, topic, format!("/messages{partition}{before}"), None, "purged")
+            (Method::DELETE, topic, format!("/messages?{partition}{before}"), None, "purged")
         }
         Command::Delete { topic, consent } => {
             let topic = topic.name()?;
-            let deletion = Deletion::Range { partition: None, before: None };
-            if deletion.announce(client, &topic).await {
-                consent.ask()?;
-            }
+            consent.review(client, &format!("/topics/{topic}")).await?;
             (Method::DELETE, topic, String::new(), None, "deleted")
         }
     };
@@ -279,6 +271,26 @@ pub(crate) async fn topics(
     output::result(&response, &format!("{done} topic {topic}"), format)?;
     show::echo_units(body.as_ref(), format);
     Ok(true)
+}
+
+/// Prints what new settings would delete. Returns whether they may delete anything.
+async fn announce_update(
+    client: &Client,
+    topic: &TopicName,
+    fields: &Map<String, Value>,
+    reset: &[String],
+) -> bool {
+    const DELETING: [&str; 3] = ["retention", "retention_bytes", "compaction"];
+    let given = DELETING.map(|name| fields.get(name).map(Value::to_string));
+    if given.iter().all(Option::is_none) && !reset.iter().any(|it| DELETING.contains(&it.as_str()))
+    {
+        return false;
+    }
+    let reset = reset.join(",");
+    let mut parameters = vec![("of", Some("update")), ("reset", Some(reset.as_str()))];
+    parameters.extend(DELETING.into_iter().zip(given.iter().map(Option::as_deref)));
+    let report = url_path::build(&["topics", topic.as_str(), "consequences"], &parameters);
+    announce(client, &report, &format!("/topics/{topic}")).await
 }
 
 /// Requests a split or merge, without retries: a repeated split would split again.

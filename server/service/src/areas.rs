@@ -13,6 +13,7 @@ use crate::authorization::{Access, AccessState};
 use crate::cluster::Cluster;
 use crate::cluster::health::Health;
 use crate::cluster::probes::{ProbeState, Probes};
+use crate::consequences::Consequences;
 use crate::groups::Groups;
 use crate::groups::sessions::MemberSessions;
 use crate::insight::{Insight, Insights};
@@ -109,6 +110,11 @@ impl Service {
     /// Returns the handle for cluster administration.
     pub fn cluster(&self) -> Cluster<'_> {
         Cluster::new(self, &self.0.areas.cluster)
+    }
+
+    /// Returns the handle for the consequences of deletions.
+    pub fn consequences(&self) -> Consequences<'_> {
+        Consequences::new(self)
     }
 
     /// Returns the handle for consumer groups.

@@ -27,6 +27,7 @@ pub mod authorization;
 pub mod catalog;
 pub mod cluster;
 mod connected;
+pub mod consequences;
 pub(crate) mod error;
 pub mod groups;
 pub mod hosts;

@@ -16,6 +16,7 @@ mod compaction;
 mod compression;
 mod configuration;
 mod configuration_check;
+mod consequences;
 mod corruption;
 mod delivery;
 mod disk_full;

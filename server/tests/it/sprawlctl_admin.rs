@@ -22,7 +22,7 @@ pub(crate) fn succeeds(at: &str, arguments: &str) -> Vec<String> {
 
 /// Runs a command that succeeds, and returns its standard error.
 #[track_caller]
-fn notices(at: &str, arguments: &str) -> String {
+pub(crate) fn notices(at: &str, arguments: &str) -> String {
     let output = run(ctl(at).args(arguments.split(' ')));
     assert!(output.status.success(), "{arguments}: {output:?}");
     stderr_of(&output)
@@ -66,7 +66,12 @@ fn topics_are_created_changed_followed_purged_and_deleted() {
     fails(at, "tail absent", "topic 'absent' does not exist");
     assert_eq!(get(at, "/subscriptions").json()["count"], 0);
 
-    assert_eq!(notices(at, "topics update t --retention 5400"), "sprawlctl: retention is 90m\n");
+    assert_eq!(
+        notices(at, "topics update t --retention 5400"),
+        "sprawlctl: the lower limit shortens the life of 30 messages in topic t\n\
+         sprawlctl: retention is 90m\n"
+    );
+    assert_eq!(notices(at, "topics update t --retention 7200"), "sprawlctl: retention is 2h\n");
     assert!(succeeds(at, "topics describe t").iter().any(|line| line.ends_with("  4MiB")));
     assert!(notices(at, "topics purge t").contains("deletes 30 of 30 messages"));
     assert_eq!(json_output(at, "topics describe t")["message_count"], 0);

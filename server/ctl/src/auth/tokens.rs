@@ -8,6 +8,7 @@ use sprawl_core::cluster::access::AccessName;
 use super::edit::RoleChanges;
 use super::{describe, given_list, report, send};
 use crate::client::Client;
+use crate::deletion::Consent;
 use crate::output::{Format, plain, row};
 use crate::{models, show, values};
 
@@ -66,6 +67,8 @@ pub(crate) enum Command {
     Delete {
         /// The name or id of the token
         name: AccessName,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -130,7 +133,8 @@ pub(crate) async fn tokens(
             let token = send(client, Method::DELETE, &path, None).await?;
             report(&token, &format!("revoked the previous secrets of token {name}"), format)
         }
-        Command::Delete { name } => {
+        Command::Delete { name, consent } => {
+            consent.review(client, &format!("{PATH}/{name}")).await?;
             let deleted = send(client, Method::DELETE, &format!("{PATH}/{name}"), None).await?;
             report(&deleted, &format!("revoked token {name}"), format)
         }

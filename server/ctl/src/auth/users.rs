@@ -8,6 +8,7 @@ use sprawl_core::cluster::access::AccessName;
 use super::edit::RoleChanges;
 use super::{describe, given_list, password, report, send};
 use crate::client::Client;
+use crate::deletion::Consent;
 use crate::output::{Format, row};
 use crate::{models, show, values};
 
@@ -46,6 +47,8 @@ pub(crate) enum Command {
     Delete {
         /// The user
         name: AccessName,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -71,7 +74,8 @@ pub(crate) async fn users(
             let user = roles.send(client, &format!("{PATH}/{name}"), fields).await?;
             return report(&user, &format!("updated user {name}"), format);
         }
-        Command::Delete { name } => {
+        Command::Delete { name, consent } => {
+            consent.review(client, &format!("{PATH}/{name}")).await?;
             (Method::DELETE, format!("{PATH}/{name}"), None, format!("deleted user {name}"))
         }
     };

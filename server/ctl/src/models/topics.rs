@@ -33,7 +33,6 @@ models! {
 
     /// The settings of a topic on which commands depend.
     struct TopicConfig {
-        compaction: bool,
         dead_letter_topic: Option<String>,
     }
 
@@ -47,7 +46,6 @@ models! {
         serving: bool,
         start_offset: Option<u64>,
         end_offset: Option<u64>,
-        message_count: Option<u64>,
         bytes: Option<u64>,
         delayed: Option<u64>,
         hot: Option<bool>,

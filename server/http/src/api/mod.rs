@@ -38,6 +38,7 @@ pub mod codec;
 #[cfg(not(madsim))]
 mod compress;
 mod connectors;
+mod consequences;
 mod console;
 mod cors;
 mod groups;

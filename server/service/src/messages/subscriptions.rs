@@ -69,6 +69,12 @@ impl Subscriptions<'_> {
         })
     }
 
+    /// Returns the subscription that has the id of a prepared one, on whichever node it was made.
+    pub async fn find_existing(self, prepared: &NewSubscription) -> Option<Arc<Subscription>> {
+        self.service.catch_up_view().await;
+        self.service.view().subscriptions.get(&prepared.id).cloned()
+    }
+
     /// Creates a subscription, or finds an equal one with the same id.
     pub async fn subscribe(
         self,

@@ -3,6 +3,7 @@
 pub mod admin;
 mod catch_up;
 mod retained;
+mod topic_use;
 
 use std::sync::OnceLock;
 use std::time::Duration;

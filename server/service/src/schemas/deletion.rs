@@ -5,9 +5,54 @@
 
 use std::collections::BTreeSet;
 
+use sprawl_core::ids::TopicName;
+
+use super::Schemas;
 use super::error::RegistryError;
+use super::grants::topic_of;
+use super::requirement::requirements;
 use super::store::{Edit, Registry};
 use super::subject::{Mode, Policy, Subject, SubjectName, Version, VersionSelector};
+use crate::Caller;
+
+/// The topics of a subject, whether or not the caller may see them, and what a deletion leaves.
+pub(crate) struct SubjectUse {
+    /// The topics that require the subject.
+    pub(crate) requiring: Vec<TopicName>,
+    /// The topic after which the subject is named, if it exists and does not require it.
+    pub(crate) namesake: Option<TopicName>,
+    /// Whether the deletion includes a version that is not deleted yet.
+    pub(crate) deletes_live_version: bool,
+    /// Whether such a version remains.
+    pub(crate) keeps_live_version: bool,
+}
+
+impl Schemas<'_> {
+    /// Returns the use of a subject that is to be deleted, as a whole or in one `version`.
+    pub(crate) async fn subject_use(
+        self,
+        caller: &Caller,
+        name: SubjectName,
+        version: Option<VersionSelector>,
+    ) -> Result<SubjectUse, RegistryError> {
+        self.authorize_subject_change(caller, Some(&name))?;
+        self.read_registry(move |registry, _| {
+            let view = registry.0;
+            let subject = registry.subject(&name)?;
+            subject.listed(true)?;
+            let find = |selector| subject.find(selector, selector != VersionSelector::Latest);
+            let chosen = version.map(find).transpose()?;
+            let is_deleted = |number| chosen.is_none_or(|chosen| chosen.number == number);
+            let requiring = requirements(view).remove(name.as_str()).unwrap_or_default();
+            let namesake = topic_of(&name)
+                .filter(|topic| view.topics.contains_key(topic) && !requiring.contains(topic));
+            let deletes_live_version = subject.live().any(|one| is_deleted(one.number));
+            let keeps_live_version = subject.live().any(|one| !is_deleted(one.number));
+            Ok(SubjectUse { requiring, namesake, deletes_live_version, keeps_live_version })
+        })
+        .await
+    }
+}
 
 /// Deletes all versions and the settings of a subject, and returns the numbers of the versions.
 pub(super) fn delete_subject(

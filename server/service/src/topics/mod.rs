@@ -18,7 +18,7 @@ use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::access::{Action, Operation};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{Partition, View};
-use sprawl_core::cluster::topic::{ConfigPatch, Tier, Topic};
+use sprawl_core::cluster::topic::{ConfigPatch, Tier, Topic, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{DiskId, NUMBER_MAX, Offset, SubscriptionId, TopicName};
 use sprawl_io::partition_stats::PartitionStats;
@@ -259,10 +259,7 @@ impl<'a> Topics<'a> {
     ) -> Result<Vec<PurgedPartition>, ServiceError> {
         self.service.access().authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
         check_not_internal(topic)?;
-        if before.is_some() && partition.is_none() {
-            let reason = "offsets are per partition; specify the partition";
-            return Err(ServiceError::invalid("before", reason));
-        }
+        check_purge_range(partition, before)?;
         let last = self.service.partition_count(topic).saturating_sub(1);
         let below = before.unwrap_or(Offset(NUMBER_MAX));
         let mut purged = Vec::new();
@@ -352,6 +349,28 @@ pub fn partitions_of<'a>(
     topic: &'a Topic,
 ) -> impl Iterator<Item = &'a Arc<Partition>> {
     topic.partitions.iter().filter_map(|range| view.partitions.get(&range.partition))
+}
+
+/// Returns the configuration that a topic would get from a patch, and a reset of named settings.
+pub(crate) fn planned_config(
+    view: &View,
+    name: &TopicName,
+    patch: ConfigPatch,
+    reset: Vec<String>,
+) -> Result<TopicConfig, ServiceError> {
+    Ok(view.patched_config(name, &Reset::new(reset)?.complete(view, name, patch)))
+}
+
+/// Checks that a purge below an offset names its partition.
+pub(crate) fn check_purge_range(
+    partition: Option<u32>,
+    before: Option<Offset>,
+) -> Result<(), ServiceError> {
+    if before.is_some() && partition.is_none() {
+        let reason = "offsets are per partition; specify the partition";
+        return Err(ServiceError::invalid("before", reason));
+    }
+    Ok(())
 }
 
 /// Returns whether using this name would create a system topic that clients may not create: any

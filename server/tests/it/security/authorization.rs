@@ -1,5 +1,6 @@
 //! Tests of authorization.
 
+mod consequences;
 mod every_route;
 mod indirect;
 mod listings;

@@ -1,7 +1,8 @@
 //! /registry/subjects: lists and deletes subjects, and looks up a schema in one.
 
 use axum::extract::{Request, State};
-use sprawl_server_service::schemas::SubjectName;
+use sprawl_server_service::consequences::ConsequenceReport;
+use sprawl_server_service::schemas::{SubjectName, VersionSelector};
 use sprawl_server_service::{Caller, Service};
 
 use super::request::{
@@ -75,4 +76,24 @@ pub(in crate::api) async fn delete_subject(
     mut query: Query,
 ) -> Reply {
     reply(&service.schemas().delete_subject(&caller, subject, query.boolean("permanent")?).await?)
+}
+
+/// Reports the topics that the deletion of a subject or version would affect.
+#[utoipa::path(
+    get, path = "/registry/subjects/{subject}/consequences", tag = "registry",
+    params(
+        ("version" = Option<String>, Query, description = "Only this version, or `latest`"),
+        ("permanent" = Option<bool>, Query),
+    ),
+    responses((status = 200, description = "The consequences", body = ConsequenceReport))
+)]
+pub(in crate::api) async fn subject_consequences(
+    State(service): State<Service>,
+    caller: Caller,
+    SubjectPath(subject): SubjectPath,
+    mut query: Query,
+) -> Reply {
+    let version = query.take("version").map(|text| text.parse::<VersionSelector>()).transpose()?;
+    let is_permanent = query.boolean("permanent")?;
+    reply(&service.consequences().of_subject(&caller, subject, version, is_permanent).await?)
 }

@@ -17,8 +17,8 @@ use super::permissions::Permission::{
 };
 use super::{Resource, Route, on_without_query, openapi};
 use crate::api::{
-    ApiState, audit, auth, backups, clients, cluster, connectors, console, groups, insight,
-    messages, mirrors, monitoring, mqtt, owners, quotas, registry, sse, store, streams,
+    ApiState, audit, auth, backups, clients, cluster, connectors, consequences, console, groups,
+    insight, messages, mirrors, monitoring, mqtt, owners, quotas, registry, sse, store, streams,
     subscriptions, topics, ws,
 };
 
@@ -147,6 +147,9 @@ routes! {
         PATCH => topics::config::patch, Topic(Manage), Some("topic.update");
         DELETE => topics::config::delete, Topic(Manage), Some("topic.delete");
     }
+    "/topics/{topic}/consequences" {
+        GET + query => consequences::topic_consequences, Topic(Manage), None;
+    }
     "/topics/{topic}/partitions/{partition}/split" {
         POST => topics::resize::split_partition, Topic(Manage), Some("topic.partitions.split");
     }
@@ -253,6 +256,9 @@ routes! {
     "/registry/subjects/{subject}" {
         POST + query => registry::subjects::look_up_schema, DescribeTopic, None;
         DELETE + query => registry::subjects::delete_subject, Topic(Manage), Some("subject.delete");
+    }
+    "/registry/subjects/{subject}/consequences" {
+        GET + query => registry::subjects::subject_consequences, Topic(Manage), None;
     }
     "/registry/subjects/{subject}/versions" {
         GET + query => registry::versions::list_subject_versions, DescribeTopic, None;
@@ -542,6 +548,9 @@ routes! {
         PATCH => auth::tokens::update_token, Admin, Some("token.update");
         DELETE => auth::tokens::revoke_token, Admin, Some("token.delete");
     }
+    "/auth/tokens/{id}/consequences" {
+        GET => consequences::token_consequences, Admin, None;
+    }
     "/auth/tokens/{id}/rotate" {
         POST => auth::tokens::rotate_token, Admin, Some("token.rotate");
     }
@@ -556,6 +565,9 @@ routes! {
         GET => auth::users::get_user, Admin, None;
         PATCH => auth::users::update_user, AdminOrOwnUser, Some("user.update");
         DELETE => auth::users::delete_user, Admin, Some("user.delete");
+    }
+    "/auth/users/{name}/consequences" {
+        GET => consequences::user_consequences, Admin, None;
     }
     "/auth/roles" {
         GET => auth::roles::list_roles, Admin, None;

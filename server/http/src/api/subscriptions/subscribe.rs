@@ -3,6 +3,7 @@
 
 use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
+use axum::http::header::IF_NONE_MATCH;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use sprawl_core::cluster::pattern::TopicPattern;
@@ -101,7 +102,7 @@ pub(crate) struct Subscribed {
     #[serde(skip_serializing_if = "Option::is_none")]
     partitions: Option<Vec<AssignedPartition>>,
     /// The given delivery settings that differ from those of the existing group, which keeps its
-    /// own. Omitted if there are none.
+    /// own; or `from`, if the existing subscription had another start. Omitted if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     ignored: Option<Vec<&'static str>>,
 }
@@ -129,8 +130,13 @@ impl Modify for RequireTopicsOrGroup {
 /// With `group`, joins a consumer group as a new member.
 #[utoipa::path(
     post, path = "/subscribe", tag = "subscriptions",
+    params(
+        ("If-None-Match" = Option<String>, Header,
+            description = "With `*`, the request only creates a subscription. Not for `group`"),
+    ),
     request_body = Subscribe,
     responses(
+        (status = 412, description = "The subscription exists, and `If-None-Match` is `*`"),
         (status = 200, description = "The subscription exists, and its start position is fixed",
             body = Subscribed),
         (status = 409, description = "A subscription with this id has different settings, the \
@@ -145,11 +151,13 @@ pub(crate) async fn subscribe(
     caller: Caller,
     request: HttpRequest,
 ) -> Result<Response, Problem> {
+    // Subscriptions have no entity tags, so no other value can match.
+    let only_creates = request.headers().get(IF_NONE_MATCH).is_some_and(|value| value == "*");
     let buffered = body::read(&service, request).await?;
     let mut params: Subscribe = decode::parse(&buffered.bytes)?;
     let subscribed = match params.group.take() {
         Some(group) => join(&service, &caller, group, params).await?,
-        None => create(&service, &caller, params).await?,
+        None => create(&service, &caller, params, only_creates).await?,
     };
     Ok(json(StatusCode::OK, &subscribed))
 }
@@ -158,6 +166,7 @@ async fn create(
     service: &Service,
     caller: &Caller,
     mut params: Subscribe,
+    only_creates: bool,
 ) -> Result<Subscribed, Problem> {
     let Some(BoundedList(topics)) = params.topics.take() else {
         let detail = "the JSON does not have the expected form: missing field `topics`";
@@ -168,10 +177,19 @@ async fn create(
         return Err(Problem::new(Kind::Impossible, detail));
     }
     let subscription = service.subscriptions().prepare(caller, params.id.take(), &topics)?;
+    if only_creates && let Some(found) = service.subscriptions().find_existing(&subscription).await
+    {
+        let detail = format!("subscription '{}' already exists", found.id);
+        return Err(Problem::precondition_failed(detail));
+    }
+    let names_start = params.from.is_some();
     let (from, settings) = params.into_settings()?;
     let outcome =
         service.subscriptions().subscribe(caller, subscription, from, settings.try_into()?).await?;
-    Ok(Subscribed::new(service, outcome.id, &outcome.topics))
+    let stored = service.view().subscriptions.get(&outcome.id).map(|found| found.from);
+    let ignores_start = names_start && stored.is_some_and(|stored| stored != from);
+    let ignored = ignores_start.then(|| vec!["from"]);
+    Ok(Subscribed { ignored, ..Subscribed::new(service, outcome.id, &outcome.topics) })
 }
 
 async fn join(
