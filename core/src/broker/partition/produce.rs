@@ -209,9 +209,11 @@ impl Partition {
 }
 
 impl PartitionLog {
-    /// Describes the Kafka producers, if this replica serves the partition.
+    /// Describes the Kafka producers, as far as this replica knows them. A leader waits until it
+    /// serves the partition.
     pub(in crate::broker) fn producers(&self) -> Option<Vec<ActiveProducer>> {
-        self.replica.serving().then(|| self.replica.state.active_producers())
+        let is_ready = self.replica.serving() || !self.replication.leads();
+        is_ready.then(|| self.replica.state.active_producers())
     }
 }
 

@@ -14,6 +14,7 @@ use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use sprawl_server_service::access::budget::BudgetShare;
 use sprawl_server_service::authorization::Need;
+use sprawl_server_service::quotas::FETCH_RATE_SECONDS;
 use sprawl_server_service::{Caller, Page, ServiceError, WAIT_MAX, response};
 use tokio::time::{Instant, sleep_until};
 
@@ -114,14 +115,21 @@ impl Kafka {
         &self,
         caller: &Caller,
         positions: &[LogPosition],
-        limits: FetchLimits,
+        mut limits: FetchLimits,
         rack: &str,
         share: &mut BudgetShare,
     ) -> FetchOutcome {
-        let deadline = Instant::now() + limits.wait.min(WAIT_MAX);
+        let began = Instant::now();
+        let topics = positions.iter().map(|position| &position.topic);
+        let allowed = self.service.quotas().fetch_bytes_max(caller, topics);
+        limits.bytes_max = limits.bytes_max.min(allowed);
         let mut throttle = Duration::ZERO;
         let start = |position| self.start_read(caller, position, limits, rack, &mut throttle);
         let mut slots: Vec<Slot> = positions.iter().map(start).collect();
+        share_message_rate(&mut slots);
+        // A consumer that is held back must be able to fetch again as soon as its quota allows.
+        let wait_max = if throttle.is_zero() { WAIT_MAX } else { throttle.min(WAIT_MAX) };
+        let deadline = began + limits.wait.min(wait_max);
         let FetchLimits { reader, isolation, accepts_follower, .. } = limits;
         let watcher = Watcher { reader, isolation, accepts_follower };
         let mut bytes = 0;
@@ -163,7 +171,7 @@ impl Kafka {
         };
         FetchOutcome {
             partitions: slots.into_iter().zip(positions).map(finish).collect(),
-            throttle,
+            throttle: throttle_left(throttle, began.elapsed()),
         }
     }
 
@@ -507,6 +515,21 @@ impl Progress {
         read.next = next;
         Ok(self.has_room())
     }
+}
+
+/// Lowers the messages that each partition may add, which are up to a second of the consumer's rate,
+/// so that all together take no more than [`FETCH_RATE_SECONDS`] of it.
+fn share_message_rate(slots: &mut [Slot]) {
+    let parts = slots.len().div_ceil(FETCH_RATE_SECONDS);
+    for progress in slots.iter_mut().flatten() {
+        progress.room.1 = progress.room.1.div_ceil(parts);
+    }
+}
+
+/// Returns the part of a throttle that the fetch has not waited for, because the client pauses for
+/// the time that it is told. It is never zero for a throttled fetch, so that its metrics show it.
+fn throttle_left(throttle: Duration, waited: Duration) -> Duration {
+    throttle.saturating_sub(waited).max(throttle.min(Duration::from_millis(1)))
 }
 
 impl From<ServiceError> for ReadError {

@@ -77,7 +77,9 @@ impl Kafka {
         let deadline = Instant::now() + limits.wait.min(WAIT_MAX);
         let count_max = limits.count_max;
         let mut ends: BTreeMap<_, _> = partitions.iter().map(|one| (one.id, Offset(0))).collect();
-        let bytes_max = limits.bytes_max.clamp(1, FETCH_BYTES_MAX);
+        let topics = partitions.iter().map(|partition| &partition.topic);
+        let allowed = self.service.quotas().fetch_bytes_max(caller, topics);
+        let bytes_max = limits.bytes_max.min(allowed).clamp(1, FETCH_BYTES_MAX);
         let mut share = self.service.read_budget().share(caller.share_key());
         let mut queued: Option<QueuedFetch<'_>> = None;
         let mut next_poll = Instant::now();

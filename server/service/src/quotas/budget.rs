@@ -86,11 +86,13 @@ pub(super) struct Budget {
     pub(super) quota: Arc<Quota>,
     principal: Option<Principal>,
     client: Option<u64>,
+    /// Whether `>` also matches the names that start with `_`, as a quota of Kafka does.
+    is_from_kafka: bool,
 }
 
 impl Budget {
     pub(super) fn new(quota: Arc<Quota>, principal: Option<Principal>) -> Self {
-        Self { quota, principal, client: None }
+        Self { quota, principal, client: None, is_from_kafka: false }
     }
 
     /// Returns the quotas that select a client, and set at least one of `limits`.
@@ -100,23 +102,27 @@ impl Budget {
             return Vec::new();
         }
         let identity = caller.identity.as_deref();
-        let applies = |quota: &&Arc<Quota>| {
-            limits.iter().any(|limit| limit.of(&quota.limits).is_some())
-                && match identity {
-                    Some(identity) => identity.is_selected_by(&quota.principal),
-                    None => quota.principal.matches(ANONYMOUS),
-                }
-        };
+        let sets_limit =
+            |quota: &&Arc<Quota>| limits.iter().any(|limit| limit.of(&quota.limits).is_some());
         let client_id = caller.client_id.as_deref();
         let mut selected = Vec::new();
         // Of Kafka's quotas, only the most specific one of each rate applies.
         let mut of_kafka: [Option<(u8, Self)>; 2] = [None, None];
-        for quota in quotas.values().filter(applies) {
+        for quota in quotas.values().filter(sets_limit) {
+            let kafka = KafkaQuota::parse(quota.name.as_str());
+            let is_selected = match identity {
+                Some(identity) => identity.is_selected_by(&quota.principal),
+                None => quota.principal.matches(ANONYMOUS),
+            };
+            if !is_selected && !kafka.as_ref().is_some_and(|it| it.names(caller.principal())) {
+                continue;
+            }
             let mut budget = Self::new(quota.clone(), caller.principal().cloned());
-            let Some(kafka) = KafkaQuota::parse(quota.name.as_str()) else {
+            let Some(kafka) = kafka else {
                 selected.push(budget);
                 continue;
             };
+            budget.is_from_kafka = true;
             let best = &mut of_kafka[kafka.rate];
             if kafka.selects(client_id)
                 && best.as_ref().is_none_or(|(rank, _)| kafka.rank() > *rank)
@@ -142,7 +148,10 @@ impl Budget {
     /// Returns whether the quota applies to the client's use of a topic.
     pub(super) fn covers(&self, topic: &TopicName) -> bool {
         let mut patterns = self.quota.topics.iter();
-        patterns.any(|pattern| pattern.covers_topics(topic.as_str(), self.principal_name()))
+        patterns.any(|pattern| {
+            self.is_from_kafka && pattern.as_str() == ">"
+                || pattern.covers_topics(topic.as_str(), self.principal_name())
+        })
     }
 
     /// Returns the topics whose number and size count towards this budget.

@@ -11,7 +11,24 @@ use super::budget::{Budget, Limit};
 use super::ledger::{CONSUME, Cost};
 use crate::{Caller, ServiceError};
 
+/// The seconds of a rate that one Kafka fetch may take, as in Kafka. The pause after a larger one
+/// could outlast the session of a consumer that sends its heartbeats between fetches.
+pub const FETCH_RATE_SECONDS: usize = 10;
+
 impl Quotas<'_> {
+    /// Returns the bytes that the caller's rates allow one Kafka fetch of these topics.
+    pub fn fetch_bytes_max<'t>(
+        self,
+        caller: &Caller,
+        topics: impl Iterator<Item = &'t TopicName> + Clone,
+    ) -> usize {
+        let mut budgets = self.budgets(caller, &CONSUME);
+        budgets.retain(|budget| topics.clone().any(|topic| budget.covers(topic)));
+        let rate = budgets.iter().filter_map(|budget| budget.limit(Limit::ConsumeBytes)).min();
+        let rate = rate.and_then(|rate| usize::try_from(rate).ok());
+        rate.map_or(usize::MAX, |rate| rate.saturating_mul(FETCH_RATE_SECONDS))
+    }
+
     /// Returns the number of messages, from 1 to `count_max`, that the caller may read of a topic.
     pub fn fetch_allowance(
         self,

@@ -34,6 +34,7 @@ use crate::{Caller, Service};
 pub(crate) use budget::TopicScope;
 use budget::{Budget, Limit};
 pub(crate) use connections::ConnectionClaims;
+pub use consume::FETCH_RATE_SECONDS;
 pub use publish::Write;
 
 /// The wait that is reported for a limit that only a deletion lifts. Front ends round it up to a

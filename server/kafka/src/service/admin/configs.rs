@@ -84,7 +84,8 @@ impl Kafka {
                 }
                 (None, None) => (definition.default.to_owned(), ConfigSource::Default),
             };
-            let value = if name == MAX_MESSAGE_BYTES {
+            // Tools apply a topic's own config again for as long as it reads back differently.
+            let value = if name == MAX_MESSAGE_BYTES && source != ConfigSource::Topic {
                 self.sizes.effective_batch_limit(value)
             } else {
                 value

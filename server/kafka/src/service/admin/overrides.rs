@@ -110,6 +110,10 @@ impl Overrides {
                 continue;
             }
             let value = setting.of_topic(config);
+            // A limit outside the supported range reads back as it was set, while it is in effect.
+            if self.get(name).is_some_and(|text| limit_in_effect(name, text) == value) {
+                continue;
+            }
             let text = value.map(|number| number.to_string());
             let text = text.or(is_retention.then(|| UNLIMITED.to_owned()));
             self.correct(name, text, value == setting.of_topic(&inherited));
@@ -151,8 +155,7 @@ impl Overrides {
         Ok(self)
     }
 
-    /// Returns the patch that gives `config` the counterparts of these configs. Limits outside the
-    /// supported range move to its nearest end.
+    /// Returns the patch that gives `config` the counterparts of these configs.
     pub(super) fn patch(
         &self,
         config: &TopicConfig,
@@ -160,23 +163,18 @@ impl Overrides {
     ) -> Result<ConfigPatch, AdminError> {
         let inherited = defaults.topic(Some(config.replication));
         let policy = self.get(CLEANUP_POLICY).unwrap_or(DELETE);
-        // A negative limit does not parse, and so is off.
-        let number = |name: &str| self.get(name).and_then(|text| text.parse::<u64>().ok());
+        let number = |name: &str| self.get(name).and_then(|text| limit_in_effect(name, text));
         let retention = match self.get(RETENTION_MS) {
             Some(_) => number(RETENTION_MS).map(Duration::from_millis),
             None => inherited.retention,
         };
-        let retention = retention.filter(|time| policy.contains(DELETE) && time <= LIFETIME.end());
-        let retention = retention.map(|time| time.max(*LIFETIME.start()));
-        let (least, most) = topic_settings::RETENTION_BYTES.into_inner();
+        let retention = retention.filter(|_| policy.contains(DELETE));
         let bytes = match self.get(RETENTION_BYTES) {
             Some(_) => number(RETENTION_BYTES),
             None => inherited.retention_bytes,
         };
         let bytes = if policy.contains(DELETE) { bytes } else { None };
-        let bytes = bytes.map(|bytes| bytes.clamp(least, most));
-        let message_bytes_max =
-            number(MAX_MESSAGE_BYTES).map(|bytes| bytes.min(PAYLOAD_BYTES_MAX as u64) as u32);
+        let message_bytes_max = number(MAX_MESSAGE_BYTES).map(|bytes| bytes as u32);
         let message_bytes_max = message_bytes_max.or(inherited.message_bytes_max);
         let min_in_sync = number(MIN_IN_SYNC).map(|count| u32::try_from(count).unwrap_or(u32::MAX));
         let min_in_sync = changed(config.min_in_sync, min_in_sync.or(inherited.min_in_sync));
@@ -236,6 +234,25 @@ impl Overrides {
     }
 }
 
+/// Returns the counterpart of a limit, or `None` if it is off. A limit outside the supported range
+/// moves to its nearest end.
+fn limit_in_effect(name: &str, text: &str) -> Option<u64> {
+    // A negative limit does not parse, and so is off.
+    let number: u64 = text.parse().ok()?;
+    match name {
+        RETENTION_MS => {
+            let time = Duration::from_millis(number).max(*LIFETIME.start());
+            (time <= *LIFETIME.end()).then_some(time.as_millis() as u64)
+        }
+        RETENTION_BYTES => {
+            let (least, most) = topic_settings::RETENTION_BYTES.into_inner();
+            Some(number.clamp(least, most))
+        }
+        MAX_MESSAGE_BYTES => Some(number.min(PAYLOAD_BYTES_MAX as u64)),
+        _ => Some(number),
+    }
+}
+
 fn changed<T: PartialEq>(old: T, new: T) -> Option<T> {
     (old != new).then_some(new)
 }
@@ -286,13 +303,20 @@ mod tests {
     }
 
     #[test]
-    fn limits_move_into_the_supported_range() -> Result<(), AdminError> {
+    fn limits_move_into_the_supported_range_and_read_back_as_set() -> Result<(), AdminError> {
         let topic = alter(Stored::default(), RETENTION_BYTES, set("1"))?;
         let (text, config) = alter(topic, RETENTION_MS, set(&i64::MAX.to_string()))?;
         assert_eq!((config.retention_bytes, config.retention), (Some(1 << 20), None));
         let described = text.reconcile(&config, &ClusterDefaults::default());
-        assert_eq!(described.get(RETENTION_BYTES), Some("1048576"));
-        assert_eq!(described.get(RETENTION_MS), Some(UNLIMITED));
+        assert_eq!(described.get(RETENTION_BYTES), Some("1"));
+        assert_eq!(described.get(RETENTION_MS), Some("9223372036854775807"));
+
+        let (text, config) = alter((described, config), MAX_MESSAGE_BYTES, set("104857600"))?;
+        assert_eq!(config.message_bytes_max, Some(PAYLOAD_BYTES_MAX as u32));
+        let changed = TopicConfig { retention_bytes: Some(2 << 20), ..config };
+        let described = text.reconcile(&changed, &ClusterDefaults::default());
+        assert_eq!(described.get(MAX_MESSAGE_BYTES), Some("104857600"));
+        assert_eq!(described.get(RETENTION_BYTES), Some("2097152"));
         Ok(())
     }
 

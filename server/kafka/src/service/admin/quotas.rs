@@ -37,7 +37,7 @@ impl Kafka {
             let Some(kafka) = KafkaQuota::parse(quota.name.as_str()) else { continue };
             let Some(rate) = rates[kafka.rate] else { continue };
             let entity = QuotaEntity {
-                user: kafka.user.map(str::to_owned),
+                user: kafka.user.map(Cow::into_owned),
                 client: kafka.client.map(Cow::into_owned),
             };
             all.entry(entity).or_default().push((RATES[kafka.rate], rate));
@@ -86,15 +86,13 @@ fn plan(
     let unknown =
         || ServiceError::invalid(key, format!("only {} are supported", RATES.join(" and ")));
     let place = RATES.iter().position(|own| *own == key).ok_or_else(unknown)?;
-    let invalid = |error| ServiceError::invalid("user", error);
-    let user = entity.user.as_deref();
-    let principal = match user {
-        None | Some("") => "*".to_owned(),
-        Some(user) => format!("user:{}", user.parse::<AccessName>().map_err(invalid)?),
-    };
+    let user = entity.user.as_deref().map(Cow::Borrowed);
     let client = entity.client.as_deref().map(Cow::Borrowed);
-    let name = KafkaQuota { rate: place, user, client }.name();
-    let Ok(name) = name.parse::<AccessName>() else {
+    let kafka = KafkaQuota { rate: place, user, client };
+    let Some(principal) = kafka.selector() else {
+        return Err(ServiceError::invalid("user", "must be one NAME or KIND:NAME, and no group"));
+    };
+    let Ok(name) = kafka.name().parse::<AccessName>() else {
         return Err(ServiceError::invalid("entity", "the user and the client id are too long"));
     };
     let Some(rate) = rate else {
@@ -107,9 +105,9 @@ fn plan(
         [0, 1].map(|own| (own == place).then_some(NUMBER_MAX.min(rate as u64)));
     let quota = Quota {
         name: name.clone(),
-        principal: principal.parse().map_err(invalid)?,
+        principal,
         topics: vec![">".parse().expect("a valid pattern")],
-        is_shared: user.is_none(),
+        is_shared: entity.user.is_none(),
         limits: QuotaLimits { publish_byte_rate, consume_byte_rate, ..QuotaLimits::default() },
     };
     Ok((name, AccessRecord::Quota(quota).into()))

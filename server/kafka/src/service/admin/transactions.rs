@@ -55,7 +55,7 @@ impl Kafka {
         Ok(listed)
     }
 
-    /// Describes the producers of a partition that this node leads.
+    /// Describes the producers of a partition of which this node has a replica.
     pub(crate) async fn describe_producers(
         &self,
         caller: &Caller,
@@ -76,6 +76,8 @@ impl Kafka {
         producer: KafkaProducer,
     ) -> Result<(), ServiceError> {
         self.service.access().authorize(caller, Need::on_cluster(Operation::Alter))?;
+        // A follower also describes producers, but may not know the latest.
+        self.bounds_of(topic, number).await?;
         let mut all = self.producers_of(topic, number).await?.into_iter();
         let found = all.find(|one| one.producer.id == producer.id && one.transaction.is_open);
         let Some(found) = found else { return Ok(()) };
@@ -117,8 +119,11 @@ impl Kafka {
         topic: &TopicName,
         number: u32,
     ) -> Result<Vec<ActiveProducer>, ServiceError> {
-        let request =
-            LocalRequest::Producers(self.led_partition(&self.service.view(), topic, number)?.id);
+        let found = self.service.view().partition_number(topic, number).map(|found| found.id);
+        let Some(id) = found.filter(|_| !topic.is_internal()) else {
+            return Err(Refused::NoPartition(topic.clone(), number).into());
+        };
+        let request = LocalRequest::Producers(id);
         let response = response::command(self.service.submit_local(request, Duration::ZERO).await)?;
         if let CommandResponse::Producers(all) = response { Ok(all) } else { Err(bad_reply()) }
     }
