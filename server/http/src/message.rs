@@ -1,7 +1,7 @@
 //! The JSON representation of a message, shared by fetch, pull, SSE and WebSocket.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -61,9 +61,13 @@ pub struct Message {
     #[serde(skip_serializing_if = "Option::is_none")]
     header_list: Option<Vec<ListedHeader>>,
     /// Time at which the producer created the message (RFC 3339). Present if it was appended with
-    /// one.
+    /// one before the year 10000.
     #[serde(skip_serializing_if = "Option::is_none")]
     create_time: Option<String>,
+    /// A later creation time, in milliseconds since 1970. A Kafka producer that gives microseconds
+    /// writes such a time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    create_time_ms: Option<u64>,
     /// Time at which the message was stored (RFC 3339).
     timestamp: String,
     /// Earliest delivery time to subscriptions (RFC 3339). Present if the message was delayed.
@@ -118,6 +122,9 @@ impl Message {
                 let (key, key_base64) =
                     message.key.map_or((None, None), |key| text_or_base64(&key));
                 let (headers, header_list) = render_headers(message.headers);
+                let create_time =
+                    message.created.map(duration::rfc3339).filter(|text| !text.is_empty());
+                let far_time = message.created.filter(|_| create_time.is_none());
                 Ok(Self {
                     id: message.id,
                     key,
@@ -125,7 +132,8 @@ impl Message {
                     content_type: message.content_type,
                     headers,
                     header_list,
-                    create_time: message.created.map(duration::rfc3339),
+                    create_time,
+                    create_time_ms: far_time.map(|time| time.0),
                     ..Self::with_payload(topic, partition, record, message.payload)
                 })
             }
@@ -164,6 +172,7 @@ impl Message {
             headers: Headers::default(),
             header_list: None,
             create_time: None,
+            create_time_ms: None,
             timestamp: duration::rfc3339(record.header().time),
             deliver_at: (timing.due.0 > 0).then(|| duration::rfc3339(timing.due)),
             expires_at: timing.expires.map(duration::rfc3339),
@@ -297,8 +306,11 @@ pub struct Headers(pub Vec<(String, String)>);
 impl Serialize for Headers {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut joined: Vec<(&str, Cow<'_, str>)> = Vec::with_capacity(self.0.len());
+        // A Kafka record may have so many headers that a linear search would stall its readers.
+        let mut places = BTreeMap::new();
         for (name, value) in &self.0 {
-            match joined.iter_mut().find(|(earlier, _)| earlier == name) {
+            let place = *places.entry(name).or_insert(joined.len());
+            match joined.get_mut(place) {
                 Some((_, values)) => values.to_mut().extend([", ", value]),
                 None => joined.push((name, Cow::Borrowed(value))),
             }

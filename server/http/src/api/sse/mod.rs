@@ -337,7 +337,7 @@ impl Drop for EventStream {
     }
 }
 
-/// Encodes an SSE event. Compact JSON has no line breaks, so the data fits on one line.
+/// Encodes an SSE event, with its data on one line.
 fn event(kind: &str, id: Option<(&str, u64)>, data: &impl serde::Serialize) -> Bytes {
     let mut text = format!("event: {kind}\n");
     if let Some((session, number)) = id {
@@ -345,7 +345,25 @@ fn event(kind: &str, id: Option<(&str, u64)>, data: &impl serde::Serialize) -> B
     }
     text.push_str("data: ");
     let mut bytes = text.into_bytes();
+    let start = bytes.len();
     serde_json::to_writer(&mut bytes, data).expect("event data serializes to JSON");
+    // A decoded payload may be its producer's own JSON text, in which line breaks are whitespace.
+    for byte in &mut bytes[start..] {
+        *byte = if matches!(*byte, b'\n' | b'\r') { b' ' } else { *byte };
+    }
     bytes.extend_from_slice(b"\n\n");
     bytes.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::value::RawValue;
+
+    use super::*;
+
+    #[test]
+    fn line_breaks_in_decoded_json_do_not_end_the_event() {
+        let decoded = RawValue::from_string("[\r\n\n\"a\\n\"]".to_owned()).expect("valid JSON");
+        assert_eq!(event("message", None, &decoded), "event: message\ndata: [   \"a\\n\"]\n\n");
+    }
 }
