@@ -194,6 +194,22 @@ pub fn has_retain_flag(headers: &[(String, String)]) -> bool {
     header.is_some_and(|(_, value)| matches!(value.as_str(), "1" | "true"))
 }
 
+/// Returns whether a receiver may close its connection on a string with this character: a control
+/// character or a noncharacter (MQTT 5, section 1.5.4).
+#[must_use]
+pub fn is_disallowed(character: char) -> bool {
+    let code = u32::from(character);
+    character.is_control() || (0xfdd0..=0xfdef).contains(&code) || code & 0xfffe == 0xfffe
+}
+
+/// Returns whether a text has no [disallowed](is_disallowed) character.
+///
+/// Parsing a topic or a filter does not check this, because stored ones may have such characters.
+#[must_use]
+pub fn is_well_formed(text: &str) -> bool {
+    text.bytes().all(|byte| matches!(byte, b' '..=b'~')) || !text.contains(is_disallowed)
+}
+
 fn check_topic(text: &str) -> Result<(), MqttTopicError> {
     check_text(text)?;
     if has_wildcard(text) { Err(MqttTopicError::WildcardInTopic) } else { Ok(()) }

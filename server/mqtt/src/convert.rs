@@ -7,7 +7,7 @@ use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v5::{
     DisconnectReasonCode, LastWill, PublishProperties, RetainHandling, Subscribe,
 };
-use sprawl_core::tasks::mqtt::{MqttMessage, MqttTopic, Qos, SubscriptionOptions};
+use sprawl_core::tasks::mqtt::{MqttMessage, MqttTopic, Qos, SubscriptionOptions, is_well_formed};
 
 use crate::service::session::protocol::{Delivery, FilterRequest, SendRetained};
 
@@ -18,6 +18,11 @@ pub(crate) fn message(
     client: &str,
 ) -> Result<MqttMessage, DisconnectReasonCode> {
     let properties = publish.properties.unwrap_or_default();
+    let user_texts = properties.user_properties.iter().flat_map(|(name, value)| [name, value]);
+    let mut texts = user_texts.chain(&properties.content_type).chain(&properties.response_topic);
+    if !is_well_formed(topic.as_str()) || !texts.all(|text| is_well_formed(text)) {
+        return Err(DisconnectReasonCode::MalformedPacket);
+    }
     let has_wildcard = properties.response_topic.as_ref().is_some_and(|to| to.contains(['+', '#']));
     if has_wildcard || !properties.subscription_ids.is_empty() {
         return Err(DisconnectReasonCode::ProtocolError);
@@ -39,7 +44,7 @@ pub(crate) fn message(
     })
 }
 
-/// Builds the message of a will, and its delay. Returns `None` if one of its topics is invalid.
+/// Builds the message of a will, and its delay. Returns `None` if one of its strings is invalid.
 pub(crate) fn will(will: LastWill, client: &str) -> Option<(MqttMessage, u32)> {
     let properties = Some(PublishProperties {
         correlation_data: will.correlation_data,
@@ -103,6 +108,9 @@ pub(crate) fn filters(subscribe: &Subscribe) -> Result<Vec<FilterRequest>, Disco
     let all = &subscribe.topic_filters;
     if all.is_empty() || all.iter().any(|(text, one)| one.no_local && text.starts_with("$share/")) {
         return Err(DisconnectReasonCode::ProtocolError);
+    }
+    if !all.iter().all(|(text, _)| is_well_formed(text)) {
+        return Err(DisconnectReasonCode::MalformedPacket);
     }
     let requests = all.iter().map(|(filter, options)| FilterRequest {
         filter: filter.to_string(),

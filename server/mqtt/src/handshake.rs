@@ -110,13 +110,16 @@ async fn open(
     permit.connection.set_name(&client);
     let will = connect.last_will.map(|will| convert::will(will, &client));
     if matches!(will, Some(None)) {
-        permit.connection.refuse(Refusal::Protocol, &"the topic of the will is invalid");
+        permit
+            .connection
+            .refuse(Refusal::Protocol, &"the topic or a property of the will is invalid");
     }
     let will = will.map(|will| will.ok_or(ConnectAckReason::TopicNameInvalid)).transpose()?;
     let settings = mqtt.settings();
     let wanted_expiry = connect.session_expiry_interval_secs;
     let expiry_secs = session_expiry(settings, wanted_expiry);
-    let receive_max = connect.receive_max.unwrap_or(NonZeroU16::MAX).get().into();
+    // Some clients state the protocol's default, which says nothing about them.
+    let receive_max = connect.receive_max.filter(|count| *count < NonZeroU16::MAX);
     let clean_start = connect.clean_start;
     let request = ConnectRequest {
         client: client.clone(),

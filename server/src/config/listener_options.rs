@@ -179,6 +179,14 @@ pub(super) const OPTIONS: &[OptionSpec] = &[
         "Maximum number of subscriptions of an MQTT session [default: 10000]",
     ),
     option(
+        OptionId::MqttMaxInFlight,
+        "mqtt-max-in-flight",
+        "SPRAWL_MQTT_MAX_IN_FLIGHT",
+        "COUNT",
+        "Maximum unacknowledged messages of an MQTT subscriber that sets no Receive Maximum \
+         [default: 256]",
+    ),
+    option(
         OptionId::MqttMaxRetainedSize,
         "mqtt-max-retained-size",
         "SPRAWL_MQTT_MAX_RETAINED_SIZE",

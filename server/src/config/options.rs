@@ -29,6 +29,7 @@ pub(super) enum OptionId {
     MqttMaxSessionExpiry,
     MqttMaxSessions,
     MqttMaxSubscriptions,
+    MqttMaxInFlight,
     MqttMaxRetainedSize,
     GrpcPort,
     DataDir,

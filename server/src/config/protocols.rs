@@ -144,6 +144,7 @@ impl RawOptions {
         let expiry = self.seconds(OptionId::MqttMaxSessionExpiry, u32::MAX.into())?;
         let sessions = self.count(OptionId::MqttMaxSessions, MQTT_SESSIONS_MAX)?;
         let filters = self.count(OptionId::MqttMaxSubscriptions, SUBSCRIPTIONS_MAX as u32)?;
+        let in_flight = self.count(OptionId::MqttMaxInFlight, MqttSettings::WINDOW_MAX)?;
         let retained =
             self.size(OptionId::MqttMaxRetainedSize, 1 << 20, RETAINED_BYTES_MAX as u64)?;
         let default = MqttSettings::default();
@@ -154,6 +155,7 @@ impl RawOptions {
             keep_alive_max: keep_alive.unwrap_or(default.keep_alive_max),
             session_expiry_max: expiry.unwrap_or(default.session_expiry_max),
             subscriptions_max: filters.unwrap_or(default.subscriptions_max),
+            in_flight_max: in_flight.unwrap_or(default.in_flight_max),
             sessions_max: sessions.unwrap_or(default.sessions_max),
             retained_bytes_max: retained.unwrap_or(default.retained_bytes_max),
         })
@@ -247,6 +249,7 @@ mod tests {
             ("--mqtt-addr", "localhost"),
             ("--mqtt-max-sessions", "0"),
             ("--mqtt-max-subscriptions", "50001"),
+            ("--mqtt-max-in-flight", "4097"),
             ("--mqtt-max-retained-size", "4GiB"),
             ("--mqtt-max-connections", "1000001"),
             ("--mqtt-topic", "a/b"),

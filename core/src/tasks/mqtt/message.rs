@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::broker::log::{Draft, Envelope, ExtendedMessage, Record};
 use crate::ids::{MessageId, NUMBER_MAX};
-use crate::mqtt_topic::{EXPIRY, MqttTopic, RETAIN};
+use crate::mqtt_topic::{EXPIRY, MqttTopic, RETAIN, is_well_formed};
 use crate::time::WallTime;
 
 const QOS: &str = "mqtt-qos";
@@ -120,6 +120,22 @@ impl MqttMessage {
         Some(message)
     }
 
+    /// Removes the properties on which a subscriber may close its connection, because it would get
+    /// the message again on the next one. Returns `None` if the topic itself has such a character.
+    #[must_use]
+    pub fn into_deliverable(mut self) -> Option<Self> {
+        if !is_well_formed(self.topic.as_str()) {
+            return None;
+        }
+        // MQTT allows a byte order mark, but Paho's Python client fails on a property with one.
+        let is_safe = |text: &str| is_well_formed(text) && !text.contains('\u{feff}');
+        self.content_type.take_if(|text| !is_safe(text));
+        self.response_topic.take_if(|to| to.is_empty() || !is_safe(to));
+        self.user_properties.retain(|(name, value)| is_safe(name) && is_safe(value));
+        self.is_utf8 = self.is_utf8 && std::str::from_utf8(&self.payload).is_ok();
+        Some(self)
+    }
+
     /// Converts the message for a publish.
     #[must_use]
     pub fn to_draft(&self, id: MessageId) -> Draft {
@@ -215,4 +231,44 @@ fn decode_hex(text: &str) -> Option<Bytes> {
     let byte = |pair: &[u8]| u8::try_from(digit(pair.first()?)? * 16 + digit(pair.get(1)?)?).ok();
     let bytes: Vec<u8> = text.as_bytes().chunks(2).map(byte).collect::<Option<_>>()?;
     (bytes.len() <= FIELD_BYTES_MAX).then(|| bytes.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DISALLOWED: [&str; 7] =
+        ["\n", "\u{1f}", "\u{7f}", "\u{9f}", "\u{fdd0}", "\u{fffe}", "\u{10ffff}"];
+
+    fn on(topic: &str) -> MqttMessage {
+        let topic = topic.parse().expect("a stored name");
+        MqttMessage::new(topic, Bytes::from_static(b"\xff"), Qos::AtLeastOnce)
+    }
+
+    #[test]
+    fn topic_with_a_disallowed_character_is_not_deliverable() {
+        for text in DISALLOWED {
+            assert_eq!(on(&format!("a/{text}")).into_deliverable(), None, "{text:?}");
+        }
+        let unusual = on("a/ ~\u{a0}\u{fdcf}\u{fdf0}\u{feff}\u{fffd}\u{1f600}");
+        assert_eq!(unusual.clone().into_deliverable(), Some(unusual));
+    }
+
+    #[test]
+    fn only_the_properties_that_a_client_may_reject_are_left_out() {
+        let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
+        let expected = MqttMessage { user_properties: vec![pair("a", "\u{e9}")], ..on("a") };
+        for text in DISALLOWED.into_iter().chain(["\u{feff}"]) {
+            let stored = MqttMessage {
+                is_utf8: true,
+                content_type: Some(text.to_owned()),
+                response_topic: Some(text.to_owned()),
+                user_properties: vec![pair(text, ""), pair("a", "\u{e9}"), pair("b", text)],
+                ..on("a")
+            };
+            assert_eq!(stored.into_deliverable().as_ref(), Some(&expected), "{text:?}");
+        }
+        let stored = MqttMessage { response_topic: Some(String::new()), ..on("a") };
+        assert_eq!(stored.into_deliverable(), Some(on("a")));
+    }
 }

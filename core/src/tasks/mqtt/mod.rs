@@ -8,6 +8,7 @@
 mod backlog;
 mod catch_up;
 mod coordinator;
+mod copies;
 mod cursor;
 mod delayed;
 mod dispatch;
@@ -37,10 +38,12 @@ mod update;
 mod watchers;
 
 pub use crate::mqtt_topic::{
-    MqttTopic, MqttTopicError, TOPIC_BYTES_MAX, TOPIC_LEVELS_MAX, TopicFilter,
+    MqttTopic, MqttTopicError, TOPIC_BYTES_MAX, TOPIC_LEVELS_MAX, TopicFilter, is_disallowed,
+    is_well_formed,
 };
 pub use catch_up::{CatchUp, CatchUpStep};
 pub use coordinator::{OUTBOX_PATIENCE, SessionCoordinator};
+pub use copies::Copies;
 pub use cursor::{CURSOR_PACKET_IDS, SessionCursor};
 pub use interest::Interest;
 pub use merge_order::MergeOrder;

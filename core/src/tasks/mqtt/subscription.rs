@@ -7,7 +7,7 @@ use crate::cluster::metadata::Partition;
 use crate::ids::{Offset, PartitionId, TopicName};
 use crate::mqtt_topic::TopicFilter;
 
-/// The maximum number of subscription identifiers that one delivery carries.
+/// The maximum number of subscription identifiers for which a client receives one message.
 pub const IDENTIFIERS_MAX: usize = 32;
 
 /// An offset in a partition: the place of a message, or the end of the log.
@@ -99,7 +99,8 @@ impl MqttSubscription {
 
 impl DeliveryOptions {
     /// Combines a client's subscriptions that match a message into one delivery, at their highest
-    /// quality of service. Returns `None` if none of them wants the message.
+    /// quality of service. Returns `None` if none of them wants the message. A connection sends a
+    /// copy for each identifier.
     #[must_use]
     pub fn combine<'a>(
         message: &MqttMessage,

@@ -8,8 +8,8 @@ use std::task::Waker;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{
-    DeliveryOptions, FilterTrie, Interest, LogPosition, MqttSubscription, Notices, Qos,
-    SessionRequest, TopicFilter,
+    Copies, FilterTrie, Interest, LogPosition, MqttSubscription, Notices, Qos, SessionRequest,
+    TopicFilter,
 };
 use sprawl_server_service::memory::{Pressure, pressure};
 use sprawl_server_service::statistics::mqtt::MqttStatistics;
@@ -27,8 +27,8 @@ const MISSED_DELAYED_MAX: usize = 100_000;
 /// The maximum number of lost connections that one call reports to the session task.
 const GONE_MAX: usize = 10_000;
 
-/// A message, the form in which a connection sends it, and the partition that holds it.
-pub(super) type MatchedMessage = (Arc<StoredMessage>, DeliveryOptions, (PartitionId, u32));
+/// A message, the copies that a connection sends, and the partition that holds it.
+pub(super) type MatchedMessage = (Arc<StoredMessage>, Copies, (PartitionId, u32));
 
 /// The source from which a connection gets its messages of QoS 1 and 2.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -193,15 +193,15 @@ impl Registry {
         for own in matches.chunk_by(|one, next| one.0 == next.0) {
             let Some(mailbox) = self.connections.get_mut(own[0].0) else { continue };
             let options = own.iter().map(|(_, subscription)| &subscription.options);
-            let combined = DeliveryOptions::combine(&stored.message, &mailbox.client, options);
-            let Some(options) = combined else { continue };
-            let is_kept = mailbox.feed != Feed::Hub && options.qos > Qos::AtMostOnce;
+            let copies = Copies::of(&stored.message, &mailbox.client, options);
+            let Some(copies) = copies else { continue };
+            let qos = copies.qos();
+            let is_kept = mailbox.feed != Feed::Hub && qos > Qos::AtMostOnce;
             if is_kept && (mailbox.feed == Feed::Queue || stored.due().is_some()) {
                 continue;
             }
             let place = (position.partition, position.number);
-            let qos = options.qos;
-            if mailbox.push((stored.clone(), options, place)) || is_kept {
+            if mailbox.push((stored.clone(), copies, place)) || is_kept {
                 continue;
             }
             if mailbox.feed == Feed::Hub {
@@ -252,7 +252,7 @@ impl Mailbox {
     /// Returns `false` if the message does not fit. After an overflow none does, so that the client
     /// sees no gap, and the log has the rest in order.
     fn push(&mut self, matched: MatchedMessage) -> bool {
-        let count_max = match matched.1.qos > Qos::AtMostOnce {
+        let count_max = match matched.1.qos() > Qos::AtMostOnce {
             true => Limit::MqttMailbox.applied_to(self.messages.len(), WAITING_MESSAGES_MAX),
             false => WAITING_MESSAGES_MAX,
         };
@@ -267,7 +267,7 @@ impl Mailbox {
             self.messages.push_back(matched);
         } else {
             // The backlog of a persistent session lists no messages of QoS 0.
-            self.has_overflowed |= self.feed == Feed::Hub || matched.1.qos > Qos::AtMostOnce;
+            self.has_overflowed |= self.feed == Feed::Hub || matched.1.qos() > Qos::AtMostOnce;
         }
         self.wake();
         fits

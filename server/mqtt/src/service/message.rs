@@ -22,13 +22,13 @@ pub(crate) struct StoredMessage {
 }
 
 impl StoredMessage {
-    /// Returns `None` unless the record's key is an MQTT topic that maps to `topic`, and for a
-    /// redriven copy that is meant for another consumer.
+    /// Returns `None` unless the record's key is an MQTT topic that maps to `topic` and that
+    /// clients accept, and for a redriven copy that is meant for another consumer.
     pub(super) fn read(record: Record, topic: &TopicName, settings: &MqttSettings) -> Option<Self> {
         if is_for_other(&record, None) {
             return None;
         }
-        let message = MqttMessage::from_record(&record)?;
+        let message = MqttMessage::from_record(&record)?.into_deliverable()?;
         let expires_at = message.expires_at(&record);
         let offset = record.header().offset;
         let stored_at = record.header().time;
@@ -40,7 +40,7 @@ impl StoredMessage {
     pub(super) fn retained(retained: RetainedMessage, settings: &MqttSettings) -> Option<Self> {
         let RetainedMessage { message, position, stored_at, expires_at } = retained;
         Self {
-            message,
+            message: message.into_deliverable()?,
             topic: position.topic,
             offset: position.offset,
             stored_at,

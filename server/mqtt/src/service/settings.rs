@@ -38,6 +38,8 @@ pub struct MqttSettings {
     pub session_expiry_max: Duration,
     /// The maximum number of subscriptions of a session.
     pub subscriptions_max: u32,
+    /// The maximum number of unacknowledged deliveries to a client without a Receive Maximum.
+    pub in_flight_max: u32,
     /// The maximum number of sessions of one principal in the cluster.
     pub sessions_max: u32,
     /// The maximum size of all retained messages, in bytes.
@@ -60,6 +62,7 @@ impl Default for MqttSettings {
             keep_alive_max: Duration::from_secs(20 * 60),
             session_expiry_max: Duration::from_secs(7 * 24 * 3_600),
             subscriptions_max: 10_000,
+            in_flight_max: 256,
             sessions_max: 1_000_000,
             retained_bytes_max: 2 << 30,
         }
@@ -69,6 +72,9 @@ impl Default for MqttSettings {
 impl MqttSettings {
     /// The maximum number of rules.
     pub const RULES_MAX: usize = 16;
+    /// The maximum number of unacknowledged deliveries, whatever a client accepts. A persistent
+    /// session stores all of them with each batch.
+    pub const WINDOW_MAX: u32 = 4_096;
     /// The allowed values of [`packet_bytes_max`](Self::packet_bytes_max).
     pub const PACKET_BYTES_RANGE: RangeInclusive<usize> = (1 << 10)..=(4 << 20);
 

@@ -13,7 +13,7 @@ use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::{Offset, Source};
 use sprawl_core::small_limits::Limit;
-use sprawl_core::tasks::mqtt::{MqttMessage, Qos, SessionEpoch};
+use sprawl_core::tasks::mqtt::{MqttMessage, Qos, SessionEpoch, is_disallowed};
 use sprawl_server_service::{Caller, ServiceError, response};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -154,5 +154,13 @@ impl Mqtt {
 
 /// Makes a client id one level of a topic name.
 fn escape(client: &str) -> String {
-    client.replace('%', "%25").replace('/', "%2F").replace('+', "%2B").replace('#', "%23")
+    let mut level = String::new();
+    for character in client.chars() {
+        if "%/+#".contains(character) || is_disallowed(character) {
+            level.extend(character.to_string().bytes().map(|byte| format!("%{byte:02X}")));
+        } else {
+            level.push(character);
+        }
+    }
+    level
 }

@@ -3,7 +3,7 @@
 use sprawl_core::broker::log::Draft;
 use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::TopicName;
-use sprawl_core::mqtt_topic::has_retain_flag;
+use sprawl_core::mqtt_topic::{has_retain_flag, is_well_formed};
 use sprawl_core::tasks::mqtt::{
     MqttTopic, ReadRetained, RetainedMessage, SessionReply, SessionRequest, TopicFilter,
 };
@@ -93,6 +93,10 @@ impl MqttStore<'_> {
             return Ok(());
         }
         let key = draft.envelope.key.as_deref().unwrap_or_default();
+        if !is_well_formed(key) {
+            let reason = "an MQTT topic name must not contain control characters or noncharacters";
+            return Err(ServiceError::invalid("key", reason));
+        }
         let Some(mapped) = self.topic_of(key).filter(|mapped| mapped != topic) else {
             return Ok(());
         };

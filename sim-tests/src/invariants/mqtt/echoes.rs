@@ -1,7 +1,7 @@
 //! MqttFollowsSubscriptions, MqttAtMostOnce and NoExpiredDelivery, checked on the messages of a
 //! client that has topics to itself, and changes its subscriptions one at a time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rmqtt_codec::types::QoS;
@@ -68,8 +68,9 @@ struct Published {
     state: usize,
     expired_by: Option<Duration>,
     is_awaited: bool,
-    /// Whether it has arrived with its own QoS, and not as a retained message.
-    has_streamed: bool,
+    /// The filters for which it has arrived with its own QoS, and not as a retained message. `None`
+    /// stands for all without an identifier.
+    streamed_for: BTreeSet<Option<String>>,
 }
 
 /// The changes and the messages of one client id. The payload of a message is its number.
@@ -112,16 +113,17 @@ impl EchoHistory {
         self.states.push(state);
     }
 
-    /// Registers a message before it is sent. Returns its number, and the QoS with which the
-    /// current subscriptions get it, if they do.
+    /// Registers a message before it is sent. Returns its number, and the highest QoS with which
+    /// the current subscriptions get it, if they do.
     pub(crate) fn add_message(&mut self, echo: Echo) -> (usize, Option<QoS>) {
-        let qos = echo.form(self.current().subscriptions.values()).map(|(qos, ..)| qos);
+        let forms = echo.forms(self.current().subscriptions.values());
+        let qos = forms.into_iter().map(|(qos, ..)| qos).max();
         let message = Published {
             echo,
             state: self.states.len() - 1,
             expired_by: None,
             is_awaited: qos.is_some(),
-            has_streamed: false,
+            streamed_for: BTreeSet::new(),
         };
         self.messages.push(message);
         (self.messages.len() - 1, qos)
@@ -166,10 +168,10 @@ impl EchoHistory {
         if !arrival.is_duplicate && message.expired_by.is_some_and(|expired| expired < began) {
             findings.violated("NoExpiredDelivery", format!("{what} after its expiry"));
         }
+        let filter = identifiers.first().and_then(|identifier| self.filter_of(*identifier));
         let message = &mut self.messages[number];
         message.is_awaited = false;
-        if !retain && qos == message.echo.qos && std::mem::replace(&mut message.has_streamed, true)
-        {
+        if !retain && qos == message.echo.qos && !message.streamed_for.insert(filter) {
             match qos {
                 QoS::AtMostOnce => findings.violated("MqttAtMostOnce", format!("{what} twice")),
                 QoS::AtLeastOnce => {}
@@ -187,16 +189,19 @@ impl EchoHistory {
         let explains = |(position, state): &(usize, &State)| {
             let may_be_retained = echo.retain && *position > message.state;
             let retained =
-                if may_be_retained { echo.form(state.reads_retained.iter()) } else { None };
-            let retained =
-                retained.map(|(qos, _, identifiers)| (qos.min(qos_max), true, identifiers));
-            *position >= message.state.max(self.session_start)
-                && [echo.form(state.subscriptions.values()), retained]
-                    .iter()
-                    .flatten()
-                    .any(|one| one == form)
+                if may_be_retained { echo.forms(state.reads_retained.iter()) } else { Vec::new() };
+            let retained = retained
+                .into_iter()
+                .map(|(qos, _, identifiers)| (qos.min(qos_max), true, identifiers));
+            let mut forms = echo.forms(state.subscriptions.values()).into_iter().chain(retained);
+            *position >= message.state.max(self.session_start) && forms.any(|one| one == *form)
         };
         states.find(explains).map(|(_, state)| state.sent)
+    }
+
+    fn filter_of(&self, identifier: u32) -> Option<String> {
+        let mut all = self.states.iter().flat_map(|state| state.subscriptions.values());
+        all.find(|one| one.identifier == Some(identifier)).map(|one| one.filter.clone())
     }
 
     fn current(&self) -> &State {
@@ -205,19 +210,22 @@ impl EchoHistory {
 }
 
 impl Echo {
-    /// Returns the one delivery that subscriptions get of this message, if they get any.
-    fn form<'a>(&self, subscriptions: impl Iterator<Item = &'a Subscription>) -> Option<Form> {
+    /// Returns the copies that subscriptions get of this message: one for each identifier, and one
+    /// for all that have none.
+    fn forms<'a>(&self, subscriptions: impl Iterator<Item = &'a Subscription>) -> Vec<Form> {
         let wants = |one: &&Subscription| {
             let prefix = one.filter.strip_suffix('+');
             prefix.map_or(one.filter == self.topic, |prefix| self.topic.starts_with(prefix))
                 && !(one.options.no_local && self.is_own)
         };
-        let matching: Vec<_> = subscriptions.filter(wants).collect();
-        let qos = matching.iter().map(|one| one.options.qos).max()?.min(self.qos);
-        let retain = self.retain && matching.iter().any(|one| one.options.retain_as_published);
-        let mut identifiers: Vec<u32> = matching.iter().filter_map(|one| one.identifier).collect();
-        identifiers.sort_unstable();
-        Some((qos, retain, identifiers))
+        let mut forms: BTreeMap<Option<u32>, Form> = BTreeMap::new();
+        for one in subscriptions.filter(wants) {
+            let lowest = (QoS::AtMostOnce, false, Vec::from_iter(one.identifier));
+            let (qos, retain, _) = forms.entry(one.identifier).or_insert(lowest);
+            *qos = one.options.qos.min(self.qos).max(*qos);
+            *retain |= self.retain && one.options.retain_as_published;
+        }
+        forms.into_values().collect()
     }
 }
 
@@ -274,14 +282,17 @@ mod tests {
     }
 
     #[test]
-    fn overlapping_subscriptions_get_one_message_at_their_highest_qos() {
+    fn overlapping_subscriptions_each_get_one_copy_at_their_own_qos() {
         let mut history = subscribed(QoS::AtMostOnce);
         subscribe(&mut history, "t/+", QoS::ExactlyOnce, 2);
         let one = publish(&mut history, QoS::ExactlyOnce, false);
         assert_eq!(receive(&mut history, &one), UNWANTED);
-        let both = Arrival { identifiers: &[1, 2], ..one };
-        assert_eq!(receive(&mut history, &both), HOLDS);
-        assert_eq!(receive(&mut history, &both), ["MqttExactlyOnce"]);
+        assert_eq!(receive(&mut history, &Arrival { identifiers: &[1, 2], ..one }), UNWANTED);
+        assert_eq!(receive(&mut history, &Arrival { qos: QoS::AtMostOnce, ..one }), HOLDS);
+        assert_eq!(receive(&mut history, &Arrival { identifiers: &[2], ..one }), HOLDS);
+        subscribe(&mut history, "t/+", QoS::ExactlyOnce, 3);
+        let again = Arrival { identifiers: &[3], ..one };
+        assert_eq!(receive(&mut history, &again), ["MqttExactlyOnce"]);
     }
 
     #[test]

@@ -20,6 +20,7 @@ mod subscribe;
 mod superseded;
 
 use std::collections::{BTreeSet, VecDeque};
+use std::num::NonZeroU16;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -95,7 +96,7 @@ impl MqttSession {
         registration: Registration,
         opened: Opened,
         ends: Vec<LogPosition>,
-        receive_max: usize,
+        receive_max: Option<NonZeroU16>,
     ) -> Self {
         let Opened { connected, progress, starts, has_queued, .. } = opened;
         let mut subscriptions = Subscriptions::new(context.mqtt.clone(), context.number);

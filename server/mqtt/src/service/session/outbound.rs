@@ -1,6 +1,7 @@
 //! The messages for one client: their order, its window, and the packet ids in flight.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroU16;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -30,9 +31,8 @@ use super::stream::{Batch, Stream};
 use super::subscribe::Subscriptions;
 use super::superseded::Superseded;
 use crate::service::message::StoredMessage;
+use crate::service::settings::MqttSettings;
 
-/// The maximum number of unacknowledged deliveries, whatever the client accepts.
-const IN_FLIGHT_MAX: usize = 256;
 /// The longest pause of a client that is over its quota, before the quota is checked again.
 const QUOTA_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The interval at which a subscriber gets the figures below `$SYS`.
@@ -90,11 +90,14 @@ enum Read {
 }
 
 impl Outbound {
-    pub(super) fn new(context: Arc<SessionContext>, receive_max: usize) -> Self {
+    pub(super) fn new(context: Arc<SessionContext>, receive_max: Option<NonZeroU16>) -> Self {
+        let default = context.mqtt.settings().in_flight_max;
+        let wanted = receive_max.map_or(default, |count| count.get().into());
+        let window = wanted.min(Limit::MqttInFlight.get(MqttSettings::WINDOW_MAX));
         Self {
-            shares: Shares::new(context.clone()),
+            shares: Shares::new(context.clone(), receive_max.is_some()),
             context,
-            window: receive_max.min(Limit::MqttInFlight.get(IN_FLIGHT_MAX)),
+            window: window as usize,
             in_flight: BTreeMap::new(),
             last_local_id: PacketId::MAX,
             ready: VecDeque::new(),
@@ -178,7 +181,11 @@ impl Outbound {
         let free = self.free_slots();
         self.ready.extend(self.shares.poll_pulls(task, free)?);
         self.poll_figures(task, subscriptions);
-        while self.fill_ready(task, subscriptions)? && self.may_send_next(task)? {
+        while self.fill_ready(task, subscriptions)? {
+            self.split_next(subscriptions);
+            if !self.may_send_next(task)? {
+                break;
+            }
             let Some(Outgoing { content, origin }) = self.ready.pop_front() else { break };
             match content {
                 Content::Discard(reason) => self.finish(origin, Some(reason)),
@@ -271,8 +278,8 @@ impl Outbound {
         let has_retained = !self.retained.is_empty();
         let Some(stream) = &mut self.stream else {
             let next = self.overflow.poll_next(task, context, subscriptions)?;
-            let Some(content) = next else { return Ok(false) };
-            self.ready.push_back(Outgoing { content, origin: Origin::Local });
+            let Some((stored, copies)) = next else { return Ok(false) };
+            self.ready.extend(copies.into_iter().map(|copy| Outgoing::local(&stored, copy)));
             return Ok(true);
         };
         match if self.has_queued {
@@ -342,6 +349,27 @@ impl Outbound {
         let context = self.context.clone();
         let queued = self.queued.iter().cloned().collect();
         Some(Box::pin(async move { context.read_queued(queued).await.map(Read::Queued) }))
+    }
+
+    /// Gives each identifier of the first ready delivery its own copy. The session task queues one
+    /// delivery for all of them, and so did the windows of earlier releases.
+    fn split_next(&mut self, subscriptions: &Subscriptions) {
+        let Some(Outgoing { content: Content::Message(stored, options), .. }) =
+            self.ready.front_mut()
+        else {
+            return;
+        };
+        if options.identifiers.len() <= 1 {
+            return;
+        }
+        let stored = stored.clone();
+        let granted = |identifier: u32| {
+            let matching = subscriptions.matching(&stored.message.topic).map(|one| one.options);
+            matching.filter(|one| one.identifier == Some(identifier)).map(|one| one.qos).max()
+        };
+        for copy in options.split_off_copies(granted) {
+            self.ready.push_front(Outgoing::local(&stored, copy));
+        }
     }
 
     /// Checks the window, the permission and the quotas for the first ready delivery.

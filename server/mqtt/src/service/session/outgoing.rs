@@ -57,6 +57,11 @@ pub(super) struct RetainedCursor {
 }
 
 impl Outgoing {
+    /// Returns a delivery that ends with its connection.
+    pub(super) fn local(stored: &Arc<StoredMessage>, options: DeliveryOptions) -> Self {
+        Self { content: Content::Message(stored.clone(), options), origin: Origin::Local }
+    }
+
     fn queued(delivery: &QueuedDelivery, content: Content) -> Result<Self, ServiceError> {
         let packet_id = PacketId::new(delivery.packet_id).ok_or_else(unexpected_reply)?;
         let origin = Origin::Queue { packet_id, is_duplicate: delivery.is_duplicate };

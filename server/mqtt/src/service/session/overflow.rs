@@ -27,14 +27,13 @@ use sprawl_core::cluster::subscription::Filter;
 use sprawl_core::ids::{Offset, PartitionId};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{
-    DeliveryOptions, Interest, LogPosition, MergeOrder, MqttSubscription, Replay, ReplayStep,
+    Copies, Interest, LogPosition, MergeOrder, MqttSubscription, Replay, ReplayStep,
 };
 use sprawl_server_service::ServiceError;
 use tokio::time::{Sleep, sleep};
 
 use super::barriers::read_order;
 use super::context::SessionContext;
-use super::outgoing::Content;
 use super::protocol::SessionFailure;
 use super::stream::is_deleted;
 use super::subscribe::Subscriptions;
@@ -84,13 +83,13 @@ impl Overflow {
         task: &mut Context<'_>,
         context: &Arc<SessionContext>,
         subscriptions: &Subscriptions,
-    ) -> Result<Option<Content>, SessionFailure> {
+    ) -> Result<Option<(Arc<StoredMessage>, Copies)>, SessionFailure> {
         loop {
             let Some(backlog) = &mut self.backlog else {
                 let mut hub = context.mqtt.state.hub.lock();
                 let mailbox = hub.mailbox(context.number);
-                if let Some((stored, options, _)) = mailbox.pop() {
-                    return Ok(Some(Content::Message(stored, options)));
+                if let Some((stored, copies, _)) = mailbox.pop() {
+                    return Ok(Some((stored, copies)));
                 }
                 let Some(missed) = mailbox.missed.take() else { return Ok(None) };
                 let tails = hub.reopen(context.number);
@@ -127,9 +126,9 @@ impl Overflow {
                     backlog.request = Some(read(context.clone(), from, count_max, filters).boxed());
                 }
                 ReplayStep::Deliver(position, record) => {
-                    if let Some(content) = select(context, subscriptions, &position, record) {
+                    if let Some(selected) = select(context, subscriptions, &position, record) {
                         backlog.left = backlog.left.saturating_sub(1);
-                        return Ok(Some(content));
+                        return Ok(Some(selected));
                     }
                 }
                 ReplayStep::Done => {
@@ -216,15 +215,15 @@ fn start_in(subscription: &MqttSubscription, tail: &LogPosition) -> Option<Offse
     own.map(|start| if start.partition == tail.partition { start.offset } else { Offset(0) }).max()
 }
 
-/// Returns a message in the form in which the client wants it, if it does.
+/// Returns a message and its copies, if the client wants any.
 fn select(
     context: &SessionContext,
     subscriptions: &Subscriptions,
     position: &LogPosition,
     record: Record,
-) -> Option<Content> {
+) -> Option<(Arc<StoredMessage>, Copies)> {
     let stored = StoredMessage::read(record, &position.topic, context.mqtt.settings())?;
-    let options = DeliveryOptions::combine(
+    let copies = Copies::of(
         &stored.message,
         &context.client,
         subscriptions
@@ -232,7 +231,7 @@ fn select(
             .filter(|one| one.covers(position))
             .map(|one| &one.options),
     )?;
-    Some(Content::Message(Arc::new(stored), options))
+    Some((Arc::new(stored), copies))
 }
 
 async fn read(

@@ -20,8 +20,8 @@ pub(crate) struct ConnectRequest {
     pub(crate) expiry_secs: u32,
     /// The will, and its delay in seconds.
     pub(crate) will: Option<(MqttMessage, u32)>,
-    /// The number of unacknowledged messages that the client accepts.
-    pub(crate) receive_max: usize,
+    /// The number of unacknowledged messages that the client accepts, if it has chosen one.
+    pub(crate) receive_max: Option<NonZeroU16>,
     /// Whether an acknowledgement can tell the client that its message was refused.
     pub(crate) has_reason_codes: bool,
 }

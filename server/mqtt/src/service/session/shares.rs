@@ -39,6 +39,8 @@ const BUSY_PAUSE: Duration = Duration::from_millis(10);
 pub(super) struct Shares {
     context: Arc<SessionContext>,
     members: BTreeMap<SubscriptionId, Member>,
+    /// Whether the client has chosen a Receive Maximum.
+    has_own_window: bool,
 }
 
 struct Member {
@@ -51,6 +53,9 @@ struct Member {
     batch: usize,
     /// The number of messages that have ended since the latest pull was answered.
     finished: usize,
+    /// Whether the member gets its whole window, even if it acknowledges nothing. It may wait for a
+    /// batch. Any other member that is slow leaves the backlog to the rest.
+    fills_window: bool,
     last_finish: Option<Instant>,
     leased: BTreeSet<AckToken>,
     acknowledged: Vec<AckToken>,
@@ -59,8 +64,8 @@ struct Member {
 }
 
 impl Shares {
-    pub(super) fn new(context: Arc<SessionContext>) -> Self {
-        Self { context, members: BTreeMap::new() }
+    pub(super) fn new(context: Arc<SessionContext>, has_own_window: bool) -> Self {
+        Self { context, members: BTreeMap::new(), has_own_window }
     }
 
     /// Starts to pull for a subscription, if it is shared.
@@ -72,6 +77,7 @@ impl Shares {
             pull: None,
             batch: 1,
             finished: 0,
+            fills_window: self.has_own_window,
             last_finish: None,
             leased: BTreeSet::new(),
             acknowledged: Vec::new(),
@@ -168,7 +174,7 @@ impl Shares {
 impl Member {
     fn start_pull(&mut self, id: &SubscriptionId, free: usize, context: &Arc<SessionContext>) {
         let room = LEASED_MIN.max(2 * self.batch).saturating_sub(self.leased.len());
-        let count = self.batch.min(free).min(room);
+        let count = self.batch.min(if self.fills_window { free } else { free.min(room) });
         if self.pull.is_none()
             && count > 0
             && let Some(subscription) = self.subscription.clone()
@@ -187,8 +193,9 @@ impl Member {
     }
 
     fn on_pulled(&mut self, pulled: &[Outgoing]) {
-        let keeps_up = pulled.len() >= self.batch && self.finished >= self.leased.len().max(1);
-        self.batch = if keeps_up { (2 * self.batch).min(PULL_MAX) } else { pulled.len().max(1) };
+        let keeps_up = self.finished >= self.leased.len().max(1);
+        let grows = pulled.len() >= self.batch && (keeps_up || self.fills_window);
+        self.batch = if grows { (2 * self.batch).min(PULL_MAX) } else { pulled.len().max(1) };
         self.finished = 0;
         self.leased.extend(pulled.iter().filter_map(|one| match one.origin {
             Origin::Share(_, token) => Some(token),

@@ -11,8 +11,8 @@ use futures_util::future::BoxFuture;
 use sprawl_core::ids::{Offset, PartitionId};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{
-    BacklogPage, BacklogRange, CatchUp, CatchUpStep, DeliveryOptions, DiscardReason, LogPosition,
-    MergeOrder, Operation, Progress, Qos, QueuedDelivery, SessionCursor, SessionReply,
+    BacklogPage, BacklogRange, CatchUp, CatchUpStep, Copies, DeliveryOptions, DiscardReason,
+    LogPosition, MergeOrder, Operation, Progress, Qos, QueuedDelivery, SessionCursor, SessionReply,
     SessionRequest,
 };
 use sprawl_server_service::Page;
@@ -65,7 +65,7 @@ enum Answer {
     Deleted(PartitionId),
 }
 
-type Candidate = (LogPosition, Arc<StoredMessage>, DeliveryOptions);
+type Candidate = (LogPosition, Arc<StoredMessage>, Copies);
 
 impl Stream {
     /// Starts a stream whose subscriptions are in the hub. `starts` are their latest starts, and
@@ -123,9 +123,10 @@ impl Stream {
             && !Limit::MqttBatchBytes.is_reached(bytes, BATCH_BYTES_MAX)
             && let Some(candidate) = self.poll_next(task, subscriptions, is_backlog_only)?
         {
-            let (position, stored, options) = candidate;
+            let (position, stored, copies) = candidate;
             let size = stored.bytes();
-            self.admit(position, stored, options);
+            // One save has all copies, because it also has the cursor that passes their message.
+            copies.into_iter().for_each(|copy| self.admit(&position, stored.clone(), copy));
             // Expired messages must not end an empty batch: nothing would announce the next ones.
             if !self.held.is_empty() {
                 bytes += size;
@@ -191,7 +192,7 @@ impl Stream {
 
     fn admit(
         &mut self,
-        position: LogPosition,
+        position: &LogPosition,
         stored: Arc<StoredMessage>,
         options: DeliveryOptions,
     ) {
@@ -199,10 +200,11 @@ impl Stream {
         let origin = if options.qos == Qos::AtMostOnce {
             Origin::Local
         } else if is_expired {
-            self.cursor.advance(&LogPosition { offset: position.offset.next(), ..position });
+            self.cursor
+                .advance(&LogPosition { offset: position.offset.next(), ..position.clone() });
             return self.cursor.discard(DiscardReason::Expired, 1);
         } else {
-            let packet_id = PacketId::new(self.cursor.admit(&position, options.clone()));
+            let packet_id = PacketId::new(self.cursor.admit(position, options.clone()));
             Origin::Queue { packet_id: packet_id.expect("not zero"), is_duplicate: false }
         };
         self.held.push_back(Outgoing { content: Content::Message(stored, options), origin });
@@ -235,13 +237,13 @@ impl Stream {
                 (mailbox.pop(), mailbox.has_overflowed)
             };
             match live {
-                Some((stored, options, (partition, number))) => {
+                Some((stored, copies, (partition, number))) => {
                     let topic = stored.topic.clone();
                     let offset = stored.offset;
                     let follows = |all: &BTreeMap<_, Offset>| {
                         all.get(&partition).is_none_or(|from| offset >= *from)
                     };
-                    let is_new = match options.qos {
+                    let is_new = match copies.qos() {
                         Qos::AtMostOnce => follows(&self.fresh_from),
                         _ => offset >= self.cursor.position(partition),
                     };
@@ -249,7 +251,7 @@ impl Stream {
                         return Ok(Some((
                             LogPosition { topic, number, partition, offset },
                             stored,
-                            options,
+                            copies,
                         )));
                     }
                 }
@@ -268,8 +270,8 @@ impl Stream {
                 let stored = StoredMessage::read(record, &position.topic, context.mqtt.settings());
                 let stored = stored.filter(|stored| stored.due().is_none())?;
                 let matching = subscriptions.matching(&stored.message.topic).map(|it| &it.options);
-                let options = DeliveryOptions::combine(&stored.message, &context.client, matching)?;
-                if options.qos == Qos::AtMostOnce {
+                let copies = Copies::of(&stored.message, &context.client, matching)?;
+                if copies.qos() == Qos::AtMostOnce {
                     // Unless No Local explains the QoS, the subscription was replaced meanwhile.
                     let mut matching = subscriptions.matching(&stored.message.topic);
                     let is_own = stored.message.publisher.as_ref() == Some(&context.client);
@@ -278,7 +280,7 @@ impl Stream {
                     }
                     self.cursor.pass(&position);
                 }
-                return Some((position, Arc::new(stored), options));
+                return Some((position, Arc::new(stored), copies));
             }
             CatchUpStep::Done(ends) => {
                 ends.iter().for_each(|end| self.cursor.advance(end));
