@@ -25,6 +25,8 @@ pub const REDRIVEN_SUBSCRIPTION: &str = "Sprawl-Redriven-Subscription";
 const ORIGIN_PREFIX: &str = "Sprawl-Dead-";
 /// The header with the original topic.
 pub const ORIGIN_TOPIC: &str = "Sprawl-Dead-Topic";
+/// The header with the topic of a row that a job has rejected.
+pub(crate) const SOURCE_TOPIC: &str = "sprawl-source-topic";
 /// The header with the original partition.
 pub const ORIGIN_PARTITION: &str = "Sprawl-Dead-Partition";
 /// The header with the original offset.
@@ -68,6 +70,14 @@ pub fn remove_redrive_headers<V>(id: Option<&MessageId>, headers: &mut Vec<(Stri
 pub fn header<'a>(message: &'a ExtendedMessage, name: &str) -> Option<&'a str> {
     let (_, value) = message.headers.iter().find(|(one, _)| one == name)?;
     std::str::from_utf8(value.as_deref()?).ok()
+}
+
+/// Returns the topics from which the headers say that a message was copied: as a dead letter, as a
+/// row that a job has rejected, or by a redrive. A client can set these headers too.
+pub fn origin_topics(message: &ExtendedMessage) -> impl Iterator<Item = TopicName> + '_ {
+    let values = [ORIGIN_TOPIC, SOURCE_TOPIC, REDRIVEN_FROM].map(|name| header(message, name));
+    let names = values.into_iter().flatten().filter_map(|value| value.split('/').next());
+    names.filter_map(|name| TopicName::parse_any(name).ok())
 }
 
 /// Returns the value of `REDRIVEN_FROM`. A message that fails again keeps its first position.

@@ -1,9 +1,11 @@
 //! The messages that pass between a connector and its node.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::tasks::connectors::InsertRecord;
+use sprawl_schemas::Notations;
 
 /// The maximum number of messages and dead letters in a [`SourceBatch`].
 pub const SOURCE_MESSAGES_MAX: usize = 1_000;
@@ -73,6 +75,10 @@ pub struct SinkMessage {
     pub content_type: Option<String>,
     /// The message's headers.
     pub headers: Vec<(String, Bytes)>,
+    /// The notations in the schema with which the payload was written, for a sink with columns.
+    pub notations: Option<Arc<Notations>>,
+    /// The same for the key.
+    pub key_notations: Option<Arc<Notations>>,
 }
 
 /// A message that a sink can never write. The node dead-letters it.

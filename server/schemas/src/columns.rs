@@ -2,6 +2,8 @@
 
 use serde_json::Value;
 
+use crate::notation::Notation;
+
 /// The columns of a schema's messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Columns {
@@ -26,21 +28,31 @@ pub struct Column {
     pub is_required: bool,
     /// The number of a Protobuf field.
     pub number: u32,
+    /// The type of its values, or of its items, where their JSON and `sql_type` do not show it.
+    pub notation: Option<Notation>,
 }
 
 pub(crate) const JSON: &str = "json";
 pub(crate) const INSTANT: &str = "timestamp with time zone";
+
+/// The maximum number of references and combinators that lead to the type of a property.
+const INDIRECTIONS_MAX: usize = 8;
 
 /// Reads the `properties` of a JSON Schema.
 pub(crate) fn of_json_schema(text: &str) -> Option<Columns> {
     let root: Value = serde_json::from_str(text).ok()?;
     let schema = resolved(&root, &root);
     let required = schema["required"].as_array().map_or(&[][..], Vec::as_slice);
-    let columns = schema["properties"].as_object()?.iter().map(|(name, property)| Column {
-        name: name.clone(),
-        sql_type: json_type(resolved(&root, property)).to_owned(),
-        is_required: required.iter().any(|one| one == name),
-        ..Column::default()
+    let columns = schema["properties"].as_object()?.iter().map(|(name, property)| {
+        let typed = typed_schema(&root, property);
+        let sql_type = json_type(typed, &property["format"]);
+        Column {
+            name: name.clone(),
+            sql_type: sql_type.to_owned(),
+            is_required: required.iter().any(|one| one == name),
+            notation: json_notation(typed, sql_type),
+            ..Column::default()
+        }
     });
     let is_closed =
         schema["additionalProperties"] == false && schema["patternProperties"].is_null();
@@ -53,11 +65,42 @@ fn resolved<'a>(root: &'a Value, schema: &'a Value) -> &'a Value {
     target.unwrap_or(schema)
 }
 
-fn json_type(property: &Value) -> &'static str {
-    let declared = &property["type"];
+/// Finds the subschema that describes a property's values other than null. Generators spell an
+/// optional type as `anyOf` or `oneOf` with null, and wrap a reference in `allOf` to describe it.
+fn typed_schema<'a>(root: &'a Value, property: &'a Value) -> &'a Value {
+    let mut schema = property;
+    for _ in 0..INDIRECTIONS_MAX {
+        schema = resolved(root, schema);
+        if !schema["type"].is_null() {
+            break;
+        }
+        let only = ["anyOf", "oneOf", "allOf"].iter().find_map(|keyword| {
+            let mut others = schema[*keyword].as_array()?.iter().filter(|one| !is_null(root, one));
+            let first = others.next()?;
+            others.next().is_none().then_some(first)
+        });
+        schema = only.unwrap_or(schema);
+    }
+    schema
+}
+
+fn is_null(root: &Value, schema: &Value) -> bool {
+    let schema = resolved(root, schema);
+    let is_only = |keyword: &str, value: Value| {
+        schema[keyword].as_array().is_some_and(|listed| *listed == [value])
+    };
+    schema["type"] == "null"
+        || is_only("type", "null".into())
+        || is_only("enum", Value::Null)
+        || schema.get("const") == Some(&Value::Null)
+}
+
+/// `outer_format` is the format beside the combinator or the reference that leads to `schema`.
+fn json_type(schema: &Value, outer_format: &Value) -> &'static str {
+    let declared = &schema["type"];
     let all = declared.as_array().map_or(std::slice::from_ref(declared), Vec::as_slice);
     let names: Vec<_> = all.iter().filter_map(Value::as_str).filter(|one| *one != "null").collect();
-    match (&names[..], property["format"].as_str()) {
+    match (&names[..], schema["format"].as_str().or(outer_format.as_str())) {
         (["boolean"], _) => "boolean",
         (["integer"], _) => "bigint",
         (["number"], _) => "numeric",
@@ -66,4 +109,15 @@ fn json_type(property: &Value) -> &'static str {
         (["string"], _) => "text",
         _ => JSON,
     }
+}
+
+/// Kafka Connect's converter has the name of a type in `title`.
+fn json_notation(schema: &Value, sql_type: &str) -> Option<Notation> {
+    let named = Notation::of_connect_name(schema["title"].as_str()?)?;
+    let fits = match sql_type {
+        "bigint" => named.is_count(),
+        "text" => matches!(named, Notation::ZonedTimestamp | Notation::JsonText),
+        _ => false,
+    };
+    fits.then_some(named)
 }

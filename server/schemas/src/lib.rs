@@ -26,6 +26,7 @@ mod json;
 mod limits;
 mod metadata;
 mod normalize;
+mod notation;
 mod output;
 #[cfg(not(madsim))]
 mod protobuf;
@@ -40,5 +41,6 @@ pub use columns::{Column, Columns};
 pub use error::{SchemaError, Violation};
 pub use limits::{MESSAGE_DEPTH_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX};
 pub use metadata::Metadata;
+pub use notation::{Notation, Notations, TimeUnit};
 pub use reference::Reference;
 pub use schema::{Format, Schema, can_read};

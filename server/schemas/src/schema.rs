@@ -1,5 +1,6 @@
 //! A parsed schema of any format.
 
+use std::sync::{Arc, OnceLock};
 use std::{fmt, thread};
 
 use serde::{Deserialize, Serialize};
@@ -9,6 +10,7 @@ use crate::columns::{Columns, of_json_schema};
 use crate::error::{SchemaError, Violation};
 use crate::input::Input;
 use crate::limits::{INCOMPATIBILITIES_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX, TOTAL_BYTES_MAX};
+use crate::notation::Notations;
 use crate::output::Output;
 use crate::reference::Reference;
 #[cfg(madsim)]
@@ -51,6 +53,7 @@ pub struct Schema {
     text: String,
     canonical: String,
     parsed: Parsed,
+    notations: OnceLock<Arc<Notations>>,
 }
 
 enum Parsed {
@@ -200,6 +203,14 @@ impl Schema {
         (!columns.is_empty()).then_some(Columns { columns, is_open: false })
     }
 
+    /// Returns the notations of the [input columns](Self::input_columns).
+    pub fn notations(&self) -> Arc<Notations> {
+        Arc::clone(self.notations.get_or_init(|| {
+            let columns = self.input_columns().into_iter().flat_map(|all| all.columns);
+            Arc::new(columns.filter_map(|one| Some((one.name, one.notation?))).collect())
+        }))
+    }
+
     fn decode(&self, body: &[u8], mut output: Output) -> Result<String, Violation> {
         match &self.parsed {
             Parsed::Avro(schema) => schema.decode(body, &mut output),
@@ -219,7 +230,8 @@ impl Schema {
                 .map(|(schema, canonical)| (Parsed::Protobuf(schema), canonical)),
         }?;
         let is_binary = format == Format::Protobuf && ProtobufSchema::is_serialized(text);
-        Ok(Self { text: if is_binary { &canonical } else { text }.to_owned(), canonical, parsed })
+        let text = if is_binary { &canonical } else { text }.to_owned();
+        Ok(Self { text, canonical, parsed, notations: OnceLock::new() })
     }
 }
 

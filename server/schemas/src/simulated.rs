@@ -1,8 +1,6 @@
 //! Replaces the outside libraries in the simulator, whose build they would lengthen by half. Avro
 //! schemas run as in production. JSON Schema and Protobuf are refused.
 
-use std::fmt;
-
 use crate::columns::{Column, Columns};
 use crate::error::{SchemaError, Violation};
 use crate::input::Input;
@@ -50,42 +48,5 @@ impl Unsupported {
 
     pub(crate) fn incompatibilities(&self, _: &Self) -> Vec<Violation> {
         match *self {}
-    }
-}
-
-/// The full name of an Avro type.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Name(String);
-
-impl Name {
-    pub(crate) fn new_with_enclosing_namespace(
-        name: &str,
-        namespace: Option<&str>,
-    ) -> Result<Self, SchemaError> {
-        match namespace.filter(|namespace| !namespace.is_empty() && !name.contains('.')) {
-            _ if name.is_empty() => Err(SchemaError::new("the name is empty")),
-            Some(namespace) => Ok(Self(format!("{namespace}.{name}"))),
-            None => Ok(Self(name.to_owned())),
-        }
-    }
-
-    pub(crate) fn name(&self) -> &str {
-        self.0.rsplit_once('.').map_or(&self.0, |(_, name)| name)
-    }
-
-    pub(crate) fn namespace(&self) -> Option<&str> {
-        self.0.rsplit_once('.').map(|(namespace, _)| namespace)
-    }
-}
-
-impl AsRef<str> for Name {
-    fn as_ref(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Display for Name {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }

@@ -82,7 +82,8 @@ impl Settings {
     }
 
     /// Whether `name` is the topic's name, or was before a restore.
-    pub(crate) fn is_name_of(&self, name: &TopicName, topic: &TopicName) -> bool {
+    #[must_use]
+    pub fn is_name_of(&self, name: &TopicName, topic: &TopicName) -> bool {
         name == topic || self.get(&former_name_key(topic, name)).is_some()
     }
 

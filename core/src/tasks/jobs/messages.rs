@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use super::definition::JobDefinition;
 use crate::broker::log::ExtendedMessage;
+use crate::broker::origin_headers::SOURCE_TOPIC;
 use crate::cluster::layout::KeyOwners;
 use crate::cluster::metadata::View;
 use crate::ids::{IdHash, TopicName};
@@ -137,7 +138,7 @@ fn error_message(row: Rejected, copies_row: bool, bytes_max: usize) -> (Extended
         vec![("sprawl-error-reason", row.reason.name().to_owned()), ("sprawl-error", error)];
     let (mut message, partition) = match row.input {
         Some(input) => {
-            headers.push(("sprawl-source-topic", input.topic.to_string()));
+            headers.push((SOURCE_TOPIC, input.topic.to_string()));
             headers.push(("sprawl-source-partition", input.partition.to_string()));
             headers.push(("sprawl-source-offset", input.offset.0.to_string()));
             // The id could be in the errors topic already, from another source.

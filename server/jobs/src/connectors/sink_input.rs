@@ -2,11 +2,12 @@
 //! they see only committed transactions.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use sprawl_connectors::{Batching, SinkBatch, SinkMessage};
+use sprawl_connectors::{Batching, Notations, SinkBatch, SinkMessage};
 use sprawl_core::broker::log::{ExtendedMessage, Record};
 use sprawl_core::broker::origin_headers::is_for_other;
 use sprawl_core::broker::request::{FetchFrom, Request};
@@ -18,9 +19,7 @@ use sprawl_core::tasks::connectors::{Deferral, Release};
 use sprawl_core::zoo::is_planted;
 use sprawl_server_service::groups::commands::CONCURRENT_COMMANDS_MAX;
 use sprawl_server_service::memory::{CONNECTORS, Charge};
-use sprawl_server_service::schemas::{
-    DecodeError, KEY_SCHEMA_HEADER, VALUE_SCHEMA_HEADER, is_wire_format, with_schema_id,
-};
+use sprawl_server_service::schemas::{DecodeError, MessagePart};
 use sprawl_server_service::{MESSAGES_MAX, Page, ServiceError, response};
 use tokio::time::{Instant, sleep};
 
@@ -36,6 +35,7 @@ pub(super) const DEFERRED_MAX: usize = 10_000;
 /// A batch for the destination, with the stored messages from which it was decoded.
 pub(super) struct InputBatch {
     pub(super) batch: SinkBatch,
+    topic: TopicName,
     /// The offset after the batch.
     pub(super) end: Offset,
     /// The stored messages by offset, including the rejected ones.
@@ -56,6 +56,12 @@ pub(super) struct InputBatch {
     charge: Charge,
     /// Whether the view is known to have the schemas of all messages that were read so far.
     pub(super) has_schemas: bool,
+}
+
+/// A key or a payload as JSON.
+struct Decoded {
+    json: String,
+    notations: Option<Arc<Notations>>,
 }
 
 /// The parameters that determine the content of a batch.
@@ -219,70 +225,82 @@ impl Connectors {
             payload: if is_tombstone { None } else { original.payload.clone() },
             content_type: original.content_type.clone(),
             headers: headers.map(|(name, value)| (name, value.unwrap_or_default())).collect(),
+            notations: None,
+            key_notations: None,
         };
-        let [key_schema, value_schema] = [KEY_SCHEMA_HEADER, VALUE_SCHEMA_HEADER].map(|wanted| {
-            let found = original.headers.iter().rfind(|(name, _)| name.as_str() == wanted);
-            found.and_then(|(_, value)| value.clone())
-        });
         input.grow(original.bytes());
-        input.originals.insert(offset, original);
-        if let Some(payload) = message.payload.clone()
-            && (value_schema.is_some() || is_wire_format(&payload))
-        {
-            match self.decode_for_sink(input, value_schema, &payload).await? {
-                Ok(json) => {
-                    input.grow(json.len().saturating_sub(payload.len()));
-                    message.payload = Some(Bytes::from(json));
-                    message.content_type = Some("application/json".to_owned());
-                }
-                // Other binary data can start like the wire format.
-                Err(DecodeError::UnknownId(_)) => {}
-                Err(error @ DecodeError::Invalid(_)) => {
-                    let reason = format!("the payload does not match its schema id: {error}");
-                    input.rejected.insert(offset, reason);
-                    return Ok(());
-                }
-            }
-        }
+        let payload = match message.payload {
+            Some(_) => self.decode_for_sink(input, &original, MessagePart::Value).await?,
+            None => Ok(None),
+        };
         // A binary key that only starts like the wire format stays as it is.
-        if let Some(key) = message.key.clone()
-            && input.is_exact
-            && (key_schema.is_some() || is_wire_format(&key))
-            && let Ok(json) = self.decode_for_sink(input, key_schema, &key).await?
+        if input.is_exact
+            && let Ok(Some(key)) = self.decode_for_sink(input, &original, MessagePart::Key).await?
         {
-            message.key = Some(match Value::from_json(&json) {
+            message.key_notations = key.notations;
+            message.key = Some(match Value::from_json(&key.json) {
                 Some(Value::Text(text)) => text.into(),
-                Some(_) | None => json.into(),
+                Some(_) | None => key.json.into(),
             });
+        }
+        input.originals.insert(offset, original);
+        match payload {
+            Ok(Some(Decoded { json, notations })) => {
+                let encoded_bytes = message.payload.as_ref().map_or(0, Bytes::len);
+                input.grow(json.len().saturating_sub(encoded_bytes));
+                message.payload = Some(Bytes::from(json));
+                message.content_type = Some("application/json".to_owned());
+                message.notations = notations;
+            }
+            // Other binary data can start like the wire format.
+            Ok(None) | Err(DecodeError::UnknownId(_) | DecodeError::OtherTopic(_)) => {}
+            Err(error @ DecodeError::Invalid(_)) => {
+                let reason = format!("the payload does not match its schema id: {error}");
+                input.rejected.insert(offset, reason);
+                return Ok(());
+            }
         }
         input.batch.messages.push(message);
         Ok(())
     }
 
+    /// Decodes a part of a message, if it names a schema.
     async fn decode_for_sink(
         &self,
         input: &mut InputBatch,
-        schema_header: Option<Bytes>,
-        body: &Bytes,
-    ) -> Result<Result<String, DecodeError>, ServiceError> {
-        let decode = |is_exact: bool| -> Result<String, DecodeError> {
-            let view = self.service.view();
-            let encoded = match &schema_header {
-                Some(header) => with_schema_id(&view, header, body)?,
-                None => body.clone(),
-            };
-            match is_exact {
-                true => self.service.schemas().cache().to_exact_json(&view, &encoded),
-                false => self.service.schemas().cache().to_json(&view, &encoded),
-            }
-        };
-        let decoded = decode(input.is_exact);
-        if !matches!(decoded, Err(DecodeError::UnknownId(_))) || input.has_schemas {
+        message: &ExtendedMessage,
+        part: MessagePart,
+    ) -> Result<Result<Option<Decoded>, DecodeError>, ServiceError> {
+        let decoded = self.decode_part(input, message, part);
+        let may_lag =
+            matches!(decoded, Err(DecodeError::UnknownId(_) | DecodeError::OtherTopic(_)));
+        if !may_lag || input.has_schemas {
             return Ok(decoded);
         }
         self.service.sync_catalog().await?;
         input.has_schemas = true;
-        Ok(decode(input.is_exact))
+        Ok(self.decode_part(input, message, part))
+    }
+
+    fn decode_part(
+        &self,
+        input: &InputBatch,
+        message: &ExtendedMessage,
+        part: MessagePart,
+    ) -> Result<Option<Decoded>, DecodeError> {
+        if !part.may_name_schema(message) {
+            return Ok(None);
+        }
+        let view = self.service.view();
+        let schemas = self.service.schemas().cache();
+        let Some(encoded) = schemas.wire_format(&view, &input.topic, message, part)? else {
+            return Ok(None);
+        };
+        if !input.is_exact {
+            return Ok(Some(Decoded { json: schemas.to_json(&view, &encoded)?, notations: None }));
+        }
+        let json = schemas.to_exact_json(&view, &encoded)?;
+        Ok(Some(Decoded { json, notations: Some(schemas.notations(&view, &encoded)?) }))
     }
 
     pub(super) async fn sink_page(
@@ -306,10 +324,10 @@ impl Connectors {
 
 impl InputBatch {
     pub(super) fn new(topic: &TopicName, partition: u32, is_exact: bool) -> Self {
-        let topic = topic.to_string();
         Self {
+            topic: topic.clone(),
             batch: SinkBatch {
-                topic,
+                topic: topic.to_string(),
                 partition,
                 first_offset: 0,
                 last_offset: 0,

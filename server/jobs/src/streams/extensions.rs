@@ -95,7 +95,7 @@ impl Extensions for NodeExtensions {
 
 fn format_error(error: DecodeError) -> FormatError {
     match error {
-        DecodeError::UnknownId(id) => FormatError::UnknownSchema(id),
+        DecodeError::UnknownId(id) | DecodeError::OtherTopic(id) => FormatError::UnknownSchema(id),
         DecodeError::Invalid(reason) => FormatError::Invalid(reason),
     }
 }

@@ -3,6 +3,7 @@
 use super::encode::Encoder;
 use super::model::{AvroSchema, Field, Kind, Logical};
 use crate::columns::{Column, Columns, INSTANT, JSON};
+use crate::notation::Notation;
 use crate::output::Output;
 
 impl AvroSchema {
@@ -17,6 +18,7 @@ impl AvroSchema {
             default: self.default_json(field, &mut encoder),
             is_required: field.default.is_none(),
             number: 0,
+            notation: self.notation(field.node),
         });
         Some(Columns { columns: columns.collect(), is_open: false })
     }
@@ -30,16 +32,28 @@ impl AvroSchema {
         output.finish().ok()
     }
 
+    /// Returns the only branch of a union that is not null.
+    fn only_branch(&self, branches: &[usize]) -> Option<usize> {
+        let mut others =
+            branches.iter().filter(|one| !matches!(self.nodes[**one].kind, Kind::Null));
+        let first = others.next()?;
+        others.next().is_none().then_some(*first)
+    }
+
+    fn notation(&self, node: usize) -> Option<Notation> {
+        match &self.nodes[node].kind {
+            Kind::Union(branches) => self.notation(self.only_branch(branches)?),
+            Kind::Array(item) => self.notation(*item),
+            _ => self.nodes[node].notation,
+        }
+    }
+
     fn sql_type(&self, node: usize) -> String {
         let name = match (&self.nodes[node].kind, self.nodes[node].logical) {
-            (Kind::Union(branches), _) => {
-                let mut others =
-                    branches.iter().filter(|one| !matches!(self.nodes[**one].kind, Kind::Null));
-                match (others.next(), others.next()) {
-                    (Some(only), None) => return self.sql_type(*only),
-                    _ => JSON,
-                }
-            }
+            (Kind::Union(branches), _) => match self.only_branch(branches) {
+                Some(only) => return self.sql_type(only),
+                None => JSON,
+            },
             (
                 Kind::Bytes { scale: Some(scale) } | Kind::Fixed { scale: Some(scale), .. },
                 Some(Logical::Decimal { precision }),

@@ -27,9 +27,12 @@ impl AvroSchema {
         body: &[u8],
         output: &mut Output,
     ) -> Result<(), Violation> {
-        // Confluent's serializers write the value of the schema "bytes" without its length.
-        if let Kind::Bytes { scale: None } = self.nodes[self.root].kind {
-            output.bytes(body);
+        // Confluent's serializers write a top-level value of type "bytes" without its length.
+        if let Kind::Bytes { scale } = self.nodes[self.root].kind {
+            match scale {
+                Some(scale) => output.decimal(body, scale),
+                None => output.bytes(body),
+            }
             return Ok(());
         }
         self.decode_as(self.root, reader, body, output)

@@ -14,6 +14,11 @@ const WORK_PER_BYTE_MAX: usize = 64;
 impl AvroSchema {
     pub(crate) fn encode(&self, value: Input<'_>) -> Result<Vec<u8>, Violation> {
         let mut encoder = Encoder::new(self, value.json().len());
+        let root = &self.nodes[self.root];
+        // A top-level value of type "bytes" has no length, as in the decoder.
+        if let Kind::Bytes { scale } = root.kind {
+            return encoder.binary(value, scale.zip(root.logical));
+        }
         encoder.value(self.root, value, 0).map(|()| encoder.out)
     }
 }

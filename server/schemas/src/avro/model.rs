@@ -1,6 +1,7 @@
 //! An Avro schema as a table of types that refer to each other by index.
 
-use super::Name;
+use super::name::Name;
+use crate::notation::Notation;
 
 pub(crate) struct AvroSchema {
     pub(super) nodes: Vec<Node>,
@@ -14,6 +15,8 @@ pub(super) struct Node {
     pub(super) aliases: Vec<Name>,
     /// It counts only on a kind that the specification allows for it.
     pub(super) logical: Option<Logical>,
+    /// A type that does not change the value's JSON.
+    pub(super) notation: Option<Notation>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -2,12 +2,14 @@
 
 use std::collections::{HashMap, HashSet};
 
+use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 
-use super::Name;
 use super::model::{AvroSchema, Field, Kind, Logical, Node};
+use super::name::{Name, is_identifier};
 use crate::error::SchemaError;
 use crate::limits::{DECLARATIONS_MAX, NAME_BYTES_MAX};
+use crate::notation::{Notation, TimeUnit};
 use crate::reference::Reference;
 use crate::schema_text;
 
@@ -23,12 +25,12 @@ impl AvroSchema {
         let mut parser = Parser::default();
         let mut seen = HashSet::new();
         for reference in references.iter().filter(|r| seen.insert(&r.text)) {
-            schema_text::parse(&reference.text)
+            schema_text::parse(&without_comments(&reference.text))
                 .and_then(|mut schema| parser.schema(&mut schema, ""))
                 .map_err(|error| error.within("reference", &reference.name))?;
             parser.local.clear();
         }
-        let mut schema = schema_text::parse(text)?;
+        let mut schema = schema_text::parse(&without_comments(text))?;
         let root = parser.schema(&mut schema, "")?;
         let nodes = parser.nodes;
         Ok((Self { nodes, root }, schema_text::canonical(schema)))
@@ -93,7 +95,9 @@ impl Parser {
         namespace: &str,
     ) -> Result<usize, SchemaError> {
         if let Some(kind) = primitive(name, attributes) {
+            let notation = notation(&kind, attributes);
             let node = self.add(kind);
+            self.nodes[node].notation = notation;
             self.nodes[node].logical = logical(attributes);
             return Ok(node);
         }
@@ -160,6 +164,11 @@ impl Parser {
             _ => self.record(attributes, namespace),
         }
         .map_err(|error| error.within(kind, name.name()))?;
+        self.nodes[node].notation = match &self.nodes[node].kind {
+            Kind::Record(_) => Notation::of_connect_name(name.as_ref())
+                .filter(|found| *found == Notation::VariableScaleDecimal),
+            other => notation(other, attributes),
+        };
         Ok(node)
     }
 
@@ -219,7 +228,8 @@ impl Parser {
     }
 
     fn add(&mut self, kind: Kind) -> usize {
-        self.nodes.push(Node { kind, name: None, aliases: Vec::new(), logical: None });
+        let aliases = Vec::new();
+        self.nodes.push(Node { kind, name: None, aliases, logical: None, notation: None });
         self.nodes.len() - 1
     }
 
@@ -266,6 +276,55 @@ fn logical(attributes: &Attributes) -> Option<Logical> {
     })
 }
 
+/// Kafka Connect's converter names a type that Avro lacks in the attribute `connect.name`.
+fn notation(kind: &Kind, attributes: &Attributes) -> Option<Notation> {
+    let text = |key: &str| attributes.get(key).and_then(Value::as_str);
+    let named = || text("connect.name").and_then(Notation::of_connect_name);
+    match (kind, text("logicalType")) {
+        (Kind::Int, Some("time-millis")) => Some(Notation::TimeOfDay(TimeUnit::Millis)),
+        (Kind::Long { .. }, Some("time-micros")) => Some(Notation::TimeOfDay(TimeUnit::Micros)),
+        (Kind::Bytes { scale: None } | Kind::Fixed { scale: None, .. }, _) => Some(Notation::Bytes),
+        (Kind::Int | Kind::Long { .. }, None) => named().filter(|found| found.is_count()),
+        (Kind::String, None) => {
+            named().filter(|found| matches!(found, Notation::ZonedTimestamp | Notation::JsonText))
+        }
+        _ => None,
+    }
+}
+
+/// Blanks the comments that Java's Avro allows in a schema. Errors keep their line and column.
+fn without_comments(text: &str) -> String {
+    let mut plain = String::with_capacity(text.len());
+    let mut rest = text;
+    while let Some(start) = rest.find(['"', '/']) {
+        plain.push_str(&rest[..start]);
+        rest = &rest[start..];
+        let comment_end = if rest.starts_with("//") {
+            Some(rest.find('\n').unwrap_or(rest.len()))
+        } else {
+            rest.strip_prefix("/*").and_then(|inner| inner.find("*/")).map(|length| length + 4)
+        };
+        let (token, after) = rest.split_at(comment_end.unwrap_or_else(|| string_end(rest)));
+        if comment_end.is_some() {
+            plain.extend(token.bytes().map(|byte| if byte == b'\n' { '\n' } else { ' ' }));
+        } else {
+            plain.push_str(token);
+        }
+        rest = after;
+    }
+    plain + rest
+}
+
+/// Returns the length of the string at the start of a text. Without one, the JSON is invalid from
+/// there on, and the result is the length of the whole text.
+fn string_end(text: &str) -> usize {
+    let mut values = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
+    match values.next() {
+        Some(Ok(_)) => values.byte_offset(),
+        Some(Err(_)) | None => text.len(),
+    }
+}
+
 fn fixed(attributes: &Attributes) -> Result<Kind, SchemaError> {
     let size = attributes.get("size").and_then(Value::as_u64);
     Ok(Kind::Fixed {
@@ -288,17 +347,14 @@ fn qualify(name: &str, namespace: &str) -> Result<Name, SchemaError> {
             "a name and its namespace are longer than {NAME_BYTES_MAX} bytes"
         )));
     }
-    Name::new_with_enclosing_namespace(name, Some(namespace)).map_err(|_| {
+    Name::new(name, namespace).ok_or_else(|| {
         SchemaError::new(format_args!("{name:?} in namespace {namespace:?} is not a valid name"))
     })
 }
 
 /// Checks the name of a field or a symbol, and adds it to the names of its type.
 fn check_member(name: &str, seen: &mut HashSet<String>) -> Result<(), SchemaError> {
-    let valid = name.len() <= NAME_BYTES_MAX
-        && name.starts_with(|c: char| !c.is_numeric())
-        && name.chars().all(|c| c.is_alphanumeric() || c == '_');
-    if !valid {
+    if name.len() > NAME_BYTES_MAX || !is_identifier(name) {
         Err(SchemaError::new(format_args!("invalid name {name:?}")))
     } else if !seen.insert(name.to_owned()) {
         Err(SchemaError::new(format_args!("{name:?} is declared twice")))

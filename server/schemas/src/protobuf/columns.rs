@@ -7,6 +7,7 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use super::decode::wrapped_field;
 use super::model::{Field, MessageType, ProtobufSchema};
 use crate::columns::{Column, Columns, INSTANT, JSON};
+use crate::notation::Notation;
 
 impl ProtobufSchema {
     pub(crate) fn columns(&self) -> Option<Columns> {
@@ -20,6 +21,7 @@ impl ProtobufSchema {
             }),
             is_required: field.label == Label::Required,
             number: field.number,
+            notation: self.notation(field),
         });
         Some(Columns { columns: columns.collect(), is_open: self.top_level.len() > 1 })
     }
@@ -30,15 +32,21 @@ impl ProtobufSchema {
         if let Some(only) = self.columns() {
             return only.columns;
         }
-        let mut types: BTreeMap<String, &str> = BTreeMap::new();
+        let mut types = BTreeMap::new();
         for field in self.roots().flat_map(|(_, message)| &message.fields) {
-            let own = self.sql_type(field);
-            let is_mixed = types.get(&field.name).is_some_and(|known| *known != own);
-            types.insert(field.name.clone(), if is_mixed { JSON } else { own });
+            let own = (self.sql_type(field), self.notation(field));
+            let known = types.entry(field.name.clone()).or_insert(own);
+            if known.0 != own.0 {
+                known.0 = JSON;
+            }
+            if known.1 != own.1 {
+                known.1 = None;
+            }
         }
-        let columns = types.into_iter().map(|(name, sql_type)| Column {
+        let columns = types.into_iter().map(|(name, (sql_type, notation))| Column {
             name,
             sql_type: sql_type.to_owned(),
+            notation,
             ..Column::default()
         });
         columns.collect()
@@ -60,6 +68,17 @@ impl ProtobufSchema {
         let all = self.top_level.iter().enumerate();
         all.filter(move |(_, one)| self.top_level.len() == 1 || !contained.contains(*one))
             .map(|(position, index)| (position, &self.messages[*index]))
+    }
+
+    fn notation(&self, field: &Field) -> Option<Notation> {
+        match field.kind {
+            Type::Bytes => Some(Notation::Bytes),
+            Type::Uint64 | Type::Fixed64 => Some(Notation::Unsigned),
+            Type::Message => wrapped_field(&self.messages[field.target])
+                .filter(|inner| inner.kind != Type::Message)
+                .and_then(|inner| self.notation(inner)),
+            _ => None,
+        }
     }
 
     fn sql_type(&self, field: &Field) -> &'static str {

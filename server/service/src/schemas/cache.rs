@@ -8,7 +8,7 @@ use lru::LruCache;
 use sprawl_core::cluster::metadata::{SettingValue, View};
 use sprawl_core::small_limits::Limit;
 use sprawl_schemas::wire::schema_id;
-use sprawl_schemas::{Format, REFERENCES_MAX, Reference, Schema, Violation};
+use sprawl_schemas::{Format, Notations, REFERENCES_MAX, Reference, Schema, Violation};
 
 use super::error::RegistryError;
 use super::readers::IndexCache;
@@ -32,6 +32,10 @@ pub enum DecodeError {
     /// The view has no schema with the payload's id. A newer view may have it.
     #[error("{} does not exist", schema_label(*.0))]
     UnknownId(u32),
+    /// The payload starts with the id of a schema that only other topics have, so it may be any
+    /// binary data. In a newer view, its topic may have the schema.
+    #[error("schema {0} is not a schema of this topic; register it under the topic's subject")]
+    OtherTopic(u32),
     /// The payload does not fit its schema.
     #[error("{0}")]
     Invalid(String),
@@ -68,11 +72,6 @@ fn schema_label(id: u32) -> String {
     if id == 0 { "the schema that the message names".to_owned() } else { format!("schema {id}") }
 }
 
-/// Returns whether a payload starts with the five-byte header of Confluent's wire format.
-pub fn is_wire_format(payload: &[u8]) -> bool {
-    schema_id(payload).is_some()
-}
-
 impl SchemaCache {
     /// Converts a payload in wire format to JSON. Call it off the threads that serve connections.
     pub fn to_json(&self, view: &View, payload: &[u8]) -> Result<String, DecodeError> {
@@ -101,6 +100,11 @@ impl SchemaCache {
         self.convert(view, reader, |reader| {
             Ok(self.convert(view, id, |writer| writer.to_resolved_json(reader, body)))
         })?
+    }
+
+    /// Returns the notations of the fields of a payload in wire format.
+    pub fn notations(&self, view: &View, payload: &[u8]) -> Result<Arc<Notations>, DecodeError> {
+        self.convert(view, split(payload)?.0, |schema| Ok(schema.notations()))
     }
 
     /// Converts JSON to a payload in wire format.

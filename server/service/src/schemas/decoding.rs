@@ -2,13 +2,15 @@
 
 use bytes::Bytes;
 use serde_json::value::RawValue;
-use sprawl_core::broker::log::Record;
+use sprawl_core::broker::log::{ExtendedMessage, Record};
 use sprawl_core::cluster::metadata::View;
+use sprawl_core::ids::TopicName;
 use sprawl_schemas::wire::schema_id;
 
 use super::Schemas;
 use super::cache::{DecodeError, SchemaCache};
-use super::guid::{value_header, with_schema_id};
+use super::guid::with_schema_id;
+use super::ownership::MessagePart;
 use super::runner::Lane;
 use super::store::Registry;
 use crate::{Caller, ServiceError};
@@ -25,39 +27,41 @@ pub struct DecodedPayload {
     pub json: Result<Box<RawValue>, String>,
 }
 
-/// A payload that names a schema, in its prefix or in a header.
+/// A message whose payload names a schema, in its prefix or in a header.
 pub struct EncodedPayload {
-    header: Option<Bytes>,
-    payload: Bytes,
+    topic: TopicName,
+    message: ExtendedMessage,
 }
 
 impl EncodedPayload {
-    fn schema_id(&self, view: &View) -> u32 {
-        let prefix = self.header.as_ref().map(|one| with_schema_id(view, one, &[]));
-        let prefix = prefix.map_or_else(|| self.payload.clone(), Result::unwrap_or_default);
-        schema_id(&prefix).map_or(0, |(id, _)| id)
+    /// Returns the message of a record of `topic`, if its payload names a schema.
+    pub fn of(topic: &TopicName, record: &Record) -> Option<Self> {
+        let message = record.message().ok()??;
+        let is_encoded = MessagePart::Value.may_name_schema(&message);
+        is_encoded.then(|| Self { topic: topic.clone(), message })
     }
 
-    fn into_wire_format(self, view: &View) -> Result<Bytes, DecodeError> {
-        match self.header {
-            Some(header) => with_schema_id(view, &header, &self.payload),
-            None => Ok(self.payload),
+    fn payload(&self) -> &[u8] {
+        self.message.payload.as_deref().unwrap_or_default()
+    }
+
+    fn schema_id(&self, view: &View) -> u32 {
+        let id_of = |prefix: &[u8]| schema_id(prefix).map_or(0, |(id, _)| id);
+        match MessagePart::Value.header(&self.message) {
+            Some(header) => with_schema_id(view, header, &[]).map_or(0, |prefix| id_of(&prefix)),
+            None => id_of(self.payload()),
         }
+    }
+
+    fn wire_format(&self, view: &View, cache: &SchemaCache) -> Result<Bytes, DecodeError> {
+        let found = cache.wire_format(view, &self.topic, &self.message, MessagePart::Value)?;
+        Ok(found.unwrap_or_default())
     }
 }
 
-/// Returns the payload of each record that names a schema.
-pub fn encoded_payloads<'a>(
-    records: impl IntoIterator<Item = &'a Record>,
-) -> Vec<Option<EncodedPayload>> {
-    let of = |record: &Record| {
-        let Ok(Some(message)) = record.message() else { return None };
-        let header = value_header(&message.headers).cloned();
-        let payload = message.payload?;
-        let is_encoded = header.is_some() || schema_id(&payload).is_some();
-        is_encoded.then_some(EncodedPayload { header, payload })
-    };
-    records.into_iter().map(of).collect()
+/// Returns [`EncodedPayload::of`] each record of a topic.
+pub fn encoded_payloads(topic: &TopicName, records: &[Record]) -> Vec<Option<EncodedPayload>> {
+    records.iter().map(|record| EncodedPayload::of(topic, record)).collect()
 }
 
 impl Schemas<'_> {
@@ -85,24 +89,34 @@ impl Schemas<'_> {
         let reader = self.cache().reader(&view, granted.as_ref());
         let is_known =
             |id: &u32| Registry(&view).schema_entry(*id).is_some() && reader.has_schema(*id);
-        let has_unknown = !ids.iter().flatten().all(is_known);
-        let lag = if has_unknown { self.catch_up_registry().await.err() } else { None };
+        // A header names any schema, and needs no copy of its payload for this check.
+        let is_of_other_topic = |one: &EncodedPayload| {
+            MessagePart::Value.header(&one.message).is_none()
+                && one.wire_format(&view, self.cache()).is_err()
+        };
+        let may_lag =
+            !ids.iter().flatten().all(is_known) || payloads.iter().flatten().any(is_of_other_topic);
+        let lag = if may_lag { self.catch_up_registry().await.err() } else { None };
         let decoded = self.with_registry(Lane::Decoding, move |registry, cache| {
             let mut room = DECODED_BYTES_MAX;
             let mut decode = |encoded: EncodedPayload| {
                 let schema_id = encoded.schema_id(registry.0);
-                let json = match (&lag, encoded.into_wire_format(registry.0)) {
+                let check = |payload: &[u8]| {
+                    let checked = cache.check_payload(registry.0, granted.as_ref(), payload);
+                    checked.map_err(|denial| denial.to_string())
+                };
+                let json = match (&lag, encoded.wire_format(registry.0, cache)) {
                     (Some(lag), _) if registry.schema_entry(schema_id).is_none() => {
                         Err(lag.to_string())
                     }
+                    (_, Err(error @ DecodeError::OtherTopic(_))) => {
+                        check(encoded.payload()).and(Err(error.to_string()))
+                    }
                     (_, Err(error)) => Err(error.to_string()),
-                    (_, Ok(payload)) => cache
-                        .check_payload(registry.0, granted.as_ref(), &payload)
-                        .map_err(|error| error.to_string())
-                        .and_then(|()| {
-                            decode_within(registry, cache, &payload, &mut room)
-                                .map_err(|error| error.to_string())
-                        }),
+                    (_, Ok(payload)) => check(&payload).and_then(|()| {
+                        decode_within(registry, cache, &payload, &mut room)
+                            .map_err(|error| error.to_string())
+                    }),
                 };
                 DecodedPayload { schema_id, json }
             };

@@ -14,7 +14,8 @@ use sprawl_schemas::{Format, Schema};
 use super::Schemas;
 use super::cache::{DecodeError, SchemaCache};
 use super::error::RegistryError;
-use super::guid::{VALUE_SCHEMA_HEADER, value_header, with_schema_id};
+use super::guid::{VALUE_SCHEMA_HEADER, with_schema_id};
+use super::ownership::MessagePart;
 use super::requirement::required_subject;
 use super::runner::Lane;
 use super::store::Registry;
@@ -51,7 +52,7 @@ impl<'a> Incoming<'a> {
             topic,
             payload: message.payload.as_ref(),
             has_key: message.key.is_some(),
-            schema_header: value_header(&message.headers).map(|value| &value[..]),
+            schema_header: MessagePart::Value.header(message).map(|value| &value[..]),
         }
     }
 

@@ -15,11 +15,15 @@ const FILE_ENDINGS: [&str; 3] = [".proto", ".avsc", ".json"];
 /// record has no hyphen. Any other subject, such as a record name or an import, is shared.
 pub(super) fn topic_of(subject: &SubjectName) -> Option<TopicName> {
     let (topic, rest) = subject.as_str().rsplit_once('-')?;
-    let is_file = rest.contains('/') || FILE_ENDINGS.iter().any(|end| rest.ends_with(end));
-    if is_file {
+    if rest.contains('/') || is_file(subject) {
         return None;
     }
     TopicName::parse_any(topic).ok()
+}
+
+/// Returns whether a subject is named after a file that other schemas import.
+pub(super) fn is_file(subject: &SubjectName) -> bool {
+    FILE_ENDINGS.iter().any(|end| subject.as_str().ends_with(end))
 }
 
 /// Returns the name under which a grant applies to a subject alone.

@@ -12,9 +12,9 @@ use super::error::RegistryError;
 use super::store::Registry;
 
 /// The header that names the schema of a payload, in place of the prefix of the wire format.
-pub const VALUE_SCHEMA_HEADER: &str = "__value_schema_id";
+pub(super) const VALUE_SCHEMA_HEADER: &str = "__value_schema_id";
 /// The header that names the schema of a key.
-pub const KEY_SCHEMA_HEADER: &str = "__key_schema_id";
+pub(super) const KEY_SCHEMA_HEADER: &str = "__key_schema_id";
 
 /// The digest of a schema, written like a UUID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,9 +50,4 @@ pub fn with_schema_id(view: &View, header: &[u8], body: &[u8]) -> Result<Bytes, 
         })?,
     };
     Ok([&[0][..], &id.to_be_bytes(), indexes, body].concat().into())
-}
-
-/// Returns the header that names the payload's schema. As for deserializers, the last one counts.
-pub(super) fn value_header(headers: &[(String, Option<Bytes>)]) -> Option<&Bytes> {
-    headers.iter().rfind(|(name, _)| name == VALUE_SCHEMA_HEADER)?.1.as_ref()
 }

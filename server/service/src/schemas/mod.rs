@@ -14,6 +14,7 @@ mod guid;
 mod job_output;
 mod mirroring;
 mod operations;
+mod ownership;
 mod policy;
 mod readers;
 mod registration;
@@ -26,12 +27,13 @@ mod subject;
 #[cfg(all(test, not(madsim)))]
 mod tests;
 
-pub use cache::{DecodeError, SchemaCache, is_wire_format};
+pub use cache::{DecodeError, SchemaCache};
 pub use enforcement::Incoming;
 pub use error::RegistryError;
-pub use guid::{Guid, KEY_SCHEMA_HEADER, VALUE_SCHEMA_HEADER, with_schema_id};
+pub use guid::{Guid, with_schema_id};
 pub use mirroring::{ExportedSchema, ExportedSubjects, count_schemas};
 pub use operations::{Deleted, SchemaInfo, TextForm, VersionInfo};
+pub use ownership::MessagePart;
 pub use registration::{NewReference, NewSchema};
 pub use requirement::required_subject;
 pub(super) use requirement::{check_requirement, missing_subject_warning, requirement_update};

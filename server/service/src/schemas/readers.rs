@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use sprawl_core::cluster::access::{ClusterAccess, Permissions};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{ChangeIndex, TopicName};
+use sprawl_core::tasks::jobs::{JOB_PREFIX, JobDefinition};
 use sprawl_schemas::wire::schema_id;
 
 use super::cache::SchemaCache;
@@ -30,10 +31,13 @@ struct Index {
     uses: Arc<OnceLock<SchemaUsage>>,
     /// The topics that require each subject.
     required: OnceLock<BTreeMap<String, Vec<TopicName>>>,
+    /// The topics that the jobs read, by the topic of their results.
+    job_sources: OnceLock<BTreeMap<TopicName, Vec<TopicName>>>,
 }
 
 #[derive(Debug, Default)]
 struct SchemaUsage {
+    /// The subjects that have each id as a version, in ascending order.
     subjects: BTreeMap<u32, Vec<SubjectName>>,
     /// The schemas that refer to each id, and to each version.
     referrers: BTreeMap<u32, Vec<u32>>,
@@ -100,6 +104,16 @@ impl Reader<'_> {
         self.has_any(referrers.cloned().unwrap_or_default())
     }
 
+    /// Returns all subjects that have a schema as a version, in ascending order.
+    pub(super) fn subjects_of(&self, id: u32) -> &[SubjectName] {
+        self.uses().subjects.get(&id).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the topics that the jobs read, by the topic of their results.
+    pub(super) fn job_sources(&self) -> &BTreeMap<TopicName, Vec<TopicName>> {
+        self.index.job_sources.get_or_init(|| find_job_sources(self.view))
+    }
+
     fn has_any(&self, mut ids: Vec<u32>) -> bool {
         let uses = self.uses();
         let mut seen = BTreeSet::new();
@@ -139,4 +153,12 @@ fn find_uses(registry: Registry<'_>) -> Result<SchemaUsage, RegistryError> {
         }
     }
     Ok(uses)
+}
+
+fn find_job_sources(view: &View) -> BTreeMap<TopicName, Vec<TopicName>> {
+    let mut found = BTreeMap::<_, Vec<_>>::new();
+    for job in view.topics_with_prefix(JOB_PREFIX).filter_map(|job| JobDefinition::of(view, job)) {
+        found.entry(job.output.clone()).or_default().extend(job.sources().into_iter().cloned());
+    }
+    found
 }

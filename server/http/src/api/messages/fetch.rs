@@ -177,7 +177,7 @@ async fn page_response(
     if decode {
         add_decoded(
             &mut messages,
-            service.schemas().decode_payloads(caller, encoded_payloads(&page.records)).await,
+            service.schemas().decode_payloads(caller, encoded_payloads(topic, &page.records)).await,
         );
     }
     let next_offset = page.next.0;

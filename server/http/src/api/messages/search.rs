@@ -140,8 +140,8 @@ impl Search {
             wait: Duration::ZERO,
         };
         let page = service.messages().fetch(caller, request).await?;
-        let decoded =
-            service.schemas().decode_payloads(caller, encoded_payloads(&page.records)).await;
+        let payloads = encoded_payloads(&self.topic, &page.records);
+        let decoded = service.schemas().decode_payloads(caller, payloads).await;
         let search = self.clone();
         let result = blocking(move || search.scan(&page, decoded)).await;
         let interrupted = || Problem::new(Kind::NotReady, "the search was interrupted");

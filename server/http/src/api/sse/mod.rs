@@ -25,7 +25,7 @@ use sprawl_server_service::groups::sessions::HEARTBEAT_INTERVAL_MAX;
 use sprawl_server_service::messages::consumer::{Consumer, Deliveries, PULL_WAIT_MAX};
 use sprawl_server_service::messages::settle::SettleRequest;
 use sprawl_server_service::pools::{Place, Pool};
-use sprawl_server_service::schemas::decoding::{DecodedPayload, encoded_payloads};
+use sprawl_server_service::schemas::decoding::{DecodedPayload, EncodedPayload};
 use sprawl_server_service::{Caller, ErrorKind, ServiceError};
 use tokio::time::Instant;
 
@@ -259,7 +259,11 @@ impl EventStream {
                     self.batch = messages.into();
                     self.scope = scope;
                     if let Some(decoded) = &mut self.decoded {
-                        let payloads = encoded_payloads(self.batch.iter().map(|one| &one.record));
+                        let payloads = self
+                            .batch
+                            .iter()
+                            .map(|one| EncodedPayload::of(&one.topic, &one.record))
+                            .collect();
                         *decoded = self
                             .state
                             .service

@@ -17,7 +17,7 @@ use serde::Serialize;
 use sprawl_core::ids::SubscriptionId;
 use sprawl_server_service::messages::consumer::Deliveries;
 use sprawl_server_service::messages::subscriptions::SubscriptionInfo;
-use sprawl_server_service::schemas::decoding::encoded_payloads;
+use sprawl_server_service::schemas::decoding::EncodedPayload;
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
@@ -272,7 +272,8 @@ pub(super) async fn pull(
         messages.push(Message::delivered(one, scope).map_err(fetch::corrupt_entry)?);
     }
     if decode {
-        let payloads = encoded_payloads(delivered.iter().map(|one| &one.record));
+        let payloads =
+            delivered.iter().map(|one| EncodedPayload::of(&one.topic, &one.record)).collect();
         fetch::add_decoded(
             &mut messages,
             service.schemas().decode_payloads(&caller, payloads).await,

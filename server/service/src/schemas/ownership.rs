@@ -1,0 +1,182 @@
+//! Decides whether a key or a payload names a schema of its own topic.
+//!
+//! Any binary data can start with a zero byte and four bytes that are the id of some schema. So the
+//! prefix of the wire format counts only if one of the schema's subjects applies to the topic:
+//!
+//! - the subject that the topic requires, `TOPIC-value`, `TOPIC-key`, or `TOPIC-RECORD`;
+//! - such a subject of the topic that the message came from, through a restore under another name,
+//!   as a dead letter, or as a key that a job has passed on;
+//! - a subject of no topic, such as one that is named after a record, but not an imported file.
+//!
+//! A header cannot name a schema by accident, so it may name any.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::broker::origin_headers::origin_topics;
+use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::topic::DEAD_LETTERS;
+use sprawl_core::ids::TopicName;
+use sprawl_core::streams::RowType;
+use sprawl_schemas::wire::schema_id;
+
+use super::cache::{DecodeError, SchemaCache};
+use super::grants::{is_file, topic_of};
+use super::guid::{KEY_SCHEMA_HEADER, VALUE_SCHEMA_HEADER, with_schema_id};
+use super::readers::Reader;
+use super::requirement::required_subject;
+use super::subject::SubjectName;
+
+/// A part of a message that can have a schema.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MessagePart {
+    /// The key.
+    Key,
+    /// The payload.
+    Value,
+}
+
+impl MessagePart {
+    /// Returns whether this part of a message has a schema header, or starts like the wire format.
+    pub fn may_name_schema(self, message: &ExtendedMessage) -> bool {
+        let bytes = self.bytes(message);
+        bytes.is_some_and(|bytes| schema_id(bytes).is_some() || self.header(message).is_some())
+    }
+
+    /// Returns the ending of the subject that serializers use for this part.
+    fn suffix(self) -> &'static str {
+        match self {
+            Self::Key => "-key",
+            Self::Value => "-value",
+        }
+    }
+
+    /// Returns the header that names this part's schema. As for deserializers, the last one counts.
+    pub(super) fn header(self, message: &ExtendedMessage) -> Option<&Bytes> {
+        let wanted = match self {
+            Self::Key => KEY_SCHEMA_HEADER,
+            Self::Value => VALUE_SCHEMA_HEADER,
+        };
+        message.headers.iter().rfind(|(name, _)| name == wanted)?.1.as_ref()
+    }
+
+    fn bytes(self, message: &ExtendedMessage) -> Option<&Bytes> {
+        match self {
+            Self::Key => message.key.as_ref(),
+            Self::Value => message.payload.as_ref(),
+        }
+    }
+
+    fn other(self) -> Self {
+        match self {
+            Self::Key => Self::Value,
+            Self::Value => Self::Key,
+        }
+    }
+}
+
+impl SchemaCache {
+    /// Returns a part of a message of `topic` in wire format, or `None` if it names no schema.
+    ///
+    /// Fails with [`DecodeError::OtherTopic`] if it starts with the id of another topic's schema.
+    pub fn wire_format(
+        &self,
+        view: &View,
+        topic: &TopicName,
+        message: &ExtendedMessage,
+        part: MessagePart,
+    ) -> Result<Option<Bytes>, DecodeError> {
+        let Some(bytes) = part.bytes(message) else { return Ok(None) };
+        if let Some(header) = part.header(message) {
+            return with_schema_id(view, header, bytes).map(Some);
+        }
+        let Some((id, _)) = schema_id(bytes) else { return Ok(None) };
+        let reader = self.reader(view, None);
+        let subjects = Subjects { view, names: reader.subjects_of(id), part };
+        // A mirror copies a schema before its subjects.
+        let applies = subjects.names.is_empty()
+            || subjects.include_one_of(topic)
+            || subjects.include_shared()
+            || subjects.include_inherited(&reader, topic, message);
+        if applies { Ok(Some(bytes.clone())) } else { Err(DecodeError::OtherTopic(id)) }
+    }
+}
+
+/// The subjects that have one schema as a version.
+struct Subjects<'a> {
+    view: &'a View,
+    /// The names, in ascending order. Thousands of topics may share a schema such as `"string"`.
+    names: &'a [SubjectName],
+    part: MessagePart,
+}
+
+impl Subjects<'_> {
+    fn include_one_of(&self, topic: &TopicName) -> bool {
+        let first = self.names.partition_point(|name| name.as_str() < topic.as_str());
+        let mut endings =
+            self.names[first..].iter().map_while(|name| name.as_str().strip_prefix(topic.as_str()));
+        let is_own = |ending: &str| {
+            let is_one_level = ending.strip_prefix('-').is_some_and(|rest| !rest.contains('-'));
+            ending.is_empty() || (is_one_level && ending != self.part.other().suffix())
+        };
+        endings.any(is_own) || self.include_required(topic)
+    }
+
+    fn include_required(&self, topic: &TopicName) -> bool {
+        self.part == MessagePart::Value
+            && required_subject(self.view, topic).is_some_and(|required| {
+                self.names.binary_search_by(|name| name.as_str().cmp(&required)).is_ok()
+            })
+    }
+
+    fn include_shared(&self) -> bool {
+        self.names.iter().any(|name| {
+            let has_suffix = [MessagePart::Key, MessagePart::Value]
+                .iter()
+                .any(|part| name.as_str().ends_with(part.suffix()));
+            // A name such as `order-events` belongs to a topic only if `order` is one.
+            let has_topic =
+                || topic_of(name).is_some_and(|one| self.view.topics.contains_key(&one));
+            !has_suffix && !is_file(name) && !has_topic()
+        })
+    }
+
+    /// Follows a message back through the topics in which it may have been stored before.
+    fn include_inherited(
+        &self,
+        reader: &Reader<'_>,
+        topic: &TopicName,
+        message: &ExtendedMessage,
+    ) -> bool {
+        let mut unvisited: Vec<TopicName> = origin_topics(message).collect();
+        unvisited.push(topic.clone());
+        let mut seen = BTreeSet::new();
+        while let Some(topic) = unvisited.pop() {
+            if !seen.insert(topic.clone()) {
+                continue;
+            }
+            if self.include_one_of(&topic) || self.include_one_of_former_name(&topic) {
+                return true;
+            }
+            if let Some((DEAD_LETTERS, rest)) = topic.as_str().split_once('.') {
+                unvisited.extend(TopicName::parse_any(rest));
+            }
+            if self.part == MessagePart::Key {
+                match reader.job_sources().get(&topic) {
+                    Some(sources) => unvisited.extend_from_slice(sources),
+                    // The job was dropped, or runs in another cluster. Its sources are not known.
+                    None if RowType::of_topic(self.view, &topic).is_some() => return true,
+                    None => {}
+                }
+            }
+        }
+        false
+    }
+
+    fn include_one_of_former_name(&self, topic: &TopicName) -> bool {
+        let of_part = |name: &&SubjectName| !name.as_str().ends_with(self.part.other().suffix());
+        let mut owners = self.names.iter().filter(of_part).filter_map(topic_of);
+        owners.any(|owner| self.view.settings.is_name_of(&owner, topic))
+    }
+}
