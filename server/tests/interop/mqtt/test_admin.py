@@ -62,6 +62,22 @@ def test_retained_messages_are_listed_and_deleted(node, connect):
     client.assert_nothing_waits("lamps/1")
 
 
+def test_consequences_of_a_topic_have_its_sessions_and_retained_messages(node, connect):
+    offline = connect("a", persistent=True)
+    offline.subscribe("lamps/+", 1)
+    offline.disconnect()
+    client = connect("b", persistent=True)
+    for name in ["doors/1", "lamps/1"]:
+        client.publish(name, b"on", retain=True)
+    node.call("PUT", "/topics/other", {})
+
+    report = node.get("/topics/mqtt/consequences")
+    counts = {one["kind"]: one["count"] for one in report["consequences"]}
+    assert counts == {"messages": 2, "mqtt_retained": 2, "mqtt_sessions": 1}
+    assert report["incomplete"] == []
+    assert node.get("/topics/other/consequences") == {"consequences": [], "incomplete": []}
+
+
 def test_list_and_deletion_follow_every_acknowledged_publish(node, connect):
     client = connect()
 

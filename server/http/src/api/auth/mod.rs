@@ -1,6 +1,7 @@
 //! /auth: the caller's identity, logins, tokens, users, roles and ACLs.
 
 pub(super) mod acls;
+pub(super) mod actions;
 mod fields;
 pub(super) mod middleware;
 pub(super) mod roles;

@@ -539,6 +539,9 @@ routes! {
     "/auth/whoami" {
         GET => auth::session::whoami, Authenticated, None;
     }
+    "/auth/actions" {
+        GET + query => auth::actions::allowed_actions, Authenticated, None;
+    }
     "/auth/tokens" {
         GET => auth::tokens::list_tokens, Admin, None;
         POST => auth::tokens::create_token, Admin, Some("token.create");

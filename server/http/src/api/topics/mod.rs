@@ -10,7 +10,7 @@ use axum::response::Response;
 use serde::Serialize;
 use sprawl_core::cluster::dead_letter_route::DeadLetterRoute;
 use sprawl_core::cluster::metadata;
-use sprawl_core::cluster::metadata::{IsrState, View};
+use sprawl_core::cluster::metadata::{IsrState, View, WriteMode};
 use sprawl_core::ids::{DiskId, TopicName};
 use sprawl_core::insight::partitions::AutoSplit;
 use sprawl_server_service::cluster::node_name;
@@ -90,6 +90,10 @@ pub(super) struct Topic {
     /// The grant or quota for which dead letters have to wait at present, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     dead_letter_paused: Option<String>,
+    /// Why clients cannot publish: `mirrored` if a mirror fills the topic, or `sealed` if a
+    /// switchover or failback has closed it. Omitted if they can.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    read_only: Option<&'static str>,
 }
 
 /// A partition of a topic.
@@ -189,6 +193,11 @@ pub(super) async fn one(
     let route = DeadLetterRoute::of(view, &name);
     let observed = service.cluster().observed_view(&service.node().group());
     let shown = Topic {
+        read_only: match view.settings.write_mode(&name) {
+            WriteMode::Writable => None,
+            WriteMode::Mirror(_) => Some("mirrored"),
+            WriteMode::ReadOnly => Some("sealed"),
+        },
         dead_letter_paused: route
             .as_ref()
             .and_then(|route| service.topics().dead_letter_pause(&caller, route)),

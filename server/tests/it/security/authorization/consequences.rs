@@ -1,4 +1,4 @@
-//! The reports of deletions: what they reveal, and what they say of owners.
+//! The reports of deletions and of allowed actions.
 
 use serde_json::{Value, json};
 
@@ -24,6 +24,23 @@ fn report_names_only_what_the_caller_may_see_and_says_that_there_is_more() {
         assert_eq!(whole["incomplete"], json!([]));
     }
     assert_eq!(client.get("/topics/shown/consequences")["consequences"][0]["name"], "own");
+}
+
+#[test]
+fn allowed_actions_follow_the_grants_and_count_no_denial() {
+    let node = SecureNode::start();
+    let grants = [grant("publish", "in.>", ""), grant("consume", "out", "own")];
+    let client = Client::with_grants(&node, "app", &grants);
+    for (query, expected) in [
+        ("", json!(["publish", "consume"])),
+        ("?topic=in.a", json!(["publish"])),
+        ("?topic=other", json!([])),
+        ("?group=own", json!(["consume"])),
+        ("?topic=in.a&group=own", json!([])),
+    ] {
+        assert_eq!(client.get(&format!("/auth/actions{query}"))["actions"], expected, "{query}");
+    }
+    assert_eq!(Client::admin(&node).counter("sprawl_permission_denials"), 0);
 }
 
 #[test]
