@@ -102,3 +102,10 @@ def test_offset_beyond_the_end_resets_the_consumer(node, topic):
     with consumer(node, topic) as client:
         client.assign([TopicPartition(topic, 0, 1000)])
         assert values(receive(client, 3)) == numbered(3)
+
+
+def test_http_shows_a_timestamp_beyond_the_year_9999_as_a_number(node, topic):
+    microseconds = 1_700_000_000_000_000
+    send(producer(node), topic, [{"value": b"x", "timestamp": microseconds}])
+    (message,) = node.get(f"/topics/{topic}/messages?offset=0")["messages"]
+    assert (message.get("create_time"), message["create_time_ms"]) == (None, microseconds)

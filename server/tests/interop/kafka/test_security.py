@@ -16,6 +16,7 @@ from confluent_kafka.admin import (
     AlterConfigOpType,
     ConfigEntry,
     ConfigResource,
+    NewTopic,
     ResourcePatternType,
     ResourceType,
 )
@@ -236,3 +237,16 @@ def test_publish_quota_slows_a_producer_without_losing_records(node, topic):
     assert time.monotonic() - began > 2
     assert node.get("/quotas/slow")["usage"]["throttled"] > 0
     assert values(read_all(node, topic, {**ann, "group.id": topic})) == numbered(400)
+
+
+def test_quota_of_a_kafka_user_limits_a_token_of_that_name_on_any_topic(node):
+    token = node.call("POST", "/auth/tokens", {"name": "meter", "roles": ["admin"]})["token"]
+    settings = login(node, "token", password=token)
+    client = admin(node, settings)
+    result(client.create_topics([NewTopic("_readings", 1)]))
+    # This is the form in which AlterClientQuotas stores the rate of the user `meter`.
+    name = "kafka.producer_byte_rate.meter"
+    quota = {"name": name, "principal": "user:meter", "publish_bytes_per_second": 10_000}
+    node.call("POST", "/quotas", quota)
+    send(producer(node, {**settings, "batch.num.messages": 1}), "_readings", [bytes(10_000)] * 3)
+    assert node.get(f"/quotas/{name}")["usage"]["throttled"] > 0

@@ -1,5 +1,7 @@
 """QoS levels, filters, and the properties and options of MQTT 5."""
 
+import dataclasses
+
 import pytest
 from wire import (
     NO_LOCAL,
@@ -11,6 +13,7 @@ from wire import (
     PUBREL,
     V3,
     V5,
+    forms,
     numbered,
 )
 
@@ -125,15 +128,56 @@ def test_unsubscribe_ends_only_that_subscription(connect, name, version, persist
 
 
 @pytest.mark.parametrize("persistent", [False, True])
-def test_overlapping_filters_give_one_message_with_all_identifiers(connect, name, persistent):
-    client = connect(name, persistent)
+def test_overlapping_filters_give_a_copy_for_each_identifier(connect, name, persistent):
+    client = connect(name, persistent, ReceiveMaximum=1)
     client.subscribe(f"{name}/#", 2, SubscriptionIdentifier=456789)
     client.subscribe(f"{name}/+", 0, SubscriptionIdentifier=3)
-    client.publish(f"{name}/a", b"both", 2)
-    message = client.receive()
-    assert message.qos == 2
-    assert sorted(message.properties["SubscriptionIdentifier"]) == [3, 456789]
-    client.assert_nothing_waits(f"{name}/a")
+    client.subscribe(f"{name}/a", 1)
+    client.subscribe(f"{name}/a/#", 0)
+    client.publish(f"{name}/a", b"all", 2)
+    assert forms(client.receive() for _ in range(3)) == [([], 1), ([3], 0), ([456789], 2)]
+    client.assert_nothing_waits(name)
+
+
+def test_each_copy_of_a_backlog_is_acknowledged_by_itself(connect, name):
+    client = connect(name, True)
+    client.subscribe(f"{name}/#", 2, SubscriptionIdentifier=1)
+    client.subscribe(f"{name}/+", 2, SubscriptionIdentifier=2)
+    client.disconnect()
+    connect().publish(f"{name}/a", b"both", 2)
+    client = connect(name, True)
+    first = client.receive()
+    unacknowledged = client.expect(PUBLISH)
+    assert forms([first, unacknowledged]) == [([1], 2), ([2], 2)]
+    client.disconnect()
+    client = connect(name, True)
+    assert client.receive() == dataclasses.replace(unacknowledged, duplicate=True)
+    client.assert_nothing_waits(name)
+
+
+def test_delayed_message_of_a_session_has_a_copy_for_each_identifier(node, connect, name):
+    client = connect(name, True)
+    client.subscribe(f"{name}/#", 1, SubscriptionIdentifier=1)
+    client.subscribe(f"{name}/+", 0, SubscriptionIdentifier=2)
+    node.call("POST", "/publish", {"topic": "mqtt", "key": f"{name}/a", "payload": "", "delay": 1})
+    assert forms(client.receive() for _ in range(2)) == [([1], 1), ([2], 0)]
+    client.assert_nothing_waits(name)
+
+
+@pytest.mark.parametrize("kind", ["clean", "persistent", "shared"])
+def test_client_gets_its_whole_receive_maximum_before_it_acknowledges(connect, name, kind):
+    client = connect(name, kind == "persistent", ReceiveMaximum=1000)
+    client.subscribe(f"$share/g/{name}" if kind == "shared" else name)
+    publisher = connect()
+    for payload in numbered(1001):
+        publisher.send_publish(name, payload)
+    batch = [client.expect(PUBLISH) for _ in range(1000)]
+    client.ping()
+    assert client.unread == []
+    for message in batch:
+        client.acknowledge(message)
+    batch.append(client.receive())
+    assert sorted(message.payload for message in batch) == sorted(numbered(1001))
 
 
 @pytest.mark.parametrize("persistent", [False, True])

@@ -8,15 +8,17 @@ import dataclasses
 import os
 import socket
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from compared_fleet import Fleet
 from generated_steps import Generator, Step
 from mqtt_nodes import MqttNode
+from node_red import running_flows
 from nodes import reserve_port, running_cluster, wait_for
-from wire import Packet
+from wire import MALFORMED, PUBLISH, Client, Packet, forms, numbered
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
@@ -101,3 +103,56 @@ def test_clients_see_the_same_as_on_mosquitto(
             is_ordered = layout == "single" and step.action != "subscribe"
             for name, messages in expected.items():
                 assert comparable(found[name], is_ordered) == comparable(messages, is_ordered), name
+
+
+@pytest.fixture(params=["mosquitto", "cluster"])
+def broker(request: pytest.FixtureRequest) -> SimpleNamespace | MqttNode:
+    """Each broker in turn, for the cases whose result is known."""
+    found = request.getfixturevalue(request.param)
+    return found[0] if request.param == "cluster" else found
+
+
+def test_node_red_flows_with_overlapping_filters_each_get_a_message(
+    broker: SimpleNamespace | MqttNode, connect: Callable[..., Client], tmp_path: Path
+) -> None:
+    device = connect(to=broker)
+    device.subscribe("seen/+")
+    device.publish("home/door", b"ready", retain=True)
+    routes = {"home/door": "seen/door", "home/#": "seen/log"}
+    with running_flows(tmp_path / "node-red", broker.mqtt_port, routes):
+        # Each flow gets the retained message once it has subscribed.
+        assert device.payloads(2) == [b"ready"] * 2
+        for payload in numbered(5):
+            device.publish("home/door", payload)
+        seen = [device.receive() for _ in range(10)]
+    for target in routes.values():
+        assert [one.payload for one in seen if one.topic == target] == numbered(5)
+
+
+def test_each_identifier_gets_a_copy_at_its_own_qos(
+    broker: SimpleNamespace | MqttNode, connect: Callable[..., Client]
+) -> None:
+    client = connect(to=broker)
+    for qos, topic_filter in enumerate(["copies/a", "copies/+", "copies/#"]):
+        client.subscribe(topic_filter, qos, SubscriptionIdentifier=qos + 1)
+    connect(to=broker).publish("copies/a", b"all", 2)
+    assert forms(client.receive() for _ in range(3)) == [([1], 0), ([2], 1), ([3], 2)]
+
+
+def test_large_receive_maximum_is_filled(
+    broker: SimpleNamespace | MqttNode, connect: Callable[..., Client]
+) -> None:
+    collector = connect(to=broker, ReceiveMaximum=1200)
+    collector.subscribe("batch")
+    device = connect(to=broker)
+    for payload in numbered(1200):
+        device.send_publish("batch", payload)
+    assert [collector.expect(PUBLISH).payload for _ in range(1200)] == numbered(1200)
+
+
+def test_publish_with_a_control_character_closes_the_connection(
+    broker: SimpleNamespace | MqttNode, connect: Callable[..., Client]
+) -> None:
+    client = connect(to=broker)
+    client.send_publish("devices/4711\n", b"odd")
+    client.assert_closed_with(MALFORMED)

@@ -277,3 +277,8 @@ class Client:
 
 def numbered(count, first=0):
     return [b"%d" % number for number in range(first, first + count)]
+
+
+def forms(messages):
+    """Returns the Subscription Identifiers and the QoS of each message, sorted."""
+    return sorted((one.properties.get("SubscriptionIdentifier", []), one.qos) for one in messages)

@@ -15,8 +15,6 @@ ACCEPTED = [
         str(2**63 - 1),
     ),
     ("defaults", "configs default min.insync.replicas", "1", "2"),
-    ("minimum-retention", "configs SET retention.ms=10", "10", "1000"),
-    ("minimum-retention", "configs SET retention.bytes=10", "10", "1048576"),
     (
         "replication-factor",
         "topics validate 'new' partitions=1 factor=4",

@@ -32,6 +32,9 @@ final class Configs extends Scenario {
     alter("APPEND", "retention.ms", "1", true);
     alter("SET", "retention.ms", "10", false);
     alter("SET", "retention.bytes", "10", false);
+    alter("SET", "retention.bytes", "-2", false);
+    alter("SET", "retention.ms", String.valueOf(Long.MAX_VALUE), false);
+    alter("SET", "max.message.bytes", String.valueOf(100 << 20), false);
     alter("DELETE", "retention.ms", "", false);
     alter("APPEND", "cleanup.policy", "compact", false);
     alter("SUBTRACT", "cleanup.policy", "delete", false);

@@ -11,7 +11,8 @@ final class Driver {
         "transactions", new Transactions(), "users", new Users(), "acls", new Acls()));
     // Acls and Hidden both change the permissions of one user.
     run(arguments,
-        Map.of("hidden", new Hidden(), "poison", new Poison(), "mixed", new Mixed()));
+        Map.of("hidden", new Hidden(), "poison", new Poison(), "mixed", new Mixed(),
+            "quotas", new Quotas()));
     System.exit(0);
   }
 

@@ -1,5 +1,6 @@
 import java.util.List;
 import java.util.Map;
+import org.apache.kafka.clients.admin.DescribeProducersOptions;
 import org.apache.kafka.clients.admin.ListTransactionsOptions;
 import org.apache.kafka.clients.admin.ProducerState;
 import org.apache.kafka.clients.admin.TransactionDescription;
@@ -39,6 +40,12 @@ final class Transactions extends Scenario {
     act("commit when fenced", producer::commitTransaction);
     for (String level : List.of("read_committed", "read_uncommitted")) {
       step(level, () -> read(level).stream().map(ConsumerRecord::value).toList());
+    }
+    for (int broker : brokers()) {
+      var options = new DescribeProducersOptions().brokerId(broker);
+      act("replica describes the producer", () -> until(() -> !admin
+          .describeProducers(List.of(first), options).all().get().get(first)
+          .activeProducers().isEmpty()));
     }
     step("last timestamp", () -> state().lastTimestamp() > 0);
   }
