@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::family::{Family, are_mixed, mixed_error};
 use super::list::List;
 use super::plan::AggregateFunction;
 use super::row_error::RowError;
@@ -83,9 +84,11 @@ impl Accumulator {
     }
 
     /// Adds or retracts a value. Only counts and exact sums can retract by themselves.
-    pub(super) fn update(&mut self, value: &Value, sign: Sign) {
+    ///
+    /// Returns an error to report if `MIN` or `MAX` has left out this value, or its earlier ones.
+    pub(super) fn update(&mut self, value: &Value, sign: Sign) -> Option<RowError> {
         if matches!(value, Value::Null) {
-            return;
+            return None;
         }
         match self {
             Self::Count(count) | Self::DistinctCount(count) | Self::Rows(count) => {
@@ -98,15 +101,16 @@ impl Accumulator {
             Self::List(list) => list.update(value, sign),
             Self::Distinct(seen) => drop(seen.insert(sort_key(std::slice::from_ref(value)).into())),
             Self::Sum(total) | Self::Avg(total) => total.merge(&Total::of(value)),
-            Self::Min(best) => keep_best(best, value, Ordering::Less),
-            Self::Max(best) => keep_best(best, value, Ordering::Greater),
+            Self::Min(best) => return keep_best(best, value, Ordering::Less),
+            Self::Max(best) => return keep_best(best, value, Ordering::Greater),
         }
+        None
     }
 
-    /// Adds the rows of another accumulator of the same function.
-    pub(super) fn merge(&mut self, other: Self) {
+    /// Adds the rows of another accumulator of the same function. Returns what [`Self::update`] does.
+    pub(super) fn merge(&mut self, other: Self) -> Option<RowError> {
         match other {
-            Self::Min(value) | Self::Max(value) => self.update(&value, Sign::Add),
+            Self::Min(value) | Self::Max(value) => return self.update(&value, Sign::Add),
             Self::DistinctCount(_) | Self::Rows(_) => {
                 unreachable!("only slices and sessions merge")
             }
@@ -136,6 +140,7 @@ impl Accumulator {
                 }
             }
         }
+        None
     }
 
     pub(super) fn value(&self) -> Value {
@@ -158,10 +163,21 @@ impl Accumulator {
     }
 }
 
-fn keep_best(best: &mut Value, value: &Value, better: Ordering) {
+/// Of values without a common order, keeps that of the first [`Family`]. The result thus does not
+/// depend on the order of the rows, and a number replaces text that an older release has stored.
+fn keep_best(best: &mut Value, value: &Value, better: Ordering) -> Option<RowError> {
+    if are_mixed(value, best) {
+        let mut left_out = value.clone();
+        if Family::of(value) < Family::of(best) {
+            std::mem::swap(best, &mut left_out);
+        }
+        let function = if better == Ordering::Less { "MIN" } else { "MAX" };
+        return Some(mixed_error(function, &left_out, best));
+    }
     if matches!(best, Value::Null) || value.total_cmp(best) == better {
         best.clone_from(value);
     }
+    None
 }
 
 impl Total {

@@ -66,6 +66,18 @@ impl List {
         }
     }
 
+    /// Whether the aggregate has an ORDER BY, whose first expression has values of several families.
+    pub(super) fn has_mixed_order(&self, aggregate: &Aggregate) -> bool {
+        // The condition and the value come before the order.
+        if !matches!(&aggregate.argument, Expr::Typed(_, operands) if operands.len() > 2) {
+            return false;
+        }
+        // The byte that tells the family follows the one that places NULL. It may be inverted.
+        let families = self.counts.keys().filter_map(|element| element.chars().nth(1));
+        let mut families = families.filter(|family| !matches!(family, '\0' | '\u{ff}'));
+        families.next().zip(families.next_back()).is_some_and(|(first, last)| first != last)
+    }
+
     /// The JSON array, or NULL if it would be empty. It ends at a size that no result may have and
     /// no function takes, because repeats cost the state nothing.
     pub(super) fn value(&self) -> Value {

@@ -13,6 +13,7 @@ mod decode;
 mod encode;
 pub mod expression;
 mod extensions;
+mod family;
 mod fields;
 mod groups;
 mod join;
@@ -33,7 +34,7 @@ mod watermark;
 pub use decode::{InputMessage, member_text};
 pub use expression::Expr;
 pub use extensions::{Environment, Extensions, FormatError, FunctionError, JsonForm, NoExtensions};
-pub(crate) use pipeline::{Floors, Mode, Pipeline, SessionScan, Share};
+pub(crate) use pipeline::{Floors, Mode, Pipeline, SessionScan, Share, WatermarkHold};
 pub use plan::{
     Aggregate, AggregateFunction, Aggregation, Column, Distinct, Join, JoinKind, Plan, Selected,
     Source, TIME_MAX, Unnest, WINDOWS_PER_ROW_MAX, Window,

@@ -1,12 +1,13 @@
 //! Queries that run in memory for a waiting client: once over a topic's history, or live.
 
 use std::cmp::Ordering;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
 use super::decode::InputMessage;
 use super::extensions::Environment;
+use super::family::{are_mixed, mixed_error};
 use super::memory_rows::MemoryRows;
 use super::pipeline::{Admission, Mode, Pipeline, Share};
 use super::plan::Plan;
@@ -73,6 +74,8 @@ struct Branch {
 struct Order {
     /// For each expression of the plan's key, whether the order is descending.
     descending: Vec<bool>,
+    /// Set once the order of two rows has depended on values of different types.
+    error: OnceLock<String>,
 }
 
 impl QueryRun {
@@ -140,8 +143,8 @@ impl QueryRun {
     /// Whether further messages cannot change the result of a one-off query.
     pub fn is_complete(&mut self, env: &Environment<'_>) -> bool {
         self.collect(env);
-        self.order.descending.is_empty()
-            && (self.rows.len() > self.limit || self.first_cut.is_some())
+        let is_full = self.rows.len() > self.limit || self.first_cut.is_some();
+        self.order.descending.is_empty() && is_full || self.order_error().is_some()
     }
 
     /// Returns the next rows of a live query; call it until there are none. No message with a
@@ -167,12 +170,15 @@ impl QueryRun {
         self.check_size().map(|()| has_more)
     }
 
-    /// Ends the input of a one-off query.
+    /// Ends the input of a one-off query. It has no rows if there is an [`Self::order_error`].
     pub fn finish(&mut self, env: &Environment<'_>) -> QueryResult {
         while self.release_some(env) {}
         self.branches.iter_mut().for_each(|one| one.pipeline.end_input(&one.state, env));
         while !self.is_complete(env) && self.close_some(env) {}
         self.cut();
+        if self.order_error().is_some() {
+            self.rows.clear();
+        }
         let rows = std::mem::take(&mut self.rows).into_iter().filter_map(|row| row.json).collect();
         let is_partial =
             self.branches.iter().any(|one| one.pipeline.admission == Admission::Overflowed);
@@ -190,6 +196,12 @@ impl QueryRun {
     #[must_use]
     pub fn first_error(&self) -> Option<&str> {
         self.first_error.as_deref()
+    }
+
+    /// The reason why the rows of a one-off query cannot be sorted, which fails the query.
+    #[must_use]
+    pub fn order_error(&self) -> Option<&str> {
+        self.order.error.get().map(String::as_str)
     }
 
     /// The size of the query's state and of the results that it holds, in bytes.
@@ -215,7 +227,7 @@ impl QueryRun {
             Branch { pipeline, state, is_row_wise }
         };
         let branches = plan.branches().map(branch).collect();
-        let order = Order { descending };
+        let order = Order { descending, error: OnceLock::new() };
         let topic = plan.source.topic;
         let (rows, bytes, first_cut, first_error) = Default::default();
         Self { branches, topic, order, limit, rows, bytes, first_cut, first_error }
@@ -306,6 +318,9 @@ impl Order {
         let keys = left.key.iter().flatten().zip(right.key.iter().flatten());
         let is_last = |value: &Value| *value == Value::Null;
         let mut orders = keys.zip(&self.descending).map(|((left, right), &is_descending)| {
+            if are_mixed(left, right) {
+                self.error.get_or_init(|| mixed_error("ORDER BY", left, right).to_string());
+            }
             let order = is_last(left).cmp(&is_last(right)).then_with(|| left.total_cmp(right));
             if is_descending { order.reverse() } else { order }
         });

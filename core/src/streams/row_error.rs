@@ -60,6 +60,8 @@ pub(crate) enum RowError {
     // An operator or a function has no result for its arguments.
     #[error("a condition must be a boolean, but is {0}")]
     ConditionType(&'static str),
+    #[error("ORDER BY cannot compare values of different types; convert them with CAST")]
+    MixedOrder,
     #[error("{0} is not a label of the enum")]
     UnknownLabel(String),
     #[error("a time must be epoch milliseconds or RFC 3339 text, but is {0}")]

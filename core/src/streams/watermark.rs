@@ -29,6 +29,8 @@ const AHEAD_DAYS_MAX: i64 = 7;
 const EXCLUDED_AHEAD_MAX: i64 = 60_000;
 /// The milliseconds for which an input that has only rows from fast clocks waits for other rows.
 pub(super) const FAST_CLOCK_WAIT: u64 = 60_000;
+/// The milliseconds of such rows after which the status of a job names them.
+const FAST_CLOCK_REPORTED_AFTER: u64 = 10_000;
 
 /// The watermark, and the newest event time of each input. This is a stored form: add no fields.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -53,6 +55,9 @@ struct InputClock {
     /// The time of storing from which all rows have come from fast clocks.
     #[serde(skip)]
     fast_since: Option<WallTime>,
+    /// The milliseconds between the first and the last of those rows.
+    #[serde(skip)]
+    fast_for: u64,
 }
 
 impl Watermarks {
@@ -70,6 +75,7 @@ impl Watermarks {
             newest: None,
             is_idle: false,
             fast_since: None,
+            fast_for: 0,
         };
         self.inputs.extend((known..count).map(new));
     }
@@ -119,6 +125,7 @@ impl Watermarks {
         let input = &mut self.inputs[index];
         input.is_idle = false;
         input.fast_since = None;
+        input.fast_for = 0;
         if input.newest < Some(time) {
             input.newest = Some(time);
             self.update(grace);
@@ -137,7 +144,8 @@ impl Watermarks {
         let Some(index) = self.index(side, partition) else { return };
         let input = &mut self.inputs[index];
         let since = *input.fast_since.get_or_insert(stored);
-        if stored.0.saturating_sub(since.0) >= FAST_CLOCK_WAIT {
+        input.fast_for = stored.0.saturating_sub(since.0);
+        if input.fast_for >= FAST_CLOCK_WAIT {
             input.newest = input.newest.max(i64::try_from(stored.0 - FAST_CLOCK_WAIT).ok());
             self.update(grace);
         }
@@ -152,6 +160,18 @@ impl Watermarks {
 
     pub(super) fn are_all_idle(&self) -> bool {
         self.inputs.iter().all(|input| input.is_idle)
+    }
+
+    /// Whether the inputs that are not idle have had only rows from fast clocks for a while.
+    pub(super) fn has_only_fast_clocks(&self) -> bool {
+        self.inputs.iter().any(|input| input.fast_for >= FAST_CLOCK_REPORTED_AFTER)
+            && self.inputs.iter().all(|input| input.is_idle || input.fast_since.is_some())
+    }
+
+    /// The side and the partition of the slowest input that is not idle.
+    pub(super) fn slowest(&self) -> Option<(Side, u32)> {
+        let active = self.inputs.iter().filter(|input| !input.is_idle);
+        active.min_by_key(|input| input.newest).map(|input| (input.side, input.partition))
     }
 
     /// Follows the slowest input that is not idle, or the fastest one if all are.

@@ -6,6 +6,7 @@ use super::{Contribution, Form, values};
 use crate::streams::accumulator::{Accumulator, Sign};
 use crate::streams::list::List;
 use crate::streams::plan::Aggregation;
+use crate::streams::row_error::RowError;
 use crate::streams::state::State;
 use crate::streams::value::Value;
 
@@ -21,6 +22,14 @@ pub(in crate::streams) struct Group {
     keys: Vec<Value>,
     pub(super) window: WindowBounds,
     accumulators: Vec<Accumulator>,
+}
+
+/// A value that `MIN` or `MAX` could not compare with the others of its group.
+#[derive(Debug)]
+pub(in crate::streams) struct LeftOut {
+    /// The keys of the group.
+    pub(in crate::streams) keys: Vec<Value>,
+    pub(in crate::streams) error: RowError,
 }
 
 impl Group {
@@ -47,6 +56,18 @@ impl Group {
         self.keys.iter().cloned().chain(bounds).chain(aggregates).collect()
     }
 
+    /// Fails if a list is sorted by values that have no common order.
+    pub(in crate::streams) fn check_order(&self, aggregation: &Aggregation) -> Result<(), RowError> {
+        for (own, aggregate) in self.accumulators.iter().zip(&aggregation.aggregates) {
+            if let Accumulator::List(list) = own
+                && list.has_mixed_order(aggregate)
+            {
+                return Err(RowError::MixedOrder);
+            }
+        }
+        Ok(())
+    }
+
     /// Creates an empty group.
     pub(super) fn new(
         form: Form,
@@ -61,7 +82,7 @@ impl Group {
         Self { keys: keys.to_vec(), window, accumulators: aggregates.chain(rows).collect() }
     }
 
-    /// Adds a row, or retracts one that was added.
+    /// Adds a row, or retracts one that was added. Returns the first value that is left out.
     pub(super) fn update(
         &mut self,
         form: Form,
@@ -69,14 +90,15 @@ impl Group {
         row: &Contribution,
         sign: Sign,
         state: &mut State<'_>,
-    ) {
+    ) -> Option<LeftOut> {
+        let mut error = None;
         if let Some(Accumulator::Rows(rows)) = self.accumulators.last_mut() {
             *rows += sign as i64;
         }
         for (index, (own, value)) in self.accumulators.iter_mut().zip(&row.arguments).enumerate() {
             if *value == Value::Null || !form.has_value_rows(aggregation.aggregates[index].function)
             {
-                own.update(value, sign);
+                error = error.or(own.update(value, sign));
                 continue;
             }
             let mut prefix = values::group_prefix(&row.key, self.window.1);
@@ -84,17 +106,20 @@ impl Group {
             if let (Accumulator::DistinctCount(count), false) = (&mut *own, form.is_retractable) {
                 values::insert(count, prefix, value, state);
             } else {
-                values::update(own, &prefix, value, sign, state);
+                error = error.or(values::update(own, &prefix, value, sign, state));
             }
         }
+        error.map(|error| LeftOut { keys: self.keys.clone(), error })
     }
 
-    /// Adds the rows of another group, and widens the window to cover both.
-    pub(super) fn merge(&mut self, other: Self) {
+    /// Adds the rows of another group, and widens the window to cover both. Returns the first value
+    /// that is left out.
+    pub(super) fn merge(&mut self, other: Self) -> Option<LeftOut> {
         self.window = (self.window.0.min(other.window.0), self.window.1.max(other.window.1));
-        self.accumulators
-            .iter_mut()
-            .zip(other.accumulators)
-            .for_each(|(own, more)| own.merge(more));
+        let mut error = None;
+        for (own, more) in self.accumulators.iter_mut().zip(other.accumulators) {
+            error = error.or(own.merge(more));
+        }
+        error.map(|error| LeftOut { keys: self.keys.clone(), error })
     }
 }

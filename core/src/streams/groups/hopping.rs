@@ -12,7 +12,7 @@
 //! Sets of distinct values are not sliced, because merging them could stall the shard. Nor are
 //! lists, or groups from which rows can be retracted. These have one group per window (see `form`).
 
-use super::{Contribution, Group, Groups, set_timer, slice_key, window_key};
+use super::{Contribution, Group, Groups, LeftOut, set_timer, slice_key, window_key};
 use crate::streams::accumulator::Sign;
 use crate::streams::plan::Aggregation;
 use crate::streams::state::{Section, State, read_time};
@@ -46,7 +46,7 @@ impl Hop {
     }
 
     /// Merges a key's window that ends at `end`, and removes the slices that no later one holds.
-    pub(super) fn close(self, key: &[u8], end: i64, state: &mut State<'_>) -> Option<Group> {
+    pub(super) fn close(self, key: &[u8], end: i64, left_out: &mut Vec<LeftOut>, state: &mut State<'_>) -> Option<Group> {
         let prefix = Section::Slice.key(&[key]);
         let start = end - self.size;
         let slices: Vec<Group> = (state.scan(&prefix, slice_key(key, start)))
@@ -63,7 +63,7 @@ impl Hop {
         }
         let late = state.take(&window_key(key, end)).and_then(|row| state.decode::<Group>(&row));
         let mut window = slices.into_iter().chain(late).reduce(|mut window, slice| {
-            window.merge(slice);
+            left_out.extend(window.merge(slice));
             window
         })?;
         window.window = (start, end);
@@ -96,7 +96,8 @@ impl Groups {
             Group::new(form, aggregation, &row.keys, slice)
         };
         let group = self.open(slice_key(&row.key, slice.0), state, create);
-        group.update(form, aggregation, row, Sign::Add, state);
+        let left_out = group.update(form, aggregation, row, Sign::Add, state);
+        self.left_out.extend(left_out);
         if is_new {
             set_timer(&row.key, hop.first_end(row.time), state);
         }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 pub(super) use contribution::Contribution;
 pub(super) use form::Form;
 use form::Layout;
-pub(super) use group::Group;
+pub(super) use group::{Group, LeftOut};
 use group::{UNBOUNDED, WindowBounds};
 use hopping::Hop;
 
@@ -36,6 +36,7 @@ pub(super) struct Groups {
     changed: BTreeMap<Vec<u8>, ChangedGroup>,
     /// An estimate of the encoded size of `changed`.
     bytes: usize,
+    left_out: Vec<LeftOut>,
 }
 
 /// A group that awaits a flush.
@@ -67,7 +68,7 @@ pub(super) fn is_late(window: Window, time: i64, watermark: i64) -> bool {
 
 impl Groups {
     pub(super) fn new(form: Form) -> Self {
-        Self { form, changed: BTreeMap::new(), bytes: 0 }
+        Self { form, changed: BTreeMap::new(), bytes: 0, left_out: Vec::new() }
     }
 
     /// Whether a late row still enters some of its hopping windows.
@@ -86,6 +87,7 @@ impl Groups {
         state: &mut State<'_>,
     ) {
         let groups_before = self.changed.len();
+        let left_out_before = self.left_out.len();
         match self.form.layout {
             Layout::Unbounded => self.update_window(UNBOUNDED, aggregation, row, sign, state),
             Layout::Windows(hop) => {
@@ -103,6 +105,8 @@ impl Groups {
             Layout::Slices(hop) => self.add_to_slice(hop, aggregation, row, state),
             Layout::Sessions { gap } => self.add_to_session(gap, aggregation, row, state),
         }
+        // A row is reported once, however many windows it has.
+        self.left_out.truncate(left_out_before + 1);
         // A small row changes the size of a group that is already counted very little.
         if self.changed.len() > groups_before || row.has_large_argument() {
             self.bytes += row.bytes();
@@ -127,7 +131,7 @@ impl Groups {
     }
 
     /// Handles the first window or timer that is due at the watermark. No change may await a flush.
-    pub(super) fn close_one(&self, watermark: i64, state: &mut State<'_>) -> Closing {
+    pub(super) fn close_one(&mut self, watermark: i64, state: &mut State<'_>) -> Closing {
         let section = match self.form.layout {
             Layout::Unbounded | Layout::Windows(_) => Section::Group,
             Layout::Slices(_) | Layout::Sessions { .. } => Section::Timer,
@@ -144,21 +148,26 @@ impl Groups {
         let key = &row[1 + size_of::<i64>()..];
         let closed = match self.form.layout {
             Layout::Unbounded | Layout::Windows(_) => stored.and_then(|one| state.decode(&one)),
-            Layout::Slices(hop) => hop.close(key, due, state),
+            Layout::Slices(hop) => hop.close(key, due, &mut self.left_out, state),
             Layout::Sessions { .. } => sessions::close(key, due, state),
         };
         closed.map_or(Closing::NoResult, Closing::Closed)
     }
 
-    /// The number of changed groups, and an estimate of their size.
+    /// The number of changed groups and of values to report, and an estimate of their size.
     pub(super) fn change_size(&self) -> (usize, usize) {
-        (self.changed.len(), self.bytes)
+        (self.changed.len() + self.left_out.len(), self.bytes)
     }
 
     /// Takes the changed groups, which the caller writes to the state.
     pub(super) fn take_changed(&mut self) -> BTreeMap<Vec<u8>, ChangedGroup> {
         self.bytes = 0;
         std::mem::take(&mut self.changed)
+    }
+
+    /// Takes the values that `MIN` and `MAX` have left out, which the caller reports.
+    pub(super) fn take_left_out(&mut self) -> Vec<LeftOut> {
+        std::mem::take(&mut self.left_out)
     }
 
     fn update_window(
@@ -172,7 +181,8 @@ impl Groups {
         let key = self.state_key(&row.key, window.1);
         let form = self.form;
         let group = self.open(key, state, || Group::new(form, aggregation, &row.keys, window));
-        group.update(form, aggregation, row, sign, state);
+        let left_out = group.update(form, aggregation, row, sign, state);
+        self.left_out.extend(left_out);
     }
 
     fn state_key(&self, key: &[u8], window_end: i64) -> Vec<u8> {

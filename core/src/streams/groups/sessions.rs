@@ -38,10 +38,9 @@ impl Groups {
         } else {
             session.window.1.max(end)
         };
-        session.update(form, aggregation, row, Sign::Add, state);
-        if let Some(next) = next {
-            session.merge(next);
-        }
+        let of_row = session.update(form, aggregation, row, Sign::Add, state);
+        let of_next = next.and_then(|next| session.merge(next));
+        self.left_out.extend(of_row.or(of_next));
     }
 
     fn remove(&mut self, key: &[u8], state: &mut State<'_>) -> Option<Group> {

@@ -7,6 +7,8 @@
 //! value.
 
 use crate::streams::accumulator::{Accumulator, Sign};
+use crate::streams::family::Family;
+use crate::streams::row_error::RowError;
 use crate::streams::state::{Section, State, invert, time_key};
 use crate::streams::value::Value;
 
@@ -24,14 +26,15 @@ pub(super) fn insert(count: &mut i64, mut key: Vec<u8>, value: &Value, state: &m
     }
 }
 
-/// Changes the number of rows that have a value, and with it the accumulator.
+/// Changes the number of rows that have a value, and with it the accumulator. Returns what
+/// [`Accumulator::update`] does.
 pub(super) fn update(
     accumulator: &mut Accumulator,
     prefix: &[u8],
     value: &Value,
     sign: Sign,
     state: &mut State<'_>,
-) {
+) -> Option<RowError> {
     let mut key = prefix.to_vec();
     value.write_key(&mut key);
     // The state is read only forwards, so the best value comes first.
@@ -50,7 +53,9 @@ pub(super) fn update(
     if let Accumulator::DistinctCount(count) = accumulator {
         *count += i64::from(after > 0) - i64::from(before > 0);
     } else if sign == Sign::Add {
-        accumulator.update(value, sign);
+        let left_out = accumulator.update(value, sign)?;
+        find_best(accumulator, prefix, state);
+        return Some(left_out);
     } else if let Accumulator::Min(best) | Accumulator::Max(best) = accumulator
         && after == 0
         && best.total_cmp(value).is_eq()
@@ -58,5 +63,23 @@ pub(super) fn update(
         // The last row with the best value is gone. The next key holds the second best.
         let next = state.seek(prefix, &key).and_then(|(_, row)| state.decode(&row));
         *best = next.map_or(Value::Null, |(_, next): (i64, Value)| next);
+        if Family::of(best) != Family::of(value) {
+            find_best(accumulator, prefix, state);
+        }
+    }
+    None
+}
+
+/// Gives `MIN` or `MAX` the best stored value of each family. The first byte of a value's key tells
+/// its family.
+fn find_best(accumulator: &mut Accumulator, prefix: &[u8], state: &State<'_>) {
+    let mut from = prefix.to_vec();
+    while let Some((key, row)) = state.seek(prefix, &from) {
+        if let Some((_, value)) = state.decode::<(i64, Value)>(&row) {
+            // Values of different families were reported when they arrived.
+            accumulator.update(&value, Sign::Add);
+        }
+        let Some(next) = key[prefix.len()].checked_add(1) else { return };
+        from = [prefix, &[next]].concat();
     }
 }

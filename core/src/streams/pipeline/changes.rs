@@ -18,7 +18,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::Step;
-use super::distinct::Candidate;
+use super::distinct::{Candidate, Rank};
 use super::evaluation::{Evaluated, Origin};
 use super::expiry::Subject;
 use super::rows::{Decoded, Rejection, failed};
@@ -268,10 +268,10 @@ impl Step<'_> {
     /// over when the best or newest leaves.
     fn replace_candidates(&mut self, version: &mut Version, new: Vec<Evaluated>, pair: &[u8]) {
         let old = std::mem::take(&mut version.candidates);
-        let mut affected = BTreeMap::new();
+        let mut ranked = Vec::new();
         for evaluated in new {
             let (rank, row) = match evaluated {
-                Evaluated::Result(row) => (Vec::new(), row),
+                Evaluated::Result(row) => (Rank::default(), row),
                 Evaluated::Candidate(Candidate { rank, row, .. }) => (rank, row),
                 Evaluated::Contribution(_) => continue,
             };
@@ -282,17 +282,27 @@ impl Step<'_> {
             // Two pairs can have equal results, and leave one at a time.
             let hash = IdHash::of(&[&json[..], pair].concat()).0.to_be_bytes();
             let table_key = sort_key(&values);
-            let key = Bytes::from(Section::Candidate.key(&[&table_key, &rank, &age, &hash]));
+            let key = Bytes::from(Section::Candidate.key(&[&table_key, &rank.bytes, &age, &hash]));
             if !old.contains_key(&key) {
-                self.state.put(key.clone(), json);
-                affected.insert(table_key, values.clone());
+                ranked.push((key.clone(), table_key, rank, json));
             }
             version.candidates.insert(key, values);
         }
+        // The old candidates leave first, so that a row can change the type of its own value.
+        let mut affected = BTreeMap::new();
         for (key, values) in old {
             if !version.candidates.contains_key(&key) {
                 self.state.delete(&key);
                 affected.insert(sort_key(&values), values);
+            }
+        }
+        for (key, table_key, rank, json) in ranked {
+            if self.is_mixed_with_candidates(&table_key, &rank) {
+                let values = version.candidates.remove(&key).unwrap_or_default();
+                self.reject_values(failed(RowError::MixedOrder), &values);
+            } else if let Some(values) = version.candidates.get(&key) {
+                affected.insert(table_key, values.clone());
+                self.state.put(key, json);
             }
         }
         for (table_key, values) in affected {
@@ -301,6 +311,15 @@ impl Step<'_> {
             let timestamp = self.timestamp;
             self.publish(ResultRow { key: Some(values), json, timestamp, ..ResultRow::default() });
         }
+    }
+
+    /// Whether a rank has no common order with the stored candidates for a table's row.
+    fn is_mixed_with_candidates(&self, table_key: &[u8], rank: &Rank) -> bool {
+        rank.families().any(|(before, family)| {
+            let prefix = Section::Candidate.key(&[table_key, before]);
+            let first = self.state.seek(&prefix, &[]);
+            first.is_some_and(|(key, _)| key.get(prefix.len()) != Some(&family))
+        })
     }
 
     /// Writes a row's new result to a stream, or a tombstone if it no longer has one.

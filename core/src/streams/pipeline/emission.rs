@@ -6,7 +6,7 @@ use super::rows::{Rejection, failed};
 use super::{Mode, Step};
 use crate::streams::accumulator::Sign;
 use crate::streams::decode::InputMessage;
-use crate::streams::groups::{ChangedGroup, Group};
+use crate::streams::groups::{ChangedGroup, Group, LeftOut};
 use crate::streams::results::{ResultRow, table_row, trailer, with_trailer};
 use crate::streams::state::{Section, successor};
 
@@ -45,6 +45,10 @@ impl Step<'_> {
     }
 
     pub(super) fn flush(&mut self) {
+        // The rows count in the other aggregates, so their messages must not become dead letters.
+        for LeftOut { keys, error } in self.groups.take_left_out() {
+            self.reject_values(failed(error), &keys);
+        }
         for (key, changed) in self.groups.take_changed() {
             if self.groups.form.is_in_table {
                 self.flush_into_table(key, changed);
@@ -110,7 +114,9 @@ impl Step<'_> {
             having => having.map_or(Ok(true), |test| test.holds_for(&values, self.env)),
         };
         let projected = match passes {
-            Ok(true) => self.project(&values, Origin::default(), window_end).map(Some),
+            Ok(true) => (self.plan.aggregation.iter().try_for_each(|all| group.check_order(all)))
+                .and_then(|()| self.project(&values, Origin::default(), window_end))
+                .map(Some),
             Ok(false) => Ok(None),
             Err(error) => Err(error),
         };

@@ -3,17 +3,21 @@
 use bytes::Bytes;
 
 use super::evaluation::{Evaluated, FAN_OUT_BYTES_MAX, FAN_OUT_FUEL_MAX, FAN_OUT_MAX};
+use super::key_collisions::colliding_value;
 use super::rows::{Decoded, Rejection, failed};
 use super::{Mode, Step};
 use crate::small_limits::Limit;
 use crate::streams::decode::InputMessage;
+use crate::streams::expression::{Expr, Operation};
+use crate::streams::family::mixed_error;
 use crate::streams::join::{self, Side, SourceRow};
 use crate::streams::limit_error::LimitError;
-use crate::streams::plan::{Join, JoinKind};
+use crate::streams::plan::{Column, Join, JoinKind, Source};
 use crate::streams::results::RESULT_BYTES_MAX;
 use crate::streams::row_error::RowError;
+use crate::streams::row_type::DataType;
 use crate::streams::state::successor;
-use crate::streams::value::Value;
+use crate::streams::value::{Value, sort_key};
 
 /// The number of right rows up to which a changing left row is joined with all of them again when
 /// one changes.
@@ -235,10 +239,54 @@ impl Step<'_> {
                 }));
             }
         }
+        if seen == 0 && self.is_revised {
+            self.check_key_types(join, side, row)?;
+        }
         match self.check_state_rows(&matches.evaluated) {
             Ok(()) => Ok(Some(matches)),
             Err(_) if may_defer => Ok(None),
             Err(error) => Err(error),
         }
     }
+
+    /// Fails a row without a partner, if it would have one but for the type of an untyped key, as
+    /// with `2` and `"2"`. The same comparison fails in WHERE.
+    fn check_key_types(&self, join: &Join, side: Side, row: &SourceRow) -> Result<(), RowError> {
+        let (parts, source) = match side {
+            Side::Left => (&join.left_key, &self.plan.source),
+            Side::Right => (&join.right_key, &join.source),
+        };
+        if parts.iter().all(|part| has_one_type(part, source)) {
+            return Ok(());
+        }
+        let mut key = Vec::new();
+        for part in parts {
+            key.push(part.value_for(&row.values, self.env)?.canonical()?);
+        }
+        for index in (0..key.len()).filter(|index| !has_one_type(&parts[*index], source)) {
+            let twin = match &key[index] {
+                Value::Text(text) => colliding_value(text),
+                other => Some(Value::Text(other.clone().normalized().to_text())),
+            };
+            let Some(twin) = twin else { continue };
+            let own = std::mem::replace(&mut key[index], twin);
+            let other_key = sort_key(&key);
+            if join::next_candidate(join.kind, side, &other_key, row.time, &[], &self.state).is_some()
+            {
+                return Err(mixed_error("JOIN", &own, &key[index]));
+            }
+            key[index] = own;
+        }
+        Ok(())
+    }
+}
+
+/// Whether a part of a join key is a cast, or a column with a type.
+fn has_one_type(part: &Expr, source: &Source) -> bool {
+    let is_fixed = |own: DataType| !matches!(own, DataType::Any | DataType::Json | DataType::Payload);
+    if let Expr::Column(index) = part {
+        let column = source.columns.get(*index as usize);
+        return matches!(column, Some(Column::Typed(field)) if is_fixed(field.data_type));
+    }
+    matches!(part, Expr::Typed(Operation::Cast(target), _) if is_fixed(*target))
 }

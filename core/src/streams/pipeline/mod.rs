@@ -26,6 +26,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 pub(crate) use chaining::{Floors, SessionScan};
+pub(crate) use clocks::WatermarkHold;
 pub(super) use current_rows::Admission;
 use serde::{Deserialize, Serialize};
 

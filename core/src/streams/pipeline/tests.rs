@@ -271,3 +271,74 @@ fn undecodable_state_is_reported() {
         }
     }
 }
+
+/// A message of the left side whose `k` is 1, with any JSON as `v`.
+fn message_with(key: u8, value: &str) -> InputMessage {
+    let mut input = message(true, key, None);
+    input.message.payload = Some(format!(r#"{{"k":1,"v":{value}}}"#).into());
+    input
+}
+
+#[test]
+fn table_over_changes_never_ranks_values_by_their_type() {
+    let view = View::default();
+    let env = Environment::new(&view, &NoExtensions);
+    let mut grouped = plan(None, [false, true, false]);
+    let aggregation = grouped.aggregation.as_mut().expect("an aggregation");
+    aggregation.aggregates.retain(|one| one.function == AggregateFunction::Max);
+    grouped.select = vec![Selected::Named("c1".to_owned(), Expr::Column(3))];
+    let text = r#""unavailable""#;
+    // Each step has the key, its value, the largest value afterwards, and the rejections so far.
+    let of_max = [(1, text, text, 0), (2, "21", "21", 1), (3, "30", "30", 1)];
+    let retractions = [(3, "null", "21", 1), (2, "null", text, 1)];
+    let of_distinct = [(1, text, text, 0), (1, "21", "21", 0), (2, text, "21", 1), (2, "30", "30", 1)];
+    for (plan, steps) in [
+        (grouped, [&of_max[..], &retractions].concat()),
+        (plan(None, [false; 3]), of_distinct.to_vec()),
+    ] {
+        let mut task = Task::new(Plan { follows_changes: true, ..plan });
+        for (key, value, largest, failed) in steps {
+            task.push(&message_with(key, value), &env);
+            task.pipeline.flush(&task.state, &env);
+            task.pipeline.output.rejected.clear();
+            task.commit(usize::MAX, &env);
+            task.fail_over();
+            let row: serde_json::Value = serde_json::from_slice(&task.rows()[0]).expect("JSON");
+            assert_eq!(row["c1"].to_string(), largest, "after {value}");
+            assert_eq!(task.pipeline.counters().rows_failed, failed, "after {value}");
+        }
+    }
+}
+
+#[test]
+fn open_window_is_explained() {
+    const NOW: i64 = 1_800_000_000_000;
+    let view = View::default();
+    let env = Environment::new(&view, &NoExtensions);
+    let hold = |rows: &[(u32, i64, i64)]| {
+        let mut plan = plan(None, [false, true, false]);
+        plan.source.time = Some(Expr::Column(1));
+        plan.clock_tolerance = Some(60_000);
+        let aggregation = plan.aggregation.as_mut().expect("an aggregation");
+        aggregation.window = Some(crate::streams::Window::Hopping { size: 1000, slide: 1000 });
+        let mut task = Task::new(plan);
+        task.pipeline.set_partitions(&source(true).topic, 2);
+        for &(partition, stored, time) in rows {
+            let input = message_with(0, &time.to_string());
+            task.push(&InputMessage { partition, stored: WallTime(stored as u64), ..input }, &env);
+        }
+        task.commit(usize::MAX, &env);
+        task.pipeline.watermark_hold(NOW, &task.state)
+    };
+    let timely = |partition, time| (partition, time, time);
+    let fast = |partition, time| (partition, time, time + 3_600_000);
+    let held = |behind| WatermarkHold::Partition { topic: source(true).topic, partition: 1, behind };
+    assert_eq!(hold(&[]), None);
+    assert_eq!(hold(&[fast(0, NOW)]), Some(WatermarkHold::FastClocks));
+    let turned_fast = [timely(0, NOW), fast(0, NOW), fast(1, NOW), fast(0, NOW + 10_000)];
+    assert_eq!(hold(&turned_fast), Some(WatermarkHold::FastClocks));
+    assert_eq!(hold(&turned_fast[..3]), Some(WatermarkHold::NoLaterRow(NOW + 1000)));
+    assert_eq!(hold(&[(0, NOW, NOW / 1000)]), Some(WatermarkHold::TimeInSeconds));
+    assert_eq!(hold(&[timely(0, NOW), timely(0, NOW + 5000)]), Some(held(None)));
+    assert_eq!(hold(&[timely(1, NOW), timely(0, NOW + 5000)]), Some(held(Some(5000))));
+}

@@ -118,18 +118,22 @@ impl OneOffQuery<'_> {
         let stale = self.stale;
         let finish = self.evaluator.slice(|run, env| {
             let result = run.finish(env);
+            if let Some(error) = run.order_error() {
+                let hint = "convert the values with TRY_CAST, or filter them by TYPEOF";
+                return Err(ServiceError::Invalid(format!("{error}; {hint}")));
+            }
             let skipped = run.skipped();
             let skipped_reason = run.first_error().map(str::to_owned);
-            QueryRows {
+            Ok(QueryRows {
                 rows: result.rows,
                 is_truncated: result.has_more,
                 skipped,
                 skipped_reason,
                 positions,
                 stale,
-            }
+            })
         });
-        finish.await
+        finish.await?
     }
 
     async fn read_topic(&mut self, mut history: History) -> Result<(), ServiceError> {

@@ -97,3 +97,20 @@ fn aggregates_follow_postgresql() {
         STRING_AGG(s, s) => the separator of STRING_AGG must be constant text"#;
     check(&[r#"{"n":1,"s":"b"}"#, r#"{"n":2,"s":"a"}"#, r#"{"n":3,"s":"b"}"#, "{}"], cases);
 }
+
+#[test]
+fn payload_that_only_starts_like_an_object_is_text() {
+    let cases = r#"
+        _payload => "{\"a\":nan}" "{main} started"
+        COALESCE(a, LENGTH(_payload)) => 9 14"#;
+    check(&[r#"{"a":nan}"#, "{main} started"], cases);
+}
+
+#[test]
+fn statement_that_needs_no_payload_reads_every_message() {
+    let cases = r#"
+        COUNT(*) => 5
+        COUNT(_key) + MAX(_offset) => 5
+        COUNT(_headers ->> 'unit') => 5"#;
+    check(&["{}", "21.5", "ON", "{broken", "\0\0\0\0\x07binary"], cases);
+}

@@ -6,6 +6,7 @@ mod fixture;
 mod functions;
 mod json;
 mod limits;
+mod mixed_types;
 mod plans;
 mod reference;
 mod refusals;

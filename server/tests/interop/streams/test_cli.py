@@ -203,7 +203,7 @@ def test_shell_returns_to_the_prompt_after_errors_and_interrupts(cli, orders, sh
     shell.expect("sql> ")
 
     shell.type(f"SELECT COUNT(*) AS n FROM {orders};\n")
-    assert "n\n3\n(1 row)\n" in shell.expect("sql> ")
+    assert "n\n4\n(1 row)\n" in shell.expect("sql> ")
     shell.type("\x04")
     assert shell.process.wait(30) == 0
 

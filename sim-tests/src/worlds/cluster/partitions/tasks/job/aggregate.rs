@@ -46,6 +46,10 @@ impl Aggregate {
         Self { function, argument, filter }
     }
 
+    pub(super) fn reads_fields(&self) -> bool {
+        self.function != Function::Rows || self.filter.is_some()
+    }
+
     pub(super) fn sql(&self) -> String {
         let template = match self.function {
             Function::Rows => "COUNT(*)",

@@ -131,7 +131,7 @@ pub(super) fn sample_messages(plan: &JobPlan, rng: &mut SimRng) -> Vec<Message> 
         let changes = query.changes(side);
         let previous = messages.iter().rfind(|one| one.side == side && one.key == key);
         let body = match (rng.range(0, 99), previous.and_then(Message::row)) {
-            (0..3, _) => Body::Undecodable,
+            (0..3, _) if query.reads_fields() => Body::Undecodable,
             (3..20, _) if changes => Body::Tombstone,
             (20..45, Some(old)) if changes => Body::Row(Row { v: row.v, ..old.clone() }),
             _ => Body::Row(row),

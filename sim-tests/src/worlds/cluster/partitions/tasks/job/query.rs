@@ -103,6 +103,16 @@ impl Query {
         matches!(self.shape, Shape::Groups { .. }) && self.keys.is_empty()
     }
 
+    /// Whether the query needs a payload. If not, one that cannot be decoded is a row too.
+    pub(super) fn reads_fields(&self) -> bool {
+        let Shape::Groups { window: None, aggregates, .. } = &self.shape else { return true };
+        !matches!(self.source, Source::Left | Source::Union)
+            || self.filter.is_some()
+            || self.trap.is_some()
+            || !self.keys.is_empty()
+            || aggregates.iter().any(Aggregate::reads_fields)
+    }
+
     pub(super) fn is_timed(&self) -> bool {
         self.window().is_some() || self.interval().is_some()
     }
