@@ -34,8 +34,8 @@ impl Serialize for JobReply {
             return JobReply::serialize(self, to);
         }
         let positional = match self.clone() {
-            Self::Status { progress, waiting_for: None } => Positional::Status(progress),
-            Self::Status { progress, waiting_for: Some(cause) } => {
+            Self::Status { progress, waiting_for: None, .. } => Positional::Status(progress),
+            Self::Status { progress, waiting_for: Some(cause), .. } => {
                 Positional::Waiting(progress, cause)
             }
             Self::Page { rows, next, inputs, stale } => {
@@ -55,9 +55,11 @@ impl<'de> Deserialize<'de> for JobReply {
             return JobReply::deserialize(from);
         }
         Ok(match Positional::deserialize(from)? {
-            Positional::Status(progress) => Self::Status { progress, waiting_for: None },
+            Positional::Status(progress) => {
+                Self::Status { progress, waiting_for: None, is_stalled: false }
+            }
             Positional::Waiting(progress, cause) => {
-                Self::Status { progress, waiting_for: Some(cause) }
+                Self::Status { progress, waiting_for: Some(cause), is_stalled: false }
             }
             Positional::Rows(rows, has_more, inputs) => {
                 // Appending a zero byte gives the smallest key after the last one.

@@ -109,7 +109,7 @@ fn list(response: &Value) -> anyhow::Result<()> {
         row![
             job.name,
             job.kind,
-            job.status,
+            shown_status(job),
             total(job.lag),
             total(job.rows_in),
             total(job.rows_out),
@@ -118,6 +118,11 @@ fn list(response: &Value) -> anyhow::Result<()> {
             job.sources
         ]
     })
+}
+
+/// A job that is stalled also runs, but a list must not make it look healthy.
+fn shown_status(job: &models::Job) -> Option<String> {
+    if job.stalled == Some(true) { Some("stalled".to_owned()) } else { job.status.clone() }
 }
 
 /// Describes the status of a job in one line.
@@ -131,7 +136,7 @@ pub(crate) fn describe(job: &models::Job) -> anyhow::Result<()> {
     output::table(&[
         row!["name", job.name],
         row!["kind", job.kind],
-        row!["status", job.status],
+        row!["status", shown_status(job)],
         row!["error", job.error],
         row!["sources", job.sources],
         row!["topic", job.topic],

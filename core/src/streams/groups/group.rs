@@ -57,7 +57,10 @@ impl Group {
     }
 
     /// Fails if a list is sorted by values that have no common order.
-    pub(in crate::streams) fn check_order(&self, aggregation: &Aggregation) -> Result<(), RowError> {
+    pub(in crate::streams) fn check_order(
+        &self,
+        aggregation: &Aggregation,
+    ) -> Result<(), RowError> {
         for (own, aggregate) in self.accumulators.iter().zip(&aggregation.aggregates) {
             if let Accumulator::List(list) = own
                 && list.has_mixed_order(aggregate)

@@ -46,7 +46,13 @@ impl Hop {
     }
 
     /// Merges a key's window that ends at `end`, and removes the slices that no later one holds.
-    pub(super) fn close(self, key: &[u8], end: i64, left_out: &mut Vec<LeftOut>, state: &mut State<'_>) -> Option<Group> {
+    pub(super) fn close(
+        self,
+        key: &[u8],
+        end: i64,
+        left_out: &mut Vec<LeftOut>,
+        state: &mut State<'_>,
+    ) -> Option<Group> {
         let prefix = Section::Slice.key(&[key]);
         let start = end - self.size;
         let slices: Vec<Group> = (state.scan(&prefix, slice_key(key, start)))

@@ -92,7 +92,8 @@ impl Step<'_> {
         let key = Section::Seen.key(&[&key]);
         if let Some((best, _)) = self.state.read::<Seen>(&key) {
             if rank.is_mixed_with(&best) {
-                return self.reject_values(failed(RowError::MixedOrder), &row.key.unwrap_or_default());
+                return self
+                    .reject_values(failed(RowError::MixedOrder), &row.key.unwrap_or_default());
             }
             if best <= rank.bytes {
                 return;

@@ -271,7 +271,8 @@ impl Step<'_> {
             let Some(twin) = twin else { continue };
             let own = std::mem::replace(&mut key[index], twin);
             let other_key = sort_key(&key);
-            if join::next_candidate(join.kind, side, &other_key, row.time, &[], &self.state).is_some()
+            if join::next_candidate(join.kind, side, &other_key, row.time, &[], &self.state)
+                .is_some()
             {
                 return Err(mixed_error("JOIN", &own, &key[index]));
             }
@@ -283,7 +284,8 @@ impl Step<'_> {
 
 /// Whether a part of a join key is a cast, or a column with a type.
 fn has_one_type(part: &Expr, source: &Source) -> bool {
-    let is_fixed = |own: DataType| !matches!(own, DataType::Any | DataType::Json | DataType::Payload);
+    let is_fixed =
+        |own: DataType| !matches!(own, DataType::Any | DataType::Json | DataType::Payload);
     if let Expr::Column(index) = part {
         let column = source.columns.get(*index as usize);
         return matches!(column, Some(Column::Typed(field)) if is_fixed(field.data_type));

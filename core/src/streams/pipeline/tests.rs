@@ -291,7 +291,8 @@ fn table_over_changes_never_ranks_values_by_their_type() {
     // Each step has the key, its value, the largest value afterwards, and the rejections so far.
     let of_max = [(1, text, text, 0), (2, "21", "21", 1), (3, "30", "30", 1)];
     let retractions = [(3, "null", "21", 1), (2, "null", text, 1)];
-    let of_distinct = [(1, text, text, 0), (1, "21", "21", 0), (2, text, "21", 1), (2, "30", "30", 1)];
+    let of_distinct =
+        [(1, text, text, 0), (1, "21", "21", 0), (2, text, "21", 1), (2, "30", "30", 1)];
     for (plan, steps) in [
         (grouped, [&of_max[..], &retractions].concat()),
         (plan(None, [false; 3]), of_distinct.to_vec()),
@@ -332,7 +333,8 @@ fn open_window_is_explained() {
     };
     let timely = |partition, time| (partition, time, time);
     let fast = |partition, time| (partition, time, time + 3_600_000);
-    let held = |behind| WatermarkHold::Partition { topic: source(true).topic, partition: 1, behind };
+    let held =
+        |behind| WatermarkHold::Partition { topic: source(true).topic, partition: 1, behind };
     assert_eq!(hold(&[]), None);
     assert_eq!(hold(&[fast(0, NOW)]), Some(WatermarkHold::FastClocks));
     let turned_fast = [timely(0, NOW), fast(0, NOW), fast(1, NOW), fast(0, NOW + 10_000)];

@@ -125,6 +125,10 @@ impl JobInputs {
         self.exchange.pause(false, ctx.now.since_start);
     }
 
+    pub(super) fn names(&self) -> impl Iterator<Item = &TopicPartition> {
+        self.all.iter().map(|input| &input.name)
+    }
+
     /// The inputs other than a joined table.
     pub(super) fn streams(&self) -> impl Iterator<Item = &TopicPartition> {
         self.all.iter().filter(|input| !input.is_table).map(|input| &input.name)

@@ -28,6 +28,7 @@ use super::reports::Reports;
 use super::routes::Routes;
 use super::rows;
 use super::upstream::{RequiredProgress, Upstream, Writers};
+use super::waits::Activity;
 use crate::broker::tombstone_copies::may_need_copies;
 use crate::cluster::access::{Actor, Allowance};
 use crate::streams::{Division, Environment, Mode, Pipeline, Share};
@@ -65,6 +66,7 @@ pub(super) struct Job {
     pub(super) routes: Routes,
     pub(super) reports: Reports,
     pub(super) replacement: Replacement,
+    pub(super) activity: Activity,
     /// The units of work at which a step ends, since one was too large.
     pub(super) units_max: usize,
 }
@@ -104,6 +106,7 @@ impl Job {
             routes: Routes::default(),
             reports: Reports::new(ctx.now.since_start),
             replacement: Replacement::load(ctx),
+            activity: Activity::new(ctx.now.since_start),
             units_max: usize::MAX,
         };
         job.on_view(ctx);
@@ -148,6 +151,7 @@ impl Job {
             self.inputs.merge.survey(ctx);
         }
         let has_worked = self.step(&env, ctx);
+        self.activity.observe(&self.pipeline, now);
         self.answer_calls(&env, ctx);
         let pauses = self.exchanges().filter_map(|exchange| exchange.wakeup(now));
         if has_worked { Time(0) } else { pauses.fold(now + TICK, Time::min) }

@@ -20,6 +20,7 @@ mod step;
 mod succession;
 mod task;
 mod upstream;
+mod waits;
 
 pub use definition::{
     JOB_PREFIX, JobControl, JobDefinition, JobRevision, LARGE_STATE_BYTES_MAX, PARALLELISM_MAX,

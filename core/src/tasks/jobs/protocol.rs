@@ -43,6 +43,9 @@ pub enum JobReply {
         progress: JobProgress,
         /// The reason why the job waits, if it does.
         waiting_for: Option<String>,
+        /// Whether that wait probably lasts until someone acts. Level 10 does not send it.
+        #[serde(default)]
+        is_stalled: bool,
     },
     /// A page of a table, of about 1 MiB at most.
     Page {

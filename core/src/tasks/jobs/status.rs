@@ -23,7 +23,9 @@ impl Job {
             counters: self.pipeline.counters(),
             inputs: self.inputs.progress(ctx),
         };
-        JobReply::Status { progress, waiting_for: self.waiting_for(ctx) }
+        let wait = self.wait(ctx);
+        let is_stalled = wait.as_ref().is_some_and(|wait| wait.is_stalled);
+        JobReply::Status { progress, waiting_for: wait.map(|wait| wait.cause), is_stalled }
     }
 
     pub(super) fn scan(
@@ -50,17 +52,6 @@ impl Job {
             rows.push((key[1..].to_vec(), json));
         }
         JobReply::Page { rows, next, inputs: self.inputs.progress(ctx), stale: self.staleness(ctx) }
-    }
-
-    /// The end of a sentence that starts with "the job waits for".
-    fn waiting_for(&self, ctx: &TaskContext<'_>) -> Option<String> {
-        let own = [
-            (ctx.is_cache_full(), "disk space for its state"),
-            (self.is_replacing(), "its state to be rebuilt after it was replaced"),
-            (self.routes.is_changing(), "key ranges of its output topic to move"),
-        ];
-        let own = own.into_iter().find_map(|(applies, cause)| applies.then(|| cause.to_owned()));
-        own.or_else(|| self.upstreams.iter().find_map(|one| one.stall(ctx.now.since_start)))
     }
 
     /// The reason why the table does not follow its input.

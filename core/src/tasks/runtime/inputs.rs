@@ -73,6 +73,8 @@ struct Input {
     is_drained: bool,
     /// The times of the first and the last of the fetches since a message was last found.
     quiet: Option<(Time, Time)>,
+    /// The time from which fetches have stopped at an open transaction.
+    blocked_since: Option<Time>,
     /// The version of the filters of the fetch in flight.
     filtered_by: Option<u64>,
     /// Whether the next fetch has no filters, so that it counts however often they change.
@@ -102,6 +104,10 @@ pub struct InputStatus<'a> {
     pub has_more: bool,
     /// The time for which fetches have shown that no message arrives.
     pub quiet_for: Option<Duration>,
+    /// The time for which an open transaction has kept the next messages from being read.
+    pub blocked_for: Option<Duration>,
+    /// Whether fetches keep failing.
+    pub is_unreadable: bool,
 }
 
 impl Inputs {
@@ -225,6 +231,8 @@ impl Inputs {
                 .quiet
                 .filter(|(_, last)| now.since(*last) <= 3 * BULK_FETCH_WAIT)
                 .map(|(first, last)| last.since(first)),
+            blocked_for: input.blocked_since.map(|since| now.since(since)),
+            is_unreadable: input.retry.is_stuck(now),
         })
     }
 
@@ -310,6 +318,7 @@ impl Inputs {
         let Some(input) = self.all.get_mut(name) else { return };
         let Response::Fetched { of, records, next, start, end, .. } = response else {
             input.quiet = None;
+            input.blocked_since = None;
             input.fetched_at = None;
             return input.retry.on_failure(now);
         };
@@ -342,6 +351,8 @@ impl Inputs {
         }
         // An open transaction keeps the readable messages short of the end.
         input.is_drained = next >= end || records.is_empty() && next == input.next;
+        let is_blocked = input.is_drained && next < end;
+        input.blocked_since = is_blocked.then(|| input.blocked_since.unwrap_or(now));
         let is_quiet = records.is_empty() && next >= end;
         input.quiet = is_quiet.then(|| (input.quiet.map_or(now, |(first, _)| first), now));
         input.share.on_page(records.len(), records.iter().map(Record::len).sum(), inputs);

@@ -90,7 +90,7 @@ fn status_has_two_variants_at_level_10() {
             counters: Counters::default(),
             inputs: Vec::new(),
         };
-        let status = JobReply::Status { progress, waiting_for };
+        let status = JobReply::Status { progress, waiting_for, is_stalled: false };
         assert_eq!(wire::encode_at(10, &status)[..2], [1, variant]);
         assert_round_trips(&status);
     }

@@ -15,6 +15,7 @@ const PAGES: Record<string, [section: string, label: string]> = {
   replicas_behind: ["topology", "Show the nodes"],
   messages_dropped: ["mqtt", "Show the sessions"],
   jobs_failed: ["jobs", "Show the jobs"],
+  jobs_stalled: ["jobs", "Show the jobs"],
   connectors_failing: ["connectors", "Show the connectors"],
   mirrors_failing: ["mirrors", "Show the mirrors"],
   switchovers_stuck: ["mirrors", "Show the mirrors"],

@@ -36,6 +36,7 @@ models! {
         rate_quotas: Option<Vec<String>>,
         revision: Option<u64>,
         waiting_for: Option<String>,
+        stalled: Option<bool>,
         advice: Option<String>,
         sql: Option<String>,
         plan: Option<String>,

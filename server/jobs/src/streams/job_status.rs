@@ -71,6 +71,8 @@ pub struct TaskInfo {
     pub progress: JobProgress,
     /// The cause of the task's wait, if it waits.
     pub waiting_for: Option<String>,
+    /// Whether that wait probably lasts until someone corrects the job or its input.
+    pub is_stalled: bool,
 }
 
 /// The responses of some tasks of a job, by number.
@@ -84,6 +86,17 @@ impl JobInfo {
     /// Returns whether the job fails rows, because an enum that it orders has other labels now.
     pub fn orders_outdated_enum(&self, view: &View) -> bool {
         super::source_types::orders_outdated_enum(view, &self.job.definition.plan)
+    }
+
+    /// Returns whether the job runs, but probably makes no progress until someone acts.
+    pub fn is_stalled(&self) -> bool {
+        self.state == JobState::Running && self.tasks.iter().any(|task| task.is_stalled)
+    }
+
+    /// Returns the cause of a task's wait, preferably of one that is stalled.
+    pub fn waiting_for(&self) -> Option<&str> {
+        let stalled = self.tasks.iter().filter(|task| task.is_stalled);
+        stalled.chain(&self.tasks).find_map(|task| task.waiting_for.as_deref())
     }
 
     /// Returns the number of messages that some task has yet to read.
@@ -254,8 +267,10 @@ impl Jobs {
         deadline: Instant,
     ) -> Result<TaskInfo, ServiceError> {
         let reply = self.call_job_task(job, task, &JobRequest::Status, deadline).await?;
-        let JobReply::Status { progress, waiting_for } = reply else { return Err(bad_reply()) };
-        Ok(TaskInfo { number: task, progress, waiting_for })
+        let JobReply::Status { progress, waiting_for, is_stalled } = reply else {
+            return Err(bad_reply());
+        };
+        Ok(TaskInfo { number: task, progress, waiting_for, is_stalled })
     }
 }
 

@@ -109,6 +109,8 @@ pub enum HealthCode {
     HotKey,
     /// SQL jobs have left out rows that exceed a limit.
     JobsIncomplete,
+    /// SQL jobs run, but make no progress until they or their inputs are corrected.
+    JobsStalled,
     /// Requests or batches of Kafka clients have recently exceeded a size limit of the node.
     KafkaRequestsTooLarge,
     /// The node is close to its memory limit, and rejects work that would add state.
@@ -163,6 +165,7 @@ impl HealthCode {
             Self::NearLimit => "near_limit",
             Self::JobsFailed => "jobs_failed",
             Self::JobsIncomplete => "jobs_incomplete",
+            Self::JobsStalled => "jobs_stalled",
             Self::ConnectorsFailing => "connectors_failing",
             Self::MirrorsFailing => "mirrors_failing",
             Self::SwitchoversStuck => "switchovers_stuck",

@@ -120,6 +120,7 @@ fn effect_of(code: Code, availability: Availability) -> Option<String> {
         Code::CertificateInvalid => "new TLS connections fail",
         Code::IdentityProviderUnusable => "its users may be unable to sign in",
         Code::JobsFailed
+        | Code::JobsStalled
         | Code::ConnectorsFailing
         | Code::MirrorsFailing
         | Code::ActorsSuspended => "their destinations fall behind",

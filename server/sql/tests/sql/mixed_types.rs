@@ -101,8 +101,13 @@ fn join_rejects_a_key_that_differs_only_in_type() {
     let row = |topic, id: &str| (topic, format!(r#"{{"id":{id},"ts":1}}"#));
     for (right, bounds) in [("customers", ""), ("payments", "AND b.ts BETWEEN a.ts AND a.ts + 1")] {
         let sql = format!("SELECT a.id, b.ts FROM t a LEFT JOIN {right} b ON a.id = b.id {bounds}");
-        let messages =
-            [row(right, "1"), row(right, r#""2""#), row("t", r#""1""#), row("t", "2.0"), row("t", "3")];
+        let messages = [
+            row(right, "1"),
+            row(right, r#""2""#),
+            row("t", r#""1""#),
+            row("t", "2.0"),
+            row("t", "3"),
+        ];
         assert_eq!(run(&sql, &messages), Ok((r#"{"id":3,"ts":null}"#.to_owned(), 2)), "{sql}");
     }
 }
@@ -126,7 +131,8 @@ fn expressions_reject_values_without_a_common_type() {
             "SUM(?)",
             "AVG(?)",
         ] {
-            let sql = format!("SELECT {} AS v FROM t", template.replace('?', &format!("t.{other}")));
+            let sql =
+                format!("SELECT {} AS v FROM t", template.replace('?', &format!("t.{other}")));
             assert_eq!(run(&sql, &messages).map(|(_, failed)| failed), Ok(1), "{sql}");
         }
     }

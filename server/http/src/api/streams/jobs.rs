@@ -72,8 +72,10 @@ pub(crate) struct Job {
     rows_failed: u64,
     /// The position of each task in each partition that it reads.
     inputs: Vec<JobInput>,
-    /// The cause of a wait, such as the job that writes the input; otherwise `null`.
+    /// The cause of a wait, such as a partition that holds back the watermark; otherwise `null`.
     waiting_for: Option<String>,
+    /// Whether that wait probably lasts until someone corrects the job or its input.
+    stalled: bool,
     /// Why the results may be wrong, and how to correct them; otherwise `null`.
     advice: Option<String>,
     /// Number of times that the job was replaced. A table counts a dropped one in its topic.
@@ -163,7 +165,8 @@ impl From<JobInfo> for Job {
             rows_late: sum(|progress| progress.counters.rows_late),
             rows_failed: sum(|progress| progress.counters.rows_failed),
             inputs: tasks.iter().flat_map(inputs_of).collect(),
-            waiting_for: tasks.iter().find_map(|task| task.waiting_for.clone()),
+            waiting_for: info.waiting_for().map(str::to_owned),
+            stalled: info.is_stalled(),
             advice: info.advice.clone(),
             revision: job.revision.number,
             columns: definition.plan.row_type.as_ref().into_iter().flat_map(columns_of).collect(),

@@ -27,6 +27,8 @@ impl MetricWriter {
         });
         let described = ("sprawl_sql_job_waiting", "1 if the task waits, as for another job");
         self.by_task(described, jobs, |task| Gauge(u64::from(task.waiting_for.is_some())));
+        let described = ("sprawl_sql_job_stalled", "1 if the task waits until someone acts");
+        self.by_task(described, jobs, |task| Gauge(u64::from(task.is_stalled)));
         let described = ("sprawl_sql_job_lag_messages", "Messages that the task has yet to read");
         self.by_task(described, jobs, |task| Gauge(task.lag()));
         let described = ("sprawl_sql_job_state_bytes", "Size of the task's state");
