@@ -2,7 +2,7 @@
 //! environment variables.
 
 use std::convert::Infallible;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use aws_sdk_s3::config::SharedHttpClient;
 use reqwest::{NoProxy, Proxy};
@@ -17,10 +17,11 @@ pub struct CaBundle {
     tls: Option<ClientConfig>,
 }
 
-/// The reason why `AWS_CA_BUNDLE` cannot be used.
+/// The reason why a bundle cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("AWS_CA_BUNDLE names {path}, which {reason}")]
+#[error("{setting} names {path}, which {reason}")]
 pub struct CaBundleError {
+    setting: &'static str,
     path: String,
     reason: String,
 }
@@ -33,8 +34,12 @@ impl CaBundle {
     /// The file cannot be read, or holds no certificate.
     pub fn from_env() -> Result<Self, CaBundleError> {
         let path = std::env::var_os("AWS_CA_BUNDLE").filter(|path| !path.is_empty());
-        let load = |path| reloading_client_config(move || Self::read(Path::new(&path)));
-        Ok(Self { tls: path.map(load).transpose()? })
+        path.map_or_else(|| Ok(Self::default()), |path| Self::load("AWS_CA_BUNDLE", path.into()))
+    }
+
+    /// Reads the file that `setting` names.
+    pub(super) fn load(setting: &'static str, path: PathBuf) -> Result<Self, CaBundleError> {
+        Ok(Self { tls: Some(reloading_client_config(move || Self::read(setting, &path))?) })
     }
 
     pub(super) fn tls_config(&self) -> ClientConfig {
@@ -44,8 +49,8 @@ impl CaBundle {
         })
     }
 
-    fn read(path: &Path) -> Result<RootCertStore, CaBundleError> {
-        let error = |reason| CaBundleError { path: path.display().to_string(), reason };
+    fn read(setting: &'static str, path: &Path) -> Result<RootCertStore, CaBundleError> {
+        let error = |reason| CaBundleError { setting, path: path.display().to_string(), reason };
         let bytes = std::fs::read(path).map_err(|why| error(format!("cannot be read: {why}")))?;
         let text = String::from_utf8_lossy(&bytes);
         let blocks = text.split_inclusive("-----END CERTIFICATE-----");

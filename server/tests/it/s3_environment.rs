@@ -245,6 +245,73 @@ fn backup_location_takes_its_endpoint_region_and_keys_from_its_profile() {
     assert!(refusal.contains("has no AWS profile"), "{refusal}");
 }
 
+#[test]
+fn roles_of_a_backup_profile_are_requested_from_its_own_endpoint() {
+    let archive = Mock::start(200, 404, "NoSuchKey");
+    let off_site = Mock::answering(|head| {
+        if !head.starts_with("POST") {
+            return (200, page("", Some(false), None));
+        }
+        // Only a request with a token has no signature.
+        let is_signed = head.contains("Credential=");
+        let action = if is_signed { "AssumeRole" } else { "AssumeRoleWithWebIdentity" };
+        let body = format!(
+            "<{action}Response><{action}Result><Credentials><AccessKeyId>{action}</AccessKeyId>\
+             <SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken>\
+             <Expiration>2099-01-01T00:00:00Z</Expiration></Credentials></{action}Result>\
+             </{action}Response>"
+        );
+        (200, body)
+    });
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let token = folder.path().join("token");
+    std::fs::write(&token, "token").expect("write the token");
+    let config = folder.path().join("config");
+    let profiles = format!(
+        "[profile vault]\nendpoint_url = {}\nrole_arn = second\nsource_profile = pod\n\
+         [profile pod]\nrole_arn = first\nweb_identity_token_file = {}\n\
+         [profile a]\nrole_arn = a\nsource_profile = b\n\
+         [profile b]\nrole_arn = b\nsource_profile = a\n",
+        off_site.url,
+        token.display()
+    );
+    std::fs::write(&config, profiles).expect("write the profiles");
+    let variables = [
+        ("AWS_CONFIG_FILE", config.to_str().expect("the path is UTF-8")),
+        ("AWS_ENDPOINT_URL", archive.url.as_str()),
+        ("AWS_ENDPOINT_URL_STS", archive.url.as_str()),
+        ("AWS_USE_FIPS_ENDPOINT", "true"),
+    ];
+    let (node, _folder) = start(&archive.url, &variables);
+    let list = |profile: &str| {
+        get(&node.address, &format!("/backups?location=s3://off-site%3Fprofile%3D{profile}"))
+    };
+    assert_eq!(list("vault").status, 200);
+    assert!(off_site.request("GET /off-site").contains("Credential=AssumeRole/"));
+    let heads = off_site.heads.lock().expect("the lock is not poisoned").clone();
+    assert!(heads[1].contains("Credential=AssumeRoleWithWebIdentity/"), "{heads:?}");
+    let refusal = list("a").json().to_string();
+    assert!(refusal.contains("form a loop"), "{refusal}");
+}
+
+#[tokio::test]
+async fn denied_object_is_absent_only_if_a_listing_proves_it() {
+    let denied = || (403, "<Error><Code>AccessDenied</Code></Error>".to_owned());
+    for (listing, is_absent) in [
+        ((200, page("", Some(false), None)), true),
+        ((200, page("a/10", Some(false), None)), true),
+        ((200, page("a/1", Some(false), None)), false),
+        ((200, page("", Some(true), Some("x"))), false),
+        (denied(), false),
+    ] {
+        let mock = Mock::answering(move |head| {
+            if head.contains("prefix=a%2F1") { listing.clone() } else { denied() }
+        });
+        let error = open_bucket(&mock).await.get("a/1", 0..1).await.expect_err("no content");
+        assert_eq!(error == ObjectError::Absent, is_absent, "{error}");
+    }
+}
+
 #[tokio::test]
 async fn listing_obeys_is_truncated_and_never_loops() {
     let more = |token| page("", Some(true), token);

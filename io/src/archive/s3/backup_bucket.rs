@@ -2,14 +2,14 @@
 
 use std::ops::Range;
 
-use aws_config::profile::ProfileFileCredentialsProvider;
 use aws_config::provider_config::ProviderConfig;
 use aws_sdk_s3::Client;
-use aws_sdk_s3::config::{BehaviorVersion, Region, SharedCredentialsProvider};
+use aws_sdk_s3::config::{BehaviorVersion, Region};
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 
-use super::{S3, actual_region, to_object_error};
+use super::profile_credentials::Sources;
+use super::{S3, actual_region, timeouts, to_object_error};
 use crate::archive::objects::{ObjectError, ObjectFuture, ObjectStore};
 use crate::archive::s3_http::{CaBundle, credentials_client};
 use crate::archive::s3_layout::S3Layout;
@@ -87,13 +87,26 @@ async fn open_profile(bucket: &str, name: &str) -> Result<S3, ObjectError> {
     }
     let endpoint = profile.get("endpoint_url").map(str::to_owned);
     let region = Region::new(profile.get("region").unwrap_or("us-east-1").to_owned());
-    let bundle = CaBundle::from_env().map_err(|error| ObjectError::Failed(error.to_string()))?;
-    let config = ProviderConfig::without_region()
+    let bundle = match profile.get("ca_bundle") {
+        Some(path) => CaBundle::load("the AWS profile's ca_bundle", path.into()),
+        None => CaBundle::from_env(),
+    };
+    let bundle = bundle.map_err(|error| ObjectError::Failed(error.to_string()))?;
+    let http = credentials_client(bundle.tls_config());
+    let mut sts = aws_sdk_sts::Config::builder()
+        .behavior_version(BehaviorVersion::latest())
+        .http_client(http.clone())
+        .timeout_config(timeouts())
+        .region(region.clone());
+    sts.set_endpoint_url(endpoint.clone());
+    let platform = ProviderConfig::without_region()
         .with_region(Some(region.clone()))
         .with_behavior_version(Some(BehaviorVersion::latest()))
-        .with_http_client(credentials_client(bundle.tls_config()));
-    let provider = ProfileFileCredentialsProvider::builder().configure(&config).profile_name(name);
-    let credentials = SharedCredentialsProvider::new(provider.build());
+        .with_http_client(http);
+    let credentials = Sources { profiles: &profiles, sts, platform }.provider(profile);
+    let credentials = credentials.map_err(|cause| {
+        ObjectError::Failed(format!("the AWS profile {name:?} gives no credentials: {cause}"))
+    })?;
     Ok(S3::new(bucket.to_owned(), endpoint, region, credentials, S3Layout::default(), &bundle))
 }
 

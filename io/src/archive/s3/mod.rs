@@ -1,6 +1,7 @@
 //! An object store backed by the S3 API: Amazon S3, MinIO, Garage and others.
 
 mod backup_bucket;
+mod profile_credentials;
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -72,8 +73,6 @@ impl S3 {
         layout: S3Layout,
         bundle: &CaBundle,
     ) -> Self {
-        let timeouts =
-            TimeoutConfig::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT);
         let mut config = aws_sdk_s3::Config::builder()
             .behavior_version(BehaviorVersion::latest())
             .http_client(bucket_client(bundle.tls_config()))
@@ -87,13 +86,29 @@ impl S3 {
             // Not every S3 service supports the checksums that newer SDKs send by default.
             .request_checksum_calculation(RequestChecksumCalculation::WhenRequired)
             .response_checksum_validation(ResponseChecksumValidation::WhenRequired)
-            .timeout_config(timeouts.build())
+            .timeout_config(timeouts())
             .retry_config(RetryConfig::standard().with_max_attempts(ATTEMPTS_MAX));
         if let Some(endpoint) = endpoint {
             config = config.endpoint_url(endpoint);
         }
         Self { client: Client::from_conf(config.build()), bucket, prefix: layout.prefix }
     }
+
+    /// Whether a listing proves that an object does not exist.
+    async fn is_unlisted(&self, name: &str) -> bool {
+        let key = self.prefix.key(name);
+        let list = self.client.list_objects_v2().bucket(&self.bucket).prefix(&key).max_keys(1);
+        let Ok(found) = list.send().await else { return false };
+        // A key sorts before all others that start with it.
+        match found.contents().first().and_then(|object| object.key()) {
+            Some(first) => first != key && first.starts_with(&key),
+            None => found.is_truncated == Some(false),
+        }
+    }
+}
+
+fn timeouts() -> TimeoutConfig {
+    TimeoutConfig::builder().connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT).build()
 }
 
 /// Loads the default AWS credential chain. Missing credentials only log a warning and are looked up
@@ -208,6 +223,12 @@ impl ObjectStore for S3 {
                     let end =
                         head.await.map_err(to_object_error)?.content_length().unwrap_or_default();
                     return Ok((Bytes::new(), end.try_into().unwrap_or_default()));
+                }
+                // A service may hide absence from a user who can list only below a prefix.
+                Err(error) if error.code() == Some("AccessDenied") => {
+                    let error = to_object_error(error);
+                    let is_absent = Box::pin(self.is_unlisted(name)).await;
+                    return Err(if is_absent { ObjectError::Absent } else { error });
                 }
                 found => found.map_err(to_object_error)?,
             };
