@@ -51,6 +51,7 @@ pub mod start;
 pub mod storage;
 mod sync;
 pub mod testing;
+pub mod text;
 #[cfg(not(madsim))]
 pub mod tls;
 pub mod trace;

@@ -162,9 +162,9 @@ fn run(command: &str) -> io::Result<Vec<u8>> {
 
 /// Parses one key per line. Ignores blank lines, and comments that start with `#`.
 fn parse(text: &[u8]) -> Result<RootKeys, LoadError> {
-    let text = std::str::from_utf8(text).map_err(|_| LoadError::NotUtf8)?;
+    let text = crate::text::decode(text).map_err(|_| LoadError::NotUtf8)?;
     let mut keys = Vec::new();
-    for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+    for (number, line) in (1..).zip(text.lines()) {
         for line in line.split('\r') {
             let key = line.split('#').next().unwrap_or_default().trim();
             if !key.is_empty() {

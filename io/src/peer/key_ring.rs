@@ -98,8 +98,9 @@ impl KeyRing {
         let key = |line: &str| {
             if line.eq_ignore_ascii_case(NO_KEY) { None } else { ClusterKey::new(line.as_bytes()) }
         };
-        let lines = key_file_lines(file)?.into_iter();
-        Self::new(lines.filter(|line| !line.starts_with('#')).map(key).collect())
+        let lines = key_file_lines(file)?;
+        let keys = lines.iter().map(String::as_str).filter(|line| !line.starts_with('#'));
+        Self::new(keys.map(key).collect())
     }
 
     /// Returns the fingerprints of the keys, starting with the one that signs.
@@ -165,14 +166,14 @@ impl KeyRing {
 ///
 /// # Errors
 ///
-/// Fails if the file is not UTF-8, or has control characters.
-pub fn key_file_lines(file: &[u8]) -> Result<Vec<&str>, KeyRingError> {
-    let text = std::str::from_utf8(file).map_err(|_| KeyRingError::NotText)?;
+/// Fails if the file is not text, or has control characters.
+pub fn key_file_lines(file: &[u8]) -> Result<Vec<String>, KeyRingError> {
+    let text = crate::text::decode(file).map_err(|_| KeyRingError::NotText)?;
     if text.chars().any(|one| one.is_control() && !one.is_whitespace()) {
         return Err(KeyRingError::NotText);
     }
-    // Editors on Windows start a file with a byte order mark.
+    // Concatenated files have a byte order mark on later lines too.
     let is_padding = |one: char| one.is_whitespace() || one == '\u{feff}';
     let lines = text.split(['\n', '\r']).map(|line| line.trim_matches(is_padding));
-    Ok(lines.filter(|line| !line.is_empty()).collect())
+    Ok(lines.filter(|line| !line.is_empty()).map(str::to_owned).collect())
 }

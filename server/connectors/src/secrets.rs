@@ -115,7 +115,7 @@ fn read_file(path: &Path, bytes_max: u64) -> io::Result<String> {
     if !metadata.is_file() || metadata.len() > bytes_max {
         return Err(io::Error::other(format!("not a file of at most {bytes_max} bytes")));
     }
-    let mut text = String::new();
-    File::open(path)?.take(bytes_max).read_to_string(&mut text)?;
-    Ok(text)
+    let mut bytes = Vec::new();
+    File::open(path)?.take(bytes_max).read_to_end(&mut bytes)?;
+    sprawl_io::text::decode(&bytes)
 }

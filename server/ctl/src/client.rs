@@ -137,12 +137,7 @@ impl NodeResponse {
 
     /// Whether the same request may succeed later.
     pub(crate) fn is_retryable(&self) -> bool {
-        matches!(
-            self.status,
-            StatusCode::SERVICE_UNAVAILABLE
-                | StatusCode::GATEWAY_TIMEOUT
-                | StatusCode::TOO_MANY_REQUESTS
-        )
+        is_retryable(self.status.as_u16().into())
     }
 
     /// Whether the failure may be specific to this node, so that another node is worth trying.
@@ -474,6 +469,13 @@ impl RetryingClient {
         });
         self.client.request(method, path, body, wait, rest).await
     }
+}
+
+/// Whether a request, or a message of a batch, that failed with this status may succeed later.
+pub(crate) fn is_retryable(status: u64) -> bool {
+    [StatusCode::SERVICE_UNAVAILABLE, StatusCode::GATEWAY_TIMEOUT, StatusCode::TOO_MANY_REQUESTS]
+        .iter()
+        .any(|retryable| u64::from(retryable.as_u16()) == status)
 }
 
 /// Reads the whole body of a response from [`Client::open`].

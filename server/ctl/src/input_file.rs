@@ -5,27 +5,54 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use anyhow::{Context as _, anyhow, ensure};
-use sprawl_server_formats::{size, text};
+use clap::Args;
+use sprawl_io::text::{self, Encoding, TextReader, UTF_8};
+use sprawl_server_formats::size;
+use sprawl_server_formats::text::with_line_feeds;
 
 /// The maximum size of a file that is read whole; more than a node accepts.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// Converts the line ends CRLF and CR of a stream to LF, without waiting for the byte after a CR.
-pub(crate) struct LineFeeds<R> {
-    input: R,
-    previous: u8,
+/// The option of the commands that read text which other programs have saved.
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub(crate) struct EncodingOption {
+    /// The encoding of input without a byte order mark, such as windows-1252; defaults to UTF-8
+    #[arg(long, value_name = "NAME", value_parser = encoding)]
+    encoding: Option<&'static Encoding>,
 }
 
-impl<R> LineFeeds<R> {
-    pub(crate) fn new(input: R) -> Self {
-        Self { input, previous: 0 }
+impl EncodingOption {
+    pub(crate) fn is_given(self) -> bool {
+        self.encoding.is_some()
+    }
+
+    /// Decodes a stream.
+    pub(crate) fn decode<R: Read>(self, input: R) -> Text<R> {
+        Text { input: TextReader::new(input, self.encoding.unwrap_or(UTF_8)), previous: 0 }
+    }
+
+    /// Reads a whole file as text with LF.
+    pub(crate) fn read(self, path: &Path) -> anyhow::Result<String> {
+        let text = io::read_to_string(self.decode(bytes(path)?.as_slice()));
+        text.with_context(|| format!("cannot read {}", path.display()))
     }
 }
 
-impl<R: Read> Read for LineFeeds<R> {
+fn encoding(name: &str) -> Result<&'static Encoding, &'static str> {
+    Encoding::for_label_no_replacement(name.as_bytes())
+        .ok_or("expected a name such as windows-1252, macintosh, shift_jis or utf-16le")
+}
+
+/// A stream of UTF-8 whose lines end with LF. It does not wait for the byte after a CR.
+pub(crate) struct Text<R> {
+    input: TextReader<R>,
+    previous: u8,
+}
+
+impl<R: Read> Read for Text<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
-            let length = self.input.read(buffer)?;
+            let length = self.input.read(buffer).map_err(with_advice)?;
             let mut kept = 0;
             for index in 0..length {
                 let byte = buffer[index];
@@ -40,6 +67,14 @@ impl<R: Read> Read for LineFeeds<R> {
             }
         }
     }
+}
+
+fn with_advice(error: io::Error) -> io::Error {
+    if error.kind() != io::ErrorKind::InvalidData {
+        return error;
+    }
+    let advice = "name the encoding, as in --encoding windows-1252";
+    io::Error::new(error.kind(), format!("{error}; {advice}"))
 }
 
 /// Opens a file, or standard input.
@@ -61,15 +96,15 @@ pub(crate) fn bytes(path: &Path) -> anyhow::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Reads a whole file as UTF-8 text, without a byte order mark.
+/// Reads a whole file as text, for a command without `--encoding`.
 pub(crate) fn text(path: &Path) -> anyhow::Result<String> {
     to_text(path, &bytes(path)?)
 }
 
 /// Converts the contents of the file at `path` to text with LF and no byte order mark.
 pub(crate) fn to_text(path: &Path, bytes: &[u8]) -> anyhow::Result<String> {
-    let text = text::utf8(bytes).map(text::with_line_feeds);
-    text.map_err(|cause| anyhow!("cannot read {}: {cause}", path.display()))
+    let text = text::decode(bytes).map(|text| with_line_feeds(&text));
+    text.map_err(|cause| anyhow!("cannot read {}: {cause}; save it as UTF-8", path.display()))
 }
 
 #[cfg(test)]
@@ -79,6 +114,7 @@ mod tests {
     #[test]
     fn line_end_may_span_two_reads() {
         let input = b"a\r".chain(&b"\n"[..]).chain(&b"b\r\rc\r\n\n"[..]);
-        assert_eq!(io::read_to_string(LineFeeds::new(input)).expect("text"), "a\nb\n\nc\n\n");
+        let text = io::read_to_string(EncodingOption::default().decode(input));
+        assert_eq!(text.expect("text"), "a\nb\n\nc\n\n");
     }
 }

@@ -13,6 +13,7 @@ mod clients;
 mod cluster_admin;
 mod connectors;
 mod credentials;
+mod csv_rows;
 mod dead_letters;
 mod decode;
 mod defaults;

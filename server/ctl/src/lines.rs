@@ -2,24 +2,24 @@
 
 use std::io::{BufRead as _, BufReader, Read};
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use serde::de::IgnoredAny;
 use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
 
-use crate::input_file::LineFeeds;
+use crate::input_file::{EncodingOption, Text};
 
 /// The size of the start of an input from which its format is recognized.
 const SAMPLE_BYTES: u64 = 64 << 10;
 
-/// The non-blank lines of a UTF-8 text, each with its line number and without its line ending.
+/// The non-blank lines of a text, each with its line number and without its line ending.
 pub(crate) struct Lines<R> {
-    input: BufReader<LineFeeds<R>>,
+    input: BufReader<Text<R>>,
     number: u64,
 }
 
 impl<R: Read> Lines<R> {
-    pub(crate) fn new(input: R) -> Self {
-        Self { input: BufReader::new(LineFeeds::new(input)), number: 0 }
+    pub(crate) fn new(input: R, encoding: EncodingOption) -> Self {
+        Self { input: BufReader::new(encoding.decode(input)), number: 0 }
     }
 
     fn read(&mut self) -> anyhow::Result<Option<(u64, String)>> {
@@ -32,14 +32,7 @@ impl<R: Read> Lines<R> {
             self.number += 1;
             let number = self.number;
             ensure!(bytes.len() <= PAYLOAD_BYTES_MAX, "line {number} is longer than 64 MiB");
-            if number == 1
-                && let Some(encoding) = wide_encoding(&bytes)
-            {
-                bail!("the input is {encoding}; save it as UTF-8");
-            }
-            let Ok(line) = std::str::from_utf8(&bytes) else {
-                bail!("line {number} is not UTF-8; save the input as UTF-8");
-            };
+            let line = str::from_utf8(&bytes)?;
             // Concatenated files have a byte order mark on later lines too.
             let line = line.strip_prefix('\u{feff}').unwrap_or(line);
             let line = line.trim_end_matches('\n');
@@ -59,8 +52,8 @@ impl<R: Read> Iterator for Lines<R> {
 }
 
 /// Whether the input starts with a JSON array or object that spans several lines.
-pub(crate) fn is_multiline_json(input: impl Read) -> bool {
-    let sample = Lines::new(input.take(SAMPLE_BYTES)).map_while(Result::ok);
+pub(crate) fn is_multiline_json(input: impl Read, encoding: EncodingOption) -> bool {
+    let sample = Lines::new(input.take(SAMPLE_BYTES), encoding).map_while(Result::ok);
     let lines: Vec<String> = sample.map(|(_, line)| line).collect();
     if lines.len() < 2 || !is_unfinished_json(&lines[0]) {
         return false;
@@ -82,21 +75,13 @@ fn is_unfinished_json(line: &str) -> bool {
         && serde_json::from_str::<IgnoredAny>(line).is_err_and(|error| error.is_eof())
 }
 
-/// Recognizes UTF-16 and UTF-32 by a byte order mark, or by the zero bytes of a first character.
-fn wide_encoding(bytes: &[u8]) -> Option<&'static str> {
-    match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, ..] | [_, 0, 0, 0, ..] => Some("UTF-32"),
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, _, ..] | [_, 0, ..] => Some("UTF-16"),
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn split(bytes: &[u8]) -> Result<Vec<(u64, String)>, String> {
-        Lines::new(bytes).collect::<anyhow::Result<_>>().map_err(|error| error.to_string())
+        let lines = Lines::new(bytes, EncodingOption::default());
+        lines.collect::<anyhow::Result<_>>().map_err(|error| error.to_string())
     }
 
     #[test]
@@ -108,23 +93,17 @@ mod tests {
     #[test]
     fn json_that_spans_lines_is_told_from_lines_of_json_or_text() {
         for text in ["\u{feff}[\r\n {}\r\n]", "[{},\n{}]", "{\n\"a\": 1\n}\n{\n}", "[\n{},"] {
-            assert!(is_multiline_json(text.as_bytes()), "{text}");
+            assert!(is_multiline_json(text.as_bytes(), EncodingOption::default()), "{text}");
         }
         for text in ["", "[1]\n[2]", "{}\n{}", "[INFO] a\n[INFO] b", "{\"a\": 1\n{}", "{\ntext"] {
-            assert!(!is_multiline_json(text.as_bytes()), "{text}");
+            assert!(!is_multiline_json(text.as_bytes(), EncodingOption::default()), "{text}");
         }
     }
 
     #[test]
-    fn other_encodings_are_named() {
-        for (bytes, cause) in [
-            (&b"\xff\xfea\0\n\0"[..], "UTF-16"),
-            (b"\xfe\xff\0a\0\n", "UTF-16"),
-            (b"a\0b\0\n\0", "UTF-16"),
-            (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
-            (b"fine\ncaf\xe9\n", "line 2 is not UTF-8"),
-        ] {
-            assert!(split(bytes).is_err_and(|error| error.contains(cause)), "{bytes:?}");
-        }
+    fn other_encodings_need_a_byte_order_mark_or_the_option() {
+        assert_eq!(split(b"\xff\xfe\xe9\0\r\0\n\0"), Ok(vec![(1, "é".to_owned())]));
+        let error = split(b"fine\ncaf\xe9\n").expect_err("not UTF-8");
+        assert!(error.contains("line 2 is not UTF-8") && error.contains("--encoding"), "{error}");
     }
 }

@@ -73,6 +73,8 @@ pub(crate) struct Candidate {
     subject: Subject,
     /// The file with the schema; - is standard input
     file: PathBuf,
+    #[command(flatten)]
+    encoding: input_file::EncodingOption,
     /// The format; by default, the file's content shows it, or else .avsc, .json or .proto
     #[arg(long = "type", value_name = "TYPE", ignore_case = true)]
     #[arg(value_parser = ["avro", "json", "protobuf"])]
@@ -133,7 +135,7 @@ impl Candidate {
     fn body(&self) -> anyhow::Result<Value> {
         let extension = self.file.extension().and_then(|extension| extension.to_str());
         let extension = extension.map(str::to_ascii_lowercase);
-        let schema = input_file::text(&self.file)?;
+        let schema = self.encoding.read(&self.file)?;
         let kind = match (self.kind.as_deref().or(recognize(&schema)), extension.as_deref()) {
             (Some(kind), _) => kind,
             (None, Some("avsc")) => "avro",

@@ -17,7 +17,8 @@ pub(super) fn read(
 ) -> Result<Vec<(&'static OptionSpec, String)>, ConfigError> {
     let invalid = |why: String| ConfigError::Toml(path.to_owned(), why);
     let bytes = std::fs::read(path).map_err(|error| ConfigError::File(path.to_owned(), error))?;
-    let text = text::utf8(&bytes).map_err(invalid)?;
+    let text = sprawl_io::text::decode(&bytes);
+    let text = &text.map_err(|error| invalid(format!("{error}; save the file as UTF-8")))?;
     let table: BTreeMap<String, Spanned<Value>> =
         toml::from_str(text).map_err(|error| invalid(syntax_error(text, &error)))?;
     let mut values: Vec<(&OptionSpec, String)> = Vec::new();

@@ -39,8 +39,8 @@ fn file_accepts_common_syntax_variations() {
 #[test]
 fn file_errors_name_the_cause() {
     for (content, cause) in [
-        (&b"\xff\xfez\0o\0"[..], "UTF-16"),
-        (b"shards = 1\nzone = 'caf\xe9'", "not UTF-8 at line 2 column 12"),
+        (&b"z\0o\0"[..], "line 1 is not UTF-8"),
+        (b"shards = 1\nzone = 'caf\xe9'", "line 2 is not UTF-8"),
         ("zone = “a”".as_bytes(), "straight quotes"),
         (b"zone = north", "must be in quotes"),
         (b"```toml\nzone = 'a'\n```", "Markdown"),

@@ -304,9 +304,12 @@ async fn denied_object_is_absent_only_if_a_listing_proves_it() {
         ((200, page("", Some(true), Some("x"))), false),
         (denied(), false),
     ] {
-        let mock = Mock::answering(move |head| {
-            if head.contains("prefix=a%2F1") { listing.clone() } else { denied() }
-        });
+        let mock =
+            Mock::answering(
+                move |head| {
+                    if head.contains("prefix=a%2F1") { listing.clone() } else { denied() }
+                },
+            );
         let error = open_bucket(&mock).await.get("a/1", 0..1).await.expect_err("no content");
         assert_eq!(error == ObjectError::Absent, is_absent, "{error}");
     }

@@ -66,6 +66,23 @@ fn publish_takes_payloads_from_flags_files_and_stdin() {
 }
 
 #[test]
+fn lines_keep_their_order_in_batches_that_the_node_finds_too_large() {
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let node = Node::start_with(&folder.path().join("data"), &["--body-max-size", "2KiB"]);
+    let mut sent: Vec<String> = (0..200).map(|number| number.to_string()).collect();
+    sent[120] = "x".repeat(3_000);
+    let output = run(ctl(&node.address).args(["publish", "t", "--lines", "-p", &sent.join("\n")]));
+    assert_eq!((output.status.code(), lines(&output).len()), (Some(1), 199));
+    assert!(stderr_of(&output).contains("line 121: message"), "{output:?}");
+    sent.remove(120);
+    let stored = crate::http::read_all(&node.address, "t");
+    assert_eq!(
+        stored.iter().map(|message| &message["payload"]).collect::<Vec<_>>(),
+        sent.iter().collect::<Vec<_>>()
+    );
+}
+
+#[test]
 fn failures_print_one_line_and_exit_nonzero() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));

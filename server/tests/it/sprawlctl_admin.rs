@@ -169,6 +169,12 @@ fn publish_sends_attributes_and_the_lines_of_a_file() {
     let stored = read_all(at, "c");
     let fields = ["id", "key", "payload"].map(|name| &stored[1][name]);
     assert_eq!(json!(fields), json!(["c-3", "bo", r#"{"who":"bo","sum":2}"#]));
+
+    std::fs::write(&file, b"who;sum\r\nZo\xeb;1,5\r\n").expect("write the file");
+    let csv = format!("publish w --csv --file {}", file.display());
+    fails(at, &csv, "line 2 is not UTF-8");
+    succeeds(at, &format!("{csv} --encoding windows-1252"));
+    assert_eq!(succeeds(at, "fetch -t w"), [r#"{"who":"Zoë","sum":1.5}"#]);
 }
 
 #[test]

@@ -140,7 +140,9 @@ fn static_keys(profile: &Profile) -> Option<SharedCredentialsProvider> {
     let access_key = profile.get("aws_access_key_id")?;
     let secret_key = profile.get("aws_secret_access_key")?;
     let token = profile.get("aws_session_token").map(str::to_owned);
-    Some(SharedCredentialsProvider::new(Credentials::new(access_key, secret_key, token, None, NAME)))
+    Some(SharedCredentialsProvider::new(Credentials::new(
+        access_key, secret_key, token, None, NAME,
+    )))
 }
 
 /// Converts the temporary credentials of a role. The S3 client renews them before they expire.
@@ -149,5 +151,11 @@ fn granted(credentials: Option<aws_sdk_sts::types::Credentials>) -> provider::Re
         credentials.ok_or_else(|| CredentialsError::unhandled("the role came without keys"))?;
     let expiry = granted.expiration.try_into().map_err(CredentialsError::unhandled)?;
     let token = Some(granted.session_token);
-    Ok(Credentials::new(granted.access_key_id, granted.secret_access_key, token, Some(expiry), NAME))
+    Ok(Credentials::new(
+        granted.access_key_id,
+        granted.secret_access_key,
+        token,
+        Some(expiry),
+        NAME,
+    ))
 }

@@ -211,7 +211,7 @@ fn key_file_tolerates_editors_and_rejects_the_rest() {
         (&b"# nothing\n"[..], KeyRingError::Empty),
         (b"no-key\n", KeyRingError::Empty),
         (b"k\0e\0y\0", KeyRingError::NotText),
-        (b"\xff\xfe", KeyRingError::NotText),
+        (b"k\xe9y", KeyRingError::NotText),
         (b"1\n2\n3\n4\n5\n6\n7\n8\n9\n", KeyRingError::TooMany(9)),
     ] {
         assert_eq!(KeyRing::parse(file), Err(error));

@@ -2,9 +2,8 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, BufReader};
-use std::path::{Path, PathBuf};
+use std::io::Read;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -16,6 +15,7 @@ use sprawl_core::time::WallTime;
 use sprawl_server_formats::duration;
 
 use super::series_file::{self, Row};
+use crate::input_file::{self, EncodingOption};
 use crate::output::Format;
 use crate::{output, units};
 
@@ -30,6 +30,8 @@ pub(crate) struct Arguments {
     /// A CSV file with a timestamp and a value per row, oldest first; - is standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
+    #[command(flatten)]
+    encoding: EncodingOption,
     /// How far ahead to forecast after each row
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_horizon)]
     horizon: Duration,
@@ -43,8 +45,9 @@ fn parse_horizon(text: &str) -> anyhow::Result<Duration> {
 
 /// Prints a summary, or one JSON object per row.
 pub(super) fn run(arguments: &Arguments, format: Format) -> anyhow::Result<bool> {
-    let Arguments { file, horizon } = arguments;
-    let rows = read(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let Arguments { file, encoding, horizon } = arguments;
+    let rows = read(input_file::open(file)?, *encoding);
+    let rows = rows.with_context(|| format!("cannot read {}", file.display()))?;
     let replay = Replay::new(&rows, *horizon);
     match format {
         Format::Json => print_rows(replay)?,
@@ -53,11 +56,8 @@ pub(super) fn run(arguments: &Arguments, format: Format) -> anyhow::Result<bool>
     Ok(true)
 }
 
-fn read(file: &Path) -> anyhow::Result<Vec<Row>> {
-    let rows = match file == Path::new("-") {
-        true => series_file::read(io::stdin().lock())?,
-        false => series_file::read(BufReader::new(File::open(file)?))?,
-    };
+fn read(input: impl Read, encoding: EncodingOption) -> anyhow::Result<Vec<Row>> {
+    let rows = series_file::read(input, encoding)?;
     let backward = rows.windows(2).filter(|pair| pair[1].time < pair[0].time).count();
     let is_ever_forward = rows.windows(2).any(|pair| pair[1].time > pair[0].time);
     ensure!(backward == 0 || is_ever_forward, "the rows are newest first; sort them oldest first");

@@ -1,8 +1,12 @@
 //! Splits a CSV line into fields, and parses times and numbers as people write them.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context as _, bail, ensure};
 use sprawl_core::time::WallTime;
 use sprawl_server_formats::duration::parse_time;
+
+use crate::csv_rows::{Field, Splitter};
 
 /// The separators in order of precedence. A comma is last, because it may be a decimal mark.
 const SEPARATORS: [char; 4] = [';', '\t', '|', ','];
@@ -11,20 +15,25 @@ const QUOTED_CHARS_MAX: usize = 40;
 /// The start of the year 2200. A later Unix time is a number of some other kind.
 const UNIX_MILLIS_MAX: f64 = 7_258_118_400_000.0;
 
-/// Splits a line into trimmed, unquoted fields, without the empty ones at its end.
-pub(super) fn split(line: &str) -> anyhow::Result<Vec<String>> {
-    ensure!(line.matches('"').count().is_multiple_of(2), "a quote is not closed");
-    let is_unquoted = |it: &char| line.trim().split('"').step_by(2).any(|part| part.contains(*it));
-    let separator = SEPARATORS.into_iter().find(is_unquoted);
-    let mut is_quoted = false;
-    let fields = line.split(|character| {
-        is_quoted ^= character == '"';
-        !is_quoted && Some(character) == separator
-    });
-    let unquote = |field: &str| field.trim().trim_matches(['"', '\'']).trim().to_owned();
-    let mut fields: Vec<String> = fields.map(unquote).collect();
-    while fields.pop_if(|field| field.is_empty()).is_some() {}
-    Ok(fields)
+/// Splits lines, each at its own separator, because titles and comments may have other ones.
+#[derive(Default)]
+pub(super) struct LineSplitter {
+    splitters: BTreeMap<char, Splitter>,
+}
+
+impl LineSplitter {
+    /// Returns the trimmed, unquoted fields of a line, without the empty ones at its end.
+    pub(super) fn split(&mut self, line: &str) -> anyhow::Result<Vec<String>> {
+        let is_unquoted =
+            |it: &char| line.trim().split('"').step_by(2).any(|part| part.contains(*it));
+        let separator = SEPARATORS.into_iter().find(is_unquoted).unwrap_or(',');
+        let splitter =
+            self.splitters.entry(separator).or_insert_with(|| Splitter::new(separator, true));
+        let unquote = |field: Field| field.text.trim_matches('\'').trim().to_owned();
+        let mut fields: Vec<String> = splitter.first_row(line)?.into_iter().map(unquote).collect();
+        while fields.pop_if(|field| field.is_empty()).is_some() {}
+        Ok(fields)
+    }
 }
 
 /// Quotes the start of a field for an error.

@@ -1,11 +1,12 @@
 //! Reads a time series from a CSV file with a timestamp and a value per row.
 
-use std::io::BufRead;
+use std::io::Read;
 
 use anyhow::{Context as _, bail, ensure};
 use sprawl_core::time::WallTime;
 
 use super::fields;
+use crate::input_file::EncodingOption;
 use crate::lines::Lines;
 
 /// The maximum number of rows in a file, all of which are held in memory.
@@ -30,17 +31,11 @@ pub(super) struct Row {
 /// # Errors
 ///
 /// Fails if there are no rows, or with the line number of a row that is invalid or ambiguous.
-pub(super) fn read(input: impl BufRead) -> anyhow::Result<Vec<Row>> {
+pub(super) fn read(input: impl Read, encoding: EncodingOption) -> anyhow::Result<Vec<Row>> {
     let mut table = Table::default();
-    // The number of lines so far that end with a carriage return alone.
-    let mut extra_lines = 0;
-    for line in Lines::new(input) {
+    for line in Lines::new(input, encoding) {
         let (number, text) = line?;
-        for (index, text) in text.split('\r').enumerate() {
-            extra_lines += u64::from(index > 0);
-            let number = number + extra_lines;
-            table.add_line(number, text).with_context(|| format!("line {number}"))?;
-        }
+        table.add_line(number, &text).with_context(|| format!("line {number}"))?;
     }
     let Table { mut rows, values, .. } = table;
     ensure!(!rows.is_empty(), "there are no rows; expected lines such as 2014-04-10 00:04:00,12.5");
@@ -52,8 +47,9 @@ pub(super) fn read(input: impl BufRead) -> anyhow::Result<Vec<Row>> {
 }
 
 /// The lines that have been read so far.
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Table {
+    splitter: fields::LineSplitter,
     /// The last line of text before the first row, in lower case.
     header: Vec<String>,
     rows: Vec<Row>,
@@ -67,7 +63,7 @@ impl Table {
         if text.trim_start().starts_with('#') {
             return Ok(());
         }
-        let cells = fields::split(text)?;
+        let cells = self.splitter.split(text)?;
         let names = || cells.iter().map(|cell| cell.to_lowercase());
         if cells.is_empty() || names().eq(self.header.iter().cloned()) {
             return Ok(());
@@ -116,7 +112,8 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> Result<Vec<(u64, f64)>, String> {
-        let rows = read(text.as_bytes()).map_err(|error| format!("{error:#}"))?;
+        let rows = read(text.as_bytes(), EncodingOption::default());
+        let rows = rows.map_err(|error| format!("{error:#}"))?;
         Ok(rows.iter().map(|row| (row.time.0, row.value)).collect())
     }
 

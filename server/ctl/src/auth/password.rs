@@ -5,7 +5,7 @@ use std::io::{self, BufRead as _, IsTerminal as _, Read as _};
 
 use anyhow::{Context as _, anyhow, ensure};
 use rustix::termios::{self, LocalModes, OptionalActions};
-use sprawl_server_formats::text;
+use sprawl_io::text;
 
 /// The maximum number of bytes that are read for one password; more than a node accepts.
 const LINE_BYTES_MAX: u64 = 4 << 10;
@@ -40,7 +40,7 @@ fn read_line(what: &str) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     let read = io::stdin().lock().take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes);
     read.context("cannot read standard input")?;
-    let line = text::utf8(&bytes).map_err(|cause| anyhow!("cannot read the {what}: {cause}"))?;
+    let line = text::decode(&bytes).map_err(|cause| anyhow!("cannot read the {what}: {cause}"))?;
     let password = line.trim_end_matches(['\r', '\n']);
     ensure!(!password.is_empty(), "the {what} is empty; type it, or pipe it to standard input");
     Ok(password.to_owned())

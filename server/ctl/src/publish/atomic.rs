@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use sprawl_core::broker::command::{APPEND_BATCH_BYTES_MAX, APPEND_BATCH_MESSAGES_MAX};
 use sprawl_core::ids::TopicName;
 
-use super::{Arguments, message, payloads, send, template};
+use super::batch::send;
+use super::{Arguments, message, payloads, template};
 use crate::client::Client;
 use crate::output::Format;
 use crate::{models, output};

@@ -2,36 +2,45 @@
 //! deduplicate it.
 
 mod atomic;
-mod csv;
-mod csv_rows;
+mod batch;
+mod dialect;
+mod header;
+mod numbers;
 mod records;
+mod table;
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read as _, Seek as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
-use futures_util::StreamExt as _;
-use futures_util::stream::{self, BoxStream};
-use reqwest::Method;
+use futures_util::stream::{self, BoxStream, Fuse};
+use futures_util::{FutureExt as _, StreamExt as _};
 use serde_json::{Map, Value};
 use sprawl_server_formats::duration;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::coop;
 use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::envelope::KeyringOption;
+use crate::input_file::EncodingOption;
 use crate::lines::{self, Lines};
 use crate::output::{Format, plain};
 use crate::{models, output, progress, random, values};
 
 /// The most failures that are printed individually.
 const FAILURES_PRINTED_MAX: u64 = 10;
-/// The most publishes in flight.
+/// The most requests in flight.
 const PARALLEL_MAX: u64 = 1_000;
+/// A batch ends at this many messages, or once its payloads reach this size.
+const BATCH_MESSAGES_MAX: usize = 1_000;
+const BATCH_BYTES: usize = 256 << 10;
 
 /// The arguments of `publish`.
 #[derive(Debug, Args)]
@@ -59,7 +68,7 @@ pub(crate) struct Arguments {
     /// The total number of messages to publish
     #[arg(short, long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
-    /// The number of publishes in flight at once
+    /// The number of requests in flight at once
     #[arg(
         short = 'P', long, default_value_t = 1,
         value_parser = clap::value_parser!(u64).range(1..=PARALLEL_MAX)
@@ -81,7 +90,9 @@ pub(crate) struct Arguments {
     #[arg(long, group = "structured", conflicts_with_all = ["count", "lines"])]
     csv: bool,
     #[command(flatten)]
-    csv_options: csv::CsvOptions,
+    csv_options: table::CsvOptions,
+    #[command(flatten)]
+    encoding: EncodingOption,
     /// Take each message's key from this field of --records, or this column of --csv
     #[arg(long, visible_alias = "key-column", value_name = "NAME", requires = "structured")]
     #[arg(conflicts_with_all = ["key", "count", "lines"])]
@@ -152,6 +163,11 @@ pub(crate) async fn publish(
         }
         arguments.payload = Some(payload);
     }
+    anyhow::ensure!(
+        !arguments.encoding.is_given()
+            || (arguments.unit().is_some() && arguments.payload.is_none()),
+        "--encoding applies to a file or standard input with --csv, --lines or --records"
+    );
     if arguments.atomic {
         return atomic::append(&client, &arguments, format).await;
     }
@@ -169,24 +185,23 @@ pub(crate) async fn publish(
             start
         }
     });
-    let one = |item: anyhow::Result<Item>| {
+    let is_batched = arguments.unit().is_some() && pace.is_none();
+    let batch_messages_max = if is_batched { BATCH_MESSAGES_MAX } else { 1 };
+    let batches = stream::unfold(payloads.fuse(), |mut items| async move {
+        let batch = next_batch(&mut items, batch_messages_max).await;
+        (!batch.is_empty()).then_some((batch, items))
+    });
+    let requests = batches.map(|items| {
         let start = pace.as_mut().map(|pace| pace());
         async move {
-            let item = item?;
-            let number = item.number;
             if let Some(start) = start {
                 tokio::time::sleep_until(start).await;
             }
-            let message = message(template, arguments, item)?;
-            let subject = format!("message {}", plain(&message["id"]));
-            let sent = send(client, "/publish", &message, &subject, arguments.patience).await;
-            match arguments.unit() {
-                Some(unit) => sent.with_context(|| format!("{unit} {number}")),
-                None => sent,
-            }
+            stream::iter(publish_items(client, template, arguments, items).await)
         }
-    };
-    let mut sent = payloads.map(one).buffer_unordered(usize::try_from(arguments.parallel)?);
+    });
+    let sent = requests.buffer_unordered(usize::try_from(arguments.parallel)?).flatten();
+    let mut sent = std::pin::pin!(sent);
     let mut total = 0_u64;
     let mut failed = 0;
     while let Some(result) = sent.next().await {
@@ -211,6 +226,50 @@ pub(crate) async fn publish(
         output::warn(&format!("{failed} of {total} messages were not confirmed as stored"));
     }
     Ok(failed == 0)
+}
+
+/// Waits for an item, and adds those that are ready, so that a slow stream is not held back.
+async fn next_batch(items: &mut Fuse<Items>, count_max: usize) -> Vec<anyhow::Result<Item>> {
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    let mut next = items.next().await;
+    while let Some(item) = next {
+        bytes += item.as_ref().map_or(0, |item| item.payload.len());
+        batch.push(item);
+        if batch.len() == count_max || bytes >= BATCH_BYTES {
+            break;
+        }
+        // Tokio would pretend that the channel is empty after a few items, to let other tasks run.
+        next = coop::unconstrained(items.next()).now_or_never().flatten();
+    }
+    batch
+}
+
+/// Publishes the items of a batch, and returns a result for each.
+async fn publish_items(
+    client: &Client,
+    template: &Value,
+    arguments: &Arguments,
+    items: Vec<anyhow::Result<Item>>,
+) -> Vec<anyhow::Result<Value>> {
+    let mut numbers = Vec::new();
+    let mut messages = Vec::new();
+    let mut unreadable = Vec::new();
+    for item in items {
+        match item.and_then(|item| Ok((item.number, message(template, arguments, item)?))) {
+            Ok((number, message)) => {
+                numbers.push(number);
+                messages.push(message);
+            }
+            Err(error) => unreadable.push(Err(error)),
+        }
+    }
+    let results = batch::publish(client, &messages, arguments.patience).await;
+    let located = results.into_iter().zip(numbers).map(|(result, number)| match arguments.unit() {
+        Some(unit) => result.with_context(|| format!("{unit} {number}")),
+        None => result,
+    });
+    located.chain(unreadable).collect()
 }
 
 /// The fields that all messages share.
@@ -281,14 +340,22 @@ fn plaintexts(arguments: &Arguments) -> anyhow::Result<Items> {
     }
     let input: Box<dyn io::Read + Send> = match (&arguments.payload, &arguments.file) {
         (Some(text), _) => Box::new(io::Cursor::new(text.clone())),
-        (None, Some(file)) => Box::new(open_text(file).with_context(|| read_error_context(file))?),
+        (None, Some(file)) => {
+            Box::new(open_text(file, arguments.encoding).with_context(|| read_error_context(file))?)
+        }
         (None, None) => Box::new(io::stdin()),
     };
-    // Use a dedicated thread, because a read of standard input cannot be cancelled.
-    let (sender, mut receiver) = tokio::sync::mpsc::channel(1);
+    Ok(read_lines(Lines::new(input, arguments.encoding)))
+}
+
+/// Reads up to one batch ahead, on a thread, because a read of standard input cannot be cancelled.
+fn read_lines(input: Lines<Box<dyn io::Read + Send>>) -> Items {
+    let (sender, mut receiver) = mpsc::channel(BATCH_MESSAGES_MAX);
+    let room = Arc::new(Semaphore::new(BATCH_BYTES));
+    let runtime = tokio::runtime::Handle::current();
     std::thread::spawn(move || {
         let mut has_warned = false;
-        for line in Lines::new(input) {
+        for line in input {
             if let Ok((number, text)) = &line
                 && !has_warned
                 && lines::starts_json_records(text)
@@ -302,25 +369,27 @@ fn plaintexts(arguments: &Arguments) -> anyhow::Result<Items> {
             let is_last = line.is_err();
             let line =
                 line.map(|(number, line)| Item { number, key: None, payload: line.into_bytes() });
-            if sender.blocking_send(line).is_err() || is_last {
+            let bytes = line.as_ref().map_or(0, |item| item.payload.len().min(BATCH_BYTES));
+            let permit = runtime.block_on(room.clone().acquire_many_owned(bytes as u32));
+            if sender.blocking_send((line, permit)).is_err() || is_last {
                 return;
             }
         }
     });
-    Ok(stream::poll_fn(move |context| receiver.poll_recv(context)).boxed())
+    stream::poll_fn(move |context| receiver.poll_recv(context)).map(|(line, _permit)| line).boxed()
 }
 
 /// Opens a file for `--lines`. Validates a regular file in full first, so that a bad line does not
 /// leave it partly published.
-fn open_text(path: &Path) -> anyhow::Result<File> {
+fn open_text(path: &Path, encoding: EncodingOption) -> anyhow::Result<File> {
     let mut file = File::open(path)?;
     if !file.metadata()?.file_type().is_file() {
         return Ok(file);
     }
-    Lines::new(&file).try_for_each(|line| line.map(drop))?;
+    Lines::new(&file, encoding).try_for_each(|line| line.map(drop))?;
     file.rewind()?;
     anyhow::ensure!(
-        !lines::is_multiline_json(&file),
+        !lines::is_multiline_json(&file, encoding),
         "--lines would cut its JSON into fragments; use --records to publish each record"
     );
     file.rewind()?;
@@ -345,29 +414,6 @@ fn payload(arguments: &Arguments) -> anyhow::Result<Vec<u8>> {
     let mut payload = Vec::new();
     stdin.read_to_end(&mut payload).context("cannot read standard input")?;
     Ok(payload)
-}
-
-/// Posts a message or a batch, with retries for up to `retry_timeout`. Errors name `subject`.
-async fn send(
-    client: &Client,
-    path: &str,
-    body: &Value,
-    subject: &str,
-    retry_timeout: Duration,
-) -> anyhow::Result<Value> {
-    let result = client.request(Method::POST, path, Some(body), Duration::ZERO, retry_timeout);
-    let response = match result.await {
-        Err(failure) if client.found_no_node() => return Err(failure.into()),
-        result => result.with_context(|| format!("{subject} may not have been stored"))?,
-    };
-    if response.status.is_success() {
-        return Ok(response.body);
-    }
-    let stored = match models::Problem::read(&response.body).stored {
-        Some("no") => "was not stored",
-        Some(_) | None => "may not have been stored",
-    };
-    Err(anyhow::anyhow!("{subject} {stored}: {}", response.detail()))
 }
 
 fn print(response: &Value, format: Format) -> anyhow::Result<()> {

@@ -8,17 +8,16 @@ use serde_json::Deserializer;
 use serde_json::value::RawValue;
 use sprawl_server_formats::text::with_line_feeds;
 
-use super::{Arguments, Item, csv};
-use crate::input_file;
+use super::{Arguments, Item, table};
 
 /// Reads the whole input, so that a syntax error does not leave it partly published.
 pub(super) fn read(arguments: &Arguments) -> anyhow::Result<Vec<Item>> {
     let text = match &arguments.payload {
         Some(text) => with_line_feeds(text),
-        None => input_file::text(arguments.file.as_deref().unwrap_or(Path::new("-")))?,
+        None => arguments.encoding.read(arguments.file.as_deref().unwrap_or(Path::new("-")))?,
     };
     let records: Vec<(u64, String)> = if arguments.csv {
-        csv::objects(&text, &arguments.csv_options).context("nothing was stored")?
+        table::objects(&text, &arguments.csv_options).context("nothing was stored")?
     } else {
         let records = split(&text).context("nothing was stored, because the input is not JSON")?;
         (1..).zip(records).collect()

@@ -57,8 +57,9 @@ pub(super) fn rotate(Arguments { step, file }: &Arguments, format: Format) -> an
 
 /// Returns the content of a key file after `step`. Comments are kept, above the keys.
 fn edit(step: Step, file: &[u8]) -> anyhow::Result<String> {
+    let lines = key_file_lines(file)?;
     let (mut comments, mut keys): (Vec<&str>, Vec<&str>) =
-        key_file_lines(file)?.into_iter().partition(|line| line.starts_with('#'));
+        lines.iter().map(String::as_str).partition(|line| line.starts_with('#'));
     let last = match (keys.len() > 1, comments.contains(&PROMOTED)) {
         (false, _) => Step::Remove,
         (true, false) => Step::Add,

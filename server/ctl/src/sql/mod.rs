@@ -28,6 +28,8 @@ pub(crate) struct Arguments {
     /// Run the statements in this file, up to the first error
     #[arg(short, long, conflicts_with = "statement")]
     file: Option<PathBuf>,
+    #[command(flatten)]
+    encoding: input_file::EncodingOption,
     /// The position at which live queries (EMIT CHANGES) start reading; defaults to latest
     #[arg(long, value_name = "POSITION", value_parser = ["latest", "earliest"])]
     from: Option<String>,
@@ -42,12 +44,13 @@ pub(crate) struct Arguments {
 /// Runs the statements, or the shell.
 pub(crate) async fn sql(
     client: &Client,
-    Arguments { statement, file, from, max, allow_partial }: Arguments,
+    Arguments { statement, file, encoding, from, max, allow_partial }: Arguments,
     format: Format,
 ) -> anyhow::Result<bool> {
     let script: Option<Box<dyn Read + Send>> = match (statement, file) {
         (Some(statement), _) => {
             ensure!(!statement.trim().is_empty(), "the statement is empty");
+            ensure!(!encoding.is_given(), "--encoding applies to --file and standard input");
             Some(Box::new(Cursor::new(statement)))
         }
         (None, Some(file)) => Some(input_file::open(&file)?),
@@ -56,7 +59,7 @@ pub(crate) async fn sql(
     };
     let session = Session { client, format, from, max, is_interactive: script.is_none() };
     match script {
-        Some(script) => script::run(&session, script, allow_partial).await,
+        Some(script) => script::run(&session, encoding.decode(script), allow_partial).await,
         None => shell::run(&session).await.map(|()| true),
     }
 }

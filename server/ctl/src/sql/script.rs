@@ -3,12 +3,11 @@
 use std::io::{BufRead as _, BufReader, Read};
 
 use anyhow::{Context as _, anyhow};
-use sprawl_server_formats::text;
 use tokio::sync::mpsc;
 
 use super::session::{Ending, Interrupts, Outcome, Session};
 use super::splitter::{STATEMENT_BYTES_MAX, Splitter};
-use crate::input_file::LineFeeds;
+use crate::input_file::Text;
 use crate::output;
 
 /// The maximum number of lines that are read ahead.
@@ -21,7 +20,7 @@ type Lines = mpsc::Receiver<anyhow::Result<String>>;
 /// whether it succeeded.
 pub(super) async fn run(
     session: &Session<'_>,
-    input: Box<dyn Read + Send>,
+    input: Text<Box<dyn Read + Send>>,
     allow_partial: bool,
 ) -> anyhow::Result<bool> {
     let mut lines = read_lines(input)?;
@@ -55,24 +54,25 @@ pub(super) async fn run(
 }
 
 /// Reads on a thread of its own, because the runtime would wait for a blocked read at exit.
-fn read_lines(input: Box<dyn Read + Send>) -> anyhow::Result<Lines> {
+fn read_lines(input: Text<Box<dyn Read + Send>>) -> anyhow::Result<Lines> {
     let (sender, receiver) = mpsc::channel(LINES_QUEUED_MAX);
     let read = move || {
-        let mut input = BufReader::new(LineFeeds::new(input));
-        for number in 1_u64.. {
+        let mut input = BufReader::new(input);
+        loop {
             let mut bytes = Vec::new();
             // The splitter rejects a line that is cut off here.
             let limit = 2 * STATEMENT_BYTES_MAX as u64;
             let line = match input.by_ref().take(limit).read_until(b'\n', &mut bytes) {
                 Ok(0) => return,
-                Ok(_) => text::utf8(&bytes).map(|line| line.trim_end_matches('\n').into()),
+                Ok(_) => String::from_utf8_lossy(&bytes),
                 Err(error) => {
                     let _ = sender.blocking_send(Err(anyhow!("cannot read the input: {error}")));
                     return;
                 }
             };
-            let line = line.map_err(|cause| anyhow!("cannot read line {number}: {cause}"));
-            if sender.blocking_send(line).is_err() {
+            // Concatenated files have a byte order mark on later lines too.
+            let line = line.trim_start_matches('\u{feff}').trim_end_matches('\n');
+            if sender.blocking_send(Ok(line.to_owned())).is_err() {
                 return;
             }
         }

@@ -6,7 +6,8 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use sprawl_core::cluster::access::SecretHash;
-use sprawl_server_formats::{duration, text};
+use sprawl_io::text;
+use sprawl_server_formats::duration;
 
 use super::security_option;
 use crate::config::options::{OptionSpec, ValueKind};
@@ -82,7 +83,7 @@ enum AuthOptionError {
     #[error("cannot read the file: {0}")]
     Read(std::io::Error),
     #[error("{0}")]
-    Encoding(String),
+    Encoding(std::io::Error),
     #[error(transparent)]
     Duration(duration::InvalidDuration),
     #[error("must be from 1s to 365d")]
@@ -128,7 +129,7 @@ fn read_admin_token(path: &str) -> Result<SecretHash, AuthOptionError> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
     read.map_err(AuthOptionError::Read)?;
-    admin_token(text::utf8(&bytes).map_err(AuthOptionError::Encoding)?.trim())
+    admin_token(text::decode(&bytes).map_err(AuthOptionError::Encoding)?.trim())
 }
 
 fn session_ttl(text: &str) -> Result<Duration, AuthOptionError> {
