@@ -29,6 +29,8 @@ export async function openConsole(url) {
   const page = await browser.newPage({
     viewport: { width: 1360, height: 860 },
     reducedMotion: "reduce",
+    // The tests issue their own certificates.
+    ignoreHTTPSErrors: url.startsWith("https:"),
   });
   page.setDefaultTimeout(WAIT_MS);
   /** @type {string[]} */

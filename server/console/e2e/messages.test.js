@@ -151,3 +151,25 @@ scenario("topics show their size, counts agree, and a long node name has room", 
   assert.ok(name && role && frame);
   assert.ok(name.y + name.height <= role.y && name.x + name.width <= frame.x + frame.width);
 });
+
+scenario("a repeated header keeps its values, and a search finds text as it is shown", async () => {
+  await cluster.call("PUT", "/topics/traced", { partitions: 1 });
+  await ui.visit("topics/traced");
+  for (const Partition of ["", "0"]) {
+    await ui.click("Publish");
+    await ui.submit({ Partition, Payload: '{"region":"eu"}', Headers: "via: a\nvia: b" });
+    await ui.dialog.waitFor({ state: "hidden" });
+  }
+  /** @type {{ messages: { headers: object }[] }} */
+  const { messages } = await cluster.call("GET", "/topics/traced/search");
+  assert.deepEqual(
+    messages.map(({ headers }) => headers),
+    [{ via: "a, b" }, { via: "a, b" }],
+  );
+  for (const text of ['"region": "eu"', "region: eu", "via: b"]) {
+    await search("absent");
+    await ui.see("No id, key, header or payload contains “absent”.");
+    await search(text);
+    await ui.see("Search complete: 2 found in 2 messages.");
+  }
+});

@@ -54,6 +54,9 @@ export function mqttScenarios() {
     await ui.click("Retained messages");
     await row(NAME).waitFor();
     await ui.inspect("mqtt-retained");
+    await ui.page.getByLabel("Filter retained messages").fill("absent");
+    await ui.see("No retained messages contain “absent”.");
+    await ui.page.getByLabel("Filter retained messages").fill("");
     await ui.click(`Show ${NAME}`);
     assert.equal(await ui.page.getByRole("group", { name: "Payload" }).textContent(), "42");
     await ui.inspect("mqtt-retained-payload");

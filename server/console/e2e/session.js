@@ -11,10 +11,10 @@ export const cluster = new Cluster();
 export let ui;
 
 /** Starts the cluster and the browser before the first scenario. */
-export function setUp(start = () => cluster.start()) {
+export function setUp(start = () => cluster.start(), url = () => cluster.url) {
   before(async () => {
     await start();
-    ui = await openConsole(cluster.url);
+    ui = await openConsole(url());
   });
 }
 

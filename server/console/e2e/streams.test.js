@@ -216,7 +216,7 @@ scenario("a mirror shows its lag, and is paused, resumed and promoted", async ()
     await ui.click("Pause");
     await ui.page.getByRole("button", { name: "Resume" }).waitFor();
     await source.call("POST", "/publish/batch", [message, message]);
-    await row("invoicesMirroring12").waitFor();
+    await row("invoicesPaused12").waitFor();
     await ui.inspect("mirror");
     await ui.click("Resume");
     await ui.see("Resumed dr.");

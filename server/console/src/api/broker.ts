@@ -76,6 +76,8 @@ export interface TopicSummary {
   storage_tier: string;
   partitions: number;
   size_bytes?: number | null;
+  /** Set if the topic's settings name one. */
+  dead_letter_topic?: string;
 }
 
 export interface TopicList {

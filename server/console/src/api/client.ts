@@ -43,6 +43,9 @@ export function query(params: Params): string {
   return text && `?${text}`;
 }
 
+/** A value to send as JSON, or JSON text. */
+type Body = object | string;
+
 export function get<T>(url: string, signal?: AbortSignal): Promise<T> {
   return send<T>("GET", url, undefined, signal);
 }
@@ -50,7 +53,7 @@ export function get<T>(url: string, signal?: AbortSignal): Promise<T> {
 export async function send<T>(
   method: string,
   url: string,
-  body?: object,
+  body?: Body,
   signal?: AbortSignal,
 ): Promise<T> {
   const response = await open(method, url, body, withTimeout(signal));
@@ -70,7 +73,7 @@ export function withTimeout(signal?: AbortSignal): AbortSignal {
 export async function open(
   method: string,
   url: string,
-  body: object | undefined,
+  body: Body | undefined,
   signal: AbortSignal,
 ): Promise<Response> {
   const { token } = credential.get();
@@ -83,7 +86,7 @@ export async function open(
         ...(body && { "content-type": "application/json" }),
         ...(token && { authorization: `Bearer ${token}` }),
       },
-      body: body && JSON.stringify(body),
+      body: typeof body === "object" ? JSON.stringify(body) : body,
       signal,
       cache: "no-store",
     });

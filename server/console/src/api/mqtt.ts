@@ -16,11 +16,6 @@ export interface MqttSession {
   will_paused?: string;
 }
 
-export interface MqttSessions {
-  sessions: MqttSession[];
-  next: string | null;
-}
-
 export interface RetainedMessage {
   name: string;
   topic: string;
@@ -28,11 +23,6 @@ export interface RetainedMessage {
   bytes: number;
   expires_at: string | null;
   maps_to?: string;
-}
-
-export interface RetainedMessages {
-  messages: RetainedMessage[];
-  next: string | null;
 }
 
 export interface RetainedPayload {

@@ -92,11 +92,6 @@ export interface AuditEvent {
   detail: string | null;
 }
 
-export interface AuditPage {
-  events: AuditEvent[];
-  next: number | null;
-}
-
 export interface Encryption {
   node_id: string;
   enabled: boolean;

@@ -30,6 +30,8 @@ export interface Job extends Owned {
   errors_topic: string;
   parallelism: number;
   created_at: string | number;
+  /** Whether a task did not respond, so that the sums are too low. */
+  partial: boolean;
   lag: number | null;
   watermark: number | null;
   state_bytes: number | null;

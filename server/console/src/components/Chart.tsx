@@ -19,6 +19,8 @@ interface Props {
   lines: Line[];
   format: Format;
   height?: number;
+  /** Whether the lines end in the past, so that there is no current value. */
+  hasEnded?: boolean;
 }
 
 const DAY_SECONDS = 86_400;
@@ -83,7 +85,7 @@ function options({ lines, format }: Props, element: HTMLElement): Omit<uPlot.Opt
 
 /** A time series chart. The legend shows the values under the pointer, or else the latest. */
 export function Chart(props: Props) {
-  const { label, times, lines, format, height = 180 } = props;
+  const { label, times, lines, format, height = 180, hasEnded } = props;
   const element = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot | null>(null);
   const [cursor, setCursor] = useState<number | null>(null);
@@ -114,20 +116,17 @@ export function Chart(props: Props) {
 
   const time = cursor === null ? undefined : times[cursor];
   const hasData = lines.some(({ values }) => values.some((value) => value !== null));
+  const shownValue = ({ values }: Line) => {
+    if (cursor !== null) return values[cursor];
+    return hasEnded ? null : values.findLast((value) => value !== null);
+  };
   return (
     <div class="chart">
       <ul class="legend">
         {lines.map((line) => (
           <li key={line.label}>
             <span class={`swatch color-${line.color} ${line.style ?? ""}`} />
-            {line.label}{" "}
-            <strong>
-              {format(
-                cursor === null
-                  ? line.values.findLast((value) => value !== null)
-                  : line.values[cursor],
-              )}
-            </strong>
+            {line.label} <strong>{format(shownValue(line))}</strong>
           </li>
         ))}
         {time !== undefined && <li class="when">{dateTime(time * 1000)}</li>}

@@ -9,7 +9,14 @@ import { Empty, Loaded } from "./States";
 /** Chart titles, and the metrics of each chart. The metrics of a chart have the same unit. */
 type Charts = Record<string, [Metric, ...Metric[]]>;
 
-export function HistoryCharts({ from, charts }: { from: Polled<Rates>; charts: Charts }) {
+interface Props {
+  from: Polled<Rates>;
+  charts: Charts;
+  /** Whether the subject reports no more, like a node that is down. */
+  hasEnded?: boolean;
+}
+
+export function HistoryCharts({ from, charts, hasEnded }: Props) {
   return (
     <Loaded from={from} what="metrics">
       {(loaded) => {
@@ -24,6 +31,7 @@ export function HistoryCharts({ from, charts }: { from: Polled<Rates>; charts: C
               <Card key={title} title={title}>
                 <Chart
                   label={title}
+                  hasEnded={hasEnded}
                   times={timesOf(history)}
                   format={METRICS[metrics[0]].format}
                   lines={metrics.map((metric, index) => ({

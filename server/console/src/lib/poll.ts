@@ -21,8 +21,12 @@ export function refreshAll(): void {
   dispatchEvent(new Event(REFRESH));
 }
 
-/** Polls `url` while the tab is visible, with one request at a time. */
-export function usePoll<T>(url: string, intervalMs: number): Polled<T> {
+/** Polls `url` while the tab is visible, with one request at a time. `read` may replace the GET. */
+export function usePoll<T>(
+  url: string,
+  intervalMs: number,
+  read: (url: string, signal: AbortSignal) => Promise<T> = get,
+): Polled<T> {
   const [state, setState] = useState<Polled<T> & { url?: string }>({});
   const isDenied = MONITORING.test(url) && !hasAccess("monitor");
   useEffect(() => {
@@ -36,7 +40,7 @@ export function usePoll<T>(url: string, intervalMs: number): Polled<T> {
     const load = async () => {
       const { signal } = (current = new AbortController());
       const began = performance.now();
-      const result: Polled<T> = await get<T>(url, signal).then(
+      const result: Polled<T> = await read(url, signal).then(
         (data) => ({ data }),
         (thrown: unknown) => ({ error: toError(thrown) }),
       );

@@ -7,15 +7,21 @@ import { scalar } from "../lib/fields";
 import { reloadMessages } from "./changes";
 import { SchemaFields } from "./SchemaFields";
 
-function parseHeaders(text: string): Record<string, string> {
+type Header = [name: string, value: string];
+
+function parseHeaders(text: string): Header[] {
   const lines = text.split("\n").filter((line) => line.trim() !== "");
-  return Object.fromEntries(
-    lines.map((line) => {
-      const colon = line.indexOf(":");
-      if (colon < 1) throw new Error(`The header “${line}” must have the form name: value.`);
-      return [line.slice(0, colon).trim(), line.slice(colon + 1).trim()];
-    }),
-  );
+  return lines.map((line) => {
+    const colon = line.indexOf(":");
+    if (colon < 1) throw new Error(`The header “${line}” must have the form name: value.`);
+    return [line.slice(0, colon).trim(), line.slice(colon + 1).trim()];
+  });
+}
+
+/** Returns the JSON of a message. An object would keep only one value of a repeated header. */
+function withHeaders(message: object, headers: Header[]): string {
+  const fields = headers.map((header) => header.map((text) => JSON.stringify(text)).join(":"));
+  return `{"headers":{${fields.join()}},${JSON.stringify(message).slice(1)}`;
 }
 
 /** Returns the field of a message that holds its payload. */
@@ -27,12 +33,15 @@ async function payloadOf(read: Read): Promise<Record<string, string>> {
   return send("POST", path`registry/schemas/ids/${id}/encode`, { payload });
 }
 
-async function publish(topic: string, partition: string, message: object) {
-  if (!partition)
-    return send<{ partition: number; offset: number }>("POST", "publish", { topic, ...message });
+async function publish(topic: string, partition: string, message: object, headers: Header[]) {
+  if (!partition) {
+    const body = withHeaders({ topic, ...message }, headers);
+    return send<{ partition: number; offset: number }>("POST", "publish", body);
+  }
   if (!/^\d+$/.test(partition)) throw new Error("The partition must be a number.");
   const url = path`topics/${topic}/partitions/${partition}/append`;
-  const stored = await send<{ first_offset: number }>("POST", url, { messages: [message] });
+  const body = `{"messages":[${withHeaders(message, headers)}]}`;
+  const stored = await send<{ first_offset: number }>("POST", url, body);
   return { partition, offset: stored.first_offset };
 }
 
@@ -47,17 +56,17 @@ function PublishForm({ initialTopic }: { initialTopic: string }) {
       ...(await payloadOf(read)),
       key: read("key") || undefined,
       content_type: read("content_type").trim() || undefined,
-      headers: parseHeaders(read("headers")),
       ttl: scalar(read("ttl")) ?? undefined,
       delay: scalar(read("delay")) ?? undefined,
       deliver_at: read("deliver_at") ? new Date(read("deliver_at")).toISOString() : undefined,
     };
-    const content = JSON.stringify([topic, partition, message]);
+    const headers = parseHeaders(read("headers"));
+    const content = JSON.stringify([topic, partition, message, headers]);
     if (content !== attempt.current.content) {
       const id = `console-${crypto.getRandomValues(new BigUint64Array(1)).join()}`;
       attempt.current = { content, id };
     }
-    const stored = await publish(topic, partition, { ...message, id: attempt.current.id });
+    const stored = await publish(topic, partition, { ...message, id: attempt.current.id }, headers);
     reloadMessages();
     return `Published to partition ${stored.partition} at offset ${stored.offset}.`;
   };

@@ -1,19 +1,25 @@
 import type { Topic, TopicList, TopicSummary } from "../api/broker";
 import { path } from "../api/client";
+import type { Connector } from "../api/streams";
 import { Card } from "../components/Card";
+import { Links } from "../components/Links";
 import { Page } from "../components/Page";
 import { Empty, Loaded } from "../components/States";
 import { numberColumn, Table } from "../components/Table";
-import { TopicPicker } from "../components/TopicPicker";
-import { count, plural } from "../lib/format";
+import { count, plural, UNKNOWN } from "../lib/format";
 import { usePoll } from "../lib/poll";
-import { href, navigate } from "../lib/route";
+import { href } from "../lib/route";
 import { Browser } from "../messages/Browser";
 import { openRedrive, openRedriveChosen } from "../messages/redrive";
 import { useSelection } from "../messages/useSelection";
 import { openPurge } from "./topics/actions";
 
 const PREFIX = "_dead.";
+
+interface Senders {
+  topics: string[];
+  connectors: string[];
+}
 
 export function DeadLetterTopic({ name }: { name: string }) {
   const polled = usePoll<Topic>(path`topics/${name}`, 3000);
@@ -54,20 +60,40 @@ export function DeadLetterTopic({ name }: { name: string }) {
   );
 }
 
+/** Returns the topics and connectors that send dead letters, by the topic that receives them. */
+function sendersOf(topics: TopicSummary[], connectors: Connector[]): Map<string, Senders> {
+  const senders = new Map<string, Senders>();
+  const of = (target: string) => {
+    const known = senders.get(target) ?? { topics: [], connectors: [] };
+    senders.set(target, known);
+    return known;
+  };
+  for (const { name, dead_letter_topic: target } of topics)
+    of(target ?? PREFIX + name).topics.push(name);
+  for (const { name, topics: own, dead_letter_topic: target } of connectors) {
+    if (!target) continue;
+    const known = of(target);
+    known.connectors.push(name);
+    known.topics = [...new Set([...known.topics, ...own])];
+  }
+  return senders;
+}
+
 export function DeadLetters() {
   const list = usePoll<TopicList>("topics", 10_000);
-  const origin = ({ name }: TopicSummary) => name.slice(PREFIX.length);
+  const connectors = usePoll<{ connectors: Connector[] }>("connectors", 10_000).data?.connectors;
+  const senders = sendersOf(list.data?.topics ?? [], connectors ?? []);
   return (
     <Page
       title="Dead letters"
-      about="Messages that consumers rejected, or did not acknowledge after the last delivery."
+      about="Messages that consumers or connectors rejected, or that were not acknowledged after the last delivery."
     >
       <Card>
         <Loaded from={list} what="dead letters">
           {({ topics }) => (
             <Table<TopicSummary>
               label="dead-letter topics"
-              rows={topics.filter(({ name }) => name.startsWith(PREFIX))}
+              rows={topics.filter(({ name }) => name.startsWith(PREFIX) || senders.has(name))}
               id={({ name }) => name}
               filter={({ name }) => name}
               sortBy="Messages"
@@ -83,8 +109,19 @@ export function DeadLetters() {
                   cell: ({ name }) => <a href={href("dead-letters", name)}>{name}</a>,
                 },
                 {
-                  title: "Original topic",
-                  cell: (topic) => <a href={href("topics", origin(topic))}>{origin(topic)}</a>,
+                  title: "Original topics",
+                  cell: ({ name }) => (
+                    <Links section="topics" names={senders.get(name)?.topics ?? []} />
+                  ),
+                },
+                {
+                  title: "Connectors",
+                  cell: ({ name }) =>
+                    connectors ? (
+                      <Links section="connectors" names={senders.get(name)?.connectors ?? []} />
+                    ) : (
+                      UNKNOWN
+                    ),
                 },
                 numberColumn("Messages", (topic) => topic.message_count),
                 {
@@ -105,14 +142,6 @@ export function DeadLetters() {
             />
           )}
         </Loaded>
-      </Card>
-      <Card title="Custom dead-letter topics">
-        <div class="toolbar">
-          <span class="muted grow">
-            If a topic's settings name another dead-letter topic, open it here.
-          </span>
-          <TopicPicker submit="Open" onPick={(topic) => navigate(href("dead-letters", topic))} />
-        </div>
       </Card>
     </Page>
   );

@@ -1,9 +1,7 @@
-import { open, path } from "../../api/client";
+import { path } from "../../api/client";
 import type { Mirror, MirroredTopic, PromotedPartition, Promotion } from "../../api/mirrors";
 import { Card } from "../../components/Card";
-import { openDialog } from "../../components/Dialog";
 import { Facts } from "../../components/Facts";
-import { Form, type Read } from "../../components/Form";
 import { Links } from "../../components/Links";
 import { Page } from "../../components/Page";
 import { Empty, Loaded, Notice } from "../../components/States";
@@ -15,36 +13,8 @@ import { href } from "../../lib/route";
 import { hasAccess } from "../../lib/session";
 import { textColumn } from "../security/parts";
 import { LastError, ownerFacts, PauseButton, Status } from "../streams/status";
+import { openDeleteMirror, openPromote } from "./actions";
 import { lagColumns } from "./Mirrors";
-
-/** Longer than the 60 s that the node gives a switchover, and the time to undo it. */
-const PROMOTION_TIMEOUT_MS = 300_000;
-
-function openPromote(name: string): void {
-  const action = async (read: Read) => {
-    const [url, force] = [path`mirrors/${name}/promote`, read("force") === "true"];
-    const dry_run = read("dry_run") === "true";
-    await open("POST", url, { force, dry_run }, AbortSignal.timeout(PROMOTION_TIMEOUT_MS));
-    return dry_run ? `${name} can switch over.` : `Promoted ${name}.`;
-  };
-  openDialog(
-    `Promote ${name}`,
-    <Form submit="Promote" action={action} confirm={name} isDangerous>
-      <p>
-        Makes the source's topics read-only, copies the rest, and makes the topics here writable.
-        Publishers must then move to this cluster.
-      </p>
-      <label class="check">
-        <input type="checkbox" name="force" value="true" />
-        Force: leave the source as it is, and go without the messages not copied yet
-      </label>
-      <label class="check">
-        <input type="checkbox" name="dry_run" value="true" />
-        Dry run: only compare both clusters
-      </label>
-    </Form>,
-  );
-}
 
 function topicColumn<T extends { topic: string }>(): Column<T> {
   return {
@@ -88,6 +58,14 @@ function Report({ forced, promoted_at, topics }: Promotion) {
   );
 }
 
+/** A topic is copied only while its mirror works, so it shows the status of one that does not. */
+function topicsOf({ status, mirrored }: Mirror): MirroredTopic[] {
+  // If one topic has failed, the others go on.
+  const isPartial = status === "failed" && mirrored.some((one) => one.status === "failed");
+  if (status === "running" || isPartial) return mirrored;
+  return mirrored.map((one) => (one.status === "mirroring" ? { ...one, status } : one));
+}
+
 function Details({ mirror }: { mirror: Mirror }) {
   const { last_contact: contact, rate_limit: limit, promotion } = mirror;
   return (
@@ -108,7 +86,7 @@ function Details({ mirror }: { mirror: Mirror }) {
       <Card title="Topics">
         <Table
           label="topics"
-          rows={mirror.mirrored}
+          rows={topicsOf(mirror)}
           columns={TOPIC_COLUMNS}
           id={({ topic }) => topic}
           empty={<Empty title="No topics yet">The source has not listed a matching topic.</Empty>}
@@ -136,11 +114,18 @@ function Details({ mirror }: { mirror: Mirror }) {
 export function MirrorPage({ name }: { name: string }) {
   const polled = usePoll<Mirror>(path`mirrors/${name}`, 2000);
   const { data } = polled;
-  const actions = data && data.status !== "promoted" && hasAccess("admin") && (
+  const actions = data && hasAccess("admin") && (
     <>
-      <PauseButton section="mirrors" of={data} />
-      <button class="danger" onClick={() => openPromote(name)}>
-        Promote
+      {data.status !== "promoted" && (
+        <>
+          <PauseButton section="mirrors" of={data} />
+          <button class="danger" onClick={() => openPromote(name)}>
+            Promote
+          </button>
+        </>
+      )}
+      <button class="danger" onClick={() => openDeleteMirror(data)}>
+        Delete
       </button>
     </>
   );

@@ -2,8 +2,10 @@ import type { Mirror, Progress } from "../../api/mirrors";
 import { Page } from "../../components/Page";
 import { type Column, numberColumn } from "../../components/Table";
 import { age } from "../../lib/format";
+import { hasAccess } from "../../lib/session";
 import { RecordList, textColumn } from "../security/parts";
 import { statusColumns } from "../streams/status";
+import { openCreateMirror } from "./actions";
 
 export function lagColumns<T extends Progress>(): Column<T>[] {
   return [
@@ -23,7 +25,14 @@ export function Mirrors() {
   return (
     <Page
       title="Mirrors"
-      about="Copies of other clusters' topics. Create one with sprawlctl mirror create."
+      about="Copies of other clusters' topics."
+      actions={
+        hasAccess("admin") && (
+          <button class="primary" onClick={openCreateMirror}>
+            Create mirror
+          </button>
+        )
+      }
     >
       <RecordList<Mirror>
         url="mirrors"

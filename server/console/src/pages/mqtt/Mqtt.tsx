@@ -1,36 +1,18 @@
-import { path, query } from "../../api/client";
-import type { MqttSession, MqttSessions, RetainedMessage, RetainedMessages } from "../../api/mqtt";
+import { path } from "../../api/client";
+import type { MqttSession, RetainedMessage } from "../../api/mqtt";
 import { Badge } from "../../components/Badge";
 import { Card } from "../../components/Card";
 import { Page } from "../../components/Page";
 import { Segments } from "../../components/Segments";
-import { Empty, Loaded } from "../../components/States";
-import { type Column, numberColumn, Table } from "../../components/Table";
+import { ServerList } from "../../components/ServerList";
+import { Empty } from "../../components/States";
+import { type Column, numberColumn } from "../../components/Table";
 import { bytes, dateTime, duration, UNKNOWN } from "../../lib/format";
-import { usePoll } from "../../lib/poll";
 import { href, route, setParams } from "../../lib/route";
 import { hasAccess } from "../../lib/session";
 import { RowActions, textColumn } from "../security/parts";
 import { showRetained } from "./Retained";
 import { sessionState } from "./Session";
-
-/** The rows that one request loads. */
-const ROWS_MAX = 500;
-
-/** The buttons that load another part of a long list. */
-function Parts({ next }: { next: string | null }) {
-  const { after } = route.use().params;
-  return (
-    <>
-      {after && (
-        <button onClick={() => setParams({ after: undefined })}>Load the first part</button>
-      )}
-      {next !== null && (
-        <button onClick={() => setParams({ after: next })}>Load the next part</button>
-      )}
-    </>
-  );
-}
 
 const SESSION_COLUMNS: Column<MqttSession>[] = [
   {
@@ -98,51 +80,41 @@ function permitted<T>(columns: Column<T>[]): Column<T>[] {
   return columns.filter(({ title }) => title !== "Actions" || hasAccess("admin"));
 }
 
-function Sessions({ search }: { search: string }) {
+function Sessions() {
   return (
-    <Loaded from={usePoll<MqttSessions>(`mqtt/sessions${search}`, 5000)} what="the sessions">
-      {({ sessions, next }) => (
-        <Table<MqttSession>
-          label="sessions"
-          rows={sessions}
-          id={({ client_id }) => client_id}
-          filter={({ client_id, node }) => `${client_id} ${node ?? ""}`}
-          tools={<Parts next={next} />}
-          columns={permitted(SESSION_COLUMNS)}
-          empty={
-            <Empty title="No MQTT sessions">
-              Clients can connect to a node that has <code>--mqtt-port</code>.
-            </Empty>
-          }
-        />
-      )}
-    </Loaded>
+    <ServerList<MqttSession>
+      url="mqtt/sessions"
+      field="sessions"
+      cursor="after"
+      label="sessions"
+      id={({ client_id }) => client_id}
+      columns={permitted(SESSION_COLUMNS)}
+      empty={
+        <Empty title="No MQTT sessions">
+          Clients can connect to a node that has <code>--mqtt-port</code>.
+        </Empty>
+      }
+    />
   );
 }
 
-function Retained({ search }: { search: string }) {
-  const polled = usePoll<RetainedMessages>(`mqtt/retained${search}`, 5000);
+function Retained() {
   return (
-    <Loaded from={polled} what="the retained messages">
-      {({ messages, next }) => (
-        <Table<RetainedMessage>
-          label="retained messages"
-          rows={messages}
-          id={({ name, topic }) => `${topic} ${name}`}
-          filter={({ name, topic }) => `${name} ${topic}`}
-          tools={<Parts next={next} />}
-          columns={permitted(RETAINED_COLUMNS)}
-          empty={<Empty title="No retained messages" />}
-        />
-      )}
-    </Loaded>
+    <ServerList<RetainedMessage>
+      url="mqtt/retained"
+      field="messages"
+      cursor="after"
+      label="retained messages"
+      id={({ name, topic }) => `${topic} ${name}`}
+      columns={permitted(RETAINED_COLUMNS)}
+      empty={<Empty title="No retained messages" />}
+    />
   );
 }
 
 export function Mqtt() {
-  const { tab, after } = route.use().params;
+  const { tab } = route.use().params;
   const isRetained = tab === "retained";
-  const search = query({ limit: ROWS_MAX, after });
   return (
     <Page title="MQTT" about="The sessions and retained messages of the whole cluster.">
       <div class="row">
@@ -153,10 +125,10 @@ export function Mqtt() {
             ["sessions", "Sessions"],
             ["retained", "Retained messages"],
           ]}
-          onChange={(chosen) => setParams({ tab: chosen, after: undefined })}
+          onChange={(chosen) => setParams({ tab: chosen, after: undefined, text: undefined })}
         />
       </div>
-      <Card>{isRetained ? <Retained search={search} /> : <Sessions search={search} />}</Card>
+      <Card>{isRetained ? <Retained /> : <Sessions />}</Card>
     </Page>
   );
 }

@@ -40,7 +40,13 @@ function openQuota(quota?: Quota): void {
     <Form submit={quota ? "Save" : "Create quota"} action={save}>
       <div class="fields">
         {!quota && <Field name="name" label="Name" isRequired />}
-        <Field name="principal" label="Principals" initial={quota?.principal ?? "*"} isRequired />
+        <Field
+          name="principal"
+          label="Principals"
+          hint="One name or pattern, such as user:ann or token:*"
+          initial={quota?.principal ?? "*"}
+          isRequired
+        />
         <Field name="topics" label="Topics" initial={quota?.topics.join(", ") ?? ">"} isRequired />
         <Field
           name="shared"

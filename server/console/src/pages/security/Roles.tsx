@@ -6,7 +6,7 @@ import { openDialog } from "../../components/Dialog";
 import { Field } from "../../components/Field";
 import { Form, type Read } from "../../components/Form";
 import { Grants } from "../../components/Grants";
-import { list } from "../../lib/fields";
+import { differing, list } from "../../lib/fields";
 import { RecordList, RowActions, textColumn } from "./parts";
 
 const ACTIONS = ["publish", "consume", "manage", "admin"];
@@ -61,11 +61,12 @@ function lines(text: string): string[] {
 }
 
 function readGrant(read: Read, number: number): Grant {
+  const mqttTopics = lines(read(`mqtt${number}`));
   return {
     actions: ACTIONS.filter((action) => read(`${action}${number}`)),
     topics: list(read(`topics${number}`)),
     groups: list(read(`groups${number}`)),
-    mqtt_topics: lines(read(`mqtt${number}`)),
+    ...(mqttTopics.length > 0 && { mqtt_topics: mqttTopics }),
   };
 }
 
@@ -81,10 +82,14 @@ function RoleForm({ role }: { role?: Role }) {
         .map((_, index) => readGrant(read, index + 1))
         .filter((grant) => Object.values(grant).flat().length > 0),
       members: lines(read("members")),
-      // The node refuses the edit if the role has been changed or deleted since the form opened.
-      version: role?.version,
     };
-    await (role ? send("PUT", path`auth/roles/${name}`, body) : send("POST", "auth/roles", body));
+    if (role) {
+      // The node refuses the edit if the role has been changed or deleted since the form opened.
+      const edit = { ...differing(body, role), version: role.version };
+      await send("PUT", path`auth/roles/${name}`, edit);
+    } else {
+      await send("POST", "auth/roles", body);
+    }
     return `Saved role ${name}.`;
   };
   return (

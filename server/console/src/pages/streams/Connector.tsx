@@ -9,7 +9,7 @@ import { Links } from "../../components/Links";
 import { Page } from "../../components/Page";
 import { Loaded, Notice } from "../../components/States";
 import { Stats } from "../../components/Stats";
-import { count, dateTime } from "../../lib/format";
+import { count, dateTime, plural } from "../../lib/format";
 import { usePoll } from "../../lib/poll";
 import { href, navigate } from "../../lib/route";
 import { hasAccess } from "../../lib/session";
@@ -67,17 +67,32 @@ function openDelete(connector: Connector): void {
   );
 }
 
+function Condition({ connector }: { connector: Connector }) {
+  const { status, error, config, dead_letter_topic: deadLetters } = connector;
+  if (status === "degraded" && deadLetters) {
+    return (
+      <Notice tone="warn">
+        The connector runs, but {error}.{" "}
+        <a href={href("dead-letters", deadLetters)}>Show the dead letters</a>
+      </Notice>
+    );
+  }
+  if (status !== "retrying" || !error) return <LastError of={connector} />;
+  return (
+    <Notice tone="warn">
+      The connector tries again: {error}.{" "}
+      {typeof config.max_attempts === "number"
+        ? `A message that keeps failing may become a dead letter after ${plural(config.max_attempts, "attempt")}.`
+        : "It keeps its position."}
+    </Notice>
+  );
+}
+
 function Details({ connector }: { connector: Connector }) {
   const { topics, dead_letter_topic: deadLetters } = connector;
   return (
     <>
-      {connector.status === "retrying" && connector.error ? (
-        <Notice tone="warn">
-          The connector keeps its position and tries again: {connector.error}
-        </Notice>
-      ) : (
-        <LastError of={connector} />
-      )}
+      <Condition connector={connector} />
       <Stats
         items={[
           ["Status", <Status of={connector} />],
@@ -97,7 +112,7 @@ function Details({ connector }: { connector: Connector }) {
               ],
               [
                 "Dead-letter topic",
-                deadLetters && <Links section="messages" names={[deadLetters]} />,
+                deadLetters && <Links section="dead-letters" names={[deadLetters]} />,
               ],
               ...ownerFacts("connectors", connector),
               ["Created", dateTime(connector.created_at)],

@@ -14,6 +14,7 @@ import { bytes, count, dateTime, plural, words } from "../../lib/format";
 import { usePoll } from "../../lib/poll";
 import { href, navigate } from "../../lib/route";
 import { textColumn } from "../security/parts";
+import { total } from "./Jobs";
 import { LastError, ownerFacts, PauseButton, Status } from "./status";
 
 const INPUT_COLUMNS: Column<JobInput>[] = [
@@ -85,11 +86,11 @@ function Details({ job }: { job: Job }) {
       <Stats
         items={[
           ["Status", <Status of={job} />],
-          ["Lag", count(job.lag), "messages not read yet"],
-          ["Rows out", count(job.rows_out), `from ${count(job.rows_in)} in`],
-          ["Late rows", count(job.rows_late)],
-          ["Failed rows", count(job.rows_failed)],
-          ["State", bytes(job.state_bytes), `limit ${bytes(job.state_limit)} per task`],
+          ["Lag", count(total(job, "lag")), "messages not read yet"],
+          ["Rows out", count(total(job, "rows_out")), `from ${count(total(job, "rows_in"))} in`],
+          ["Late rows", count(total(job, "rows_late"))],
+          ["Failed rows", count(total(job, "rows_failed"))],
+          ["State", bytes(total(job, "state_bytes")), `limit ${bytes(job.state_limit)} per task`],
         ]}
       />
       <div class="grid">

@@ -9,16 +9,23 @@ import { statusColumns } from "./status";
 
 const TEMPLATE = "CREATE STREAM name AS\nSELECT *\nFROM topic";
 
+type Sum = "lag" | "rows_in" | "rows_out" | "rows_late" | "rows_failed" | "state_bytes";
+
+/** Returns a sum over a job's tasks, which is unknown unless all of them have responded. */
+export function total(job: Job, sum: Sum): number | null {
+  return job.partial ? null : job[sum];
+}
+
 const COLUMNS: Column<Job>[] = [
   ...statusColumns<Job>("jobs"),
   textColumn("Kind", ({ kind }) => words(kind)),
   { title: "Sources", cell: ({ sources }) => <Links section="topics" names={sources} /> },
-  numberColumn("Lag", ({ lag }) => lag),
-  numberColumn("Rows in", ({ rows_in }) => rows_in),
-  numberColumn("Rows out", ({ rows_out }) => rows_out),
-  numberColumn("Late", ({ rows_late }) => rows_late),
-  numberColumn("Failed", ({ rows_failed }) => rows_failed),
-  numberColumn("State", ({ state_bytes }) => state_bytes, bytes),
+  numberColumn("Lag", (job) => total(job, "lag")),
+  numberColumn("Rows in", (job) => total(job, "rows_in")),
+  numberColumn("Rows out", (job) => total(job, "rows_out")),
+  numberColumn("Late", (job) => total(job, "rows_late")),
+  numberColumn("Failed", (job) => total(job, "rows_failed")),
+  numberColumn("State", (job) => total(job, "state_bytes"), bytes),
 ];
 
 export function Jobs() {

@@ -162,6 +162,7 @@ function Details({ node }: { node: ClusterNode }) {
       />
       <HistoryCharts
         from={metrics}
+        hasEnded={!host}
         charts={{
           Messages: ["message_rate", "delivery_rate"],
           Throughput: ["byte_rate"],
