@@ -29,6 +29,8 @@ use crate::problem::{Kind, Problem};
 
 /// The maximum length of the text in bytes.
 const TEXT_BYTES_MAX: usize = 1_024;
+/// The characters of JSON around which spaces and line breaks are only layout.
+const PUNCTUATION: &[u8] = b"{}[],:";
 /// The maximum number of reads for one request.
 const READS_MAX: usize = 100;
 /// The time after which a request starts no further read.
@@ -57,6 +59,8 @@ struct Search {
     partition: u32,
     /// The text, in lower case.
     needle: Vec<u8>,
+    /// The same text without its layout, if it has punctuation of JSON.
+    compact_needle: Option<Vec<u8>>,
     matches_max: usize,
 }
 
@@ -65,8 +69,8 @@ struct Search {
     get, path = "/topics/{topic}/search", tag = "messages",
     params(
         ("text" = Option<String>, Query,
-            description = "Text to find in the id, key, headers or payload, ignoring case. \
-                 Without it, every message matches"),
+            description = "Text to find in the id, key, headers or payload, ignoring case and \
+                 the layout of JSON. `name: value` finds a field or a header. Without it, every message matches"),
         ("partition" = Option<u32>, Query, description = "Partition number. Defaults to 0"),
         ("offset" = inline(Option<schema::Position>), Query,
             description = "First offset to search. Defaults to 0"),
@@ -99,7 +103,9 @@ pub(crate) async fn search_messages(
     let from = query.offset("offset")?.unwrap_or(Offset(0));
     let partition_id: Option<u64> = query.optional("partition_id")?;
     query.finish("text, partition, offset, partition_id, max")?;
-    let search = Search { topic, partition, needle: lower_case(text.as_bytes()), matches_max };
+    let needle = lower_case(text.as_bytes());
+    let search =
+        Search { topic, partition, compact_needle: compact_needle(&needle), needle, matches_max };
     let deadline = Instant::now() + SCAN_TIME_MAX;
     let mut result = search.read(&service, &caller, from, partition_id).await?;
     for _ in 1..READS_MAX {
@@ -184,16 +190,50 @@ impl Search {
     }
 
     fn matches(&self, message: &ExtendedMessage, decoded: Option<&str>) -> bool {
-        let has = |bytes: &[u8]| memmem::find(&lower_case(bytes), &self.needle).is_some();
+        let has = |bytes: &[u8]| {
+            let text = lower_case(bytes);
+            memmem::find(&text, &self.needle).is_some()
+                || self.compact_needle.as_ref().is_some_and(|needle| has_compact(&text, needle))
+        };
         let mut headers = message.headers.iter();
         let payload = decoded.map(str::as_bytes).or(message.payload.as_deref()).unwrap_or_default();
         has(payload)
             || unescaped(payload).as_deref().is_some_and(has)
             || message.key.as_deref().is_some_and(has)
             || message.id.as_ref().is_some_and(|id| has(id.as_str().as_bytes()))
-            || headers
-                .any(|(name, value)| has(name.as_bytes()) || value.as_deref().is_some_and(has))
+            || headers.any(|(name, value)| {
+                has(&[name.as_bytes(), b": ", value.as_deref().unwrap_or_default()].concat())
+            })
     }
+}
+
+/// Returns a text without its layout, unless no layout can lie within it.
+fn compact_needle(needle: &[u8]) -> Option<Vec<u8>> {
+    needle.iter().any(|byte| PUNCTUATION.contains(byte)).then(|| compact(needle))
+}
+
+/// Returns whether JSON has a compact text. A text without quotes matches across them.
+fn has_compact(json: &[u8], needle: &[u8]) -> bool {
+    let mut text = compact(json);
+    if !needle.contains(&b'"') {
+        text.retain(|byte| *byte != b'"');
+    }
+    memmem::find(&text, needle).is_some()
+}
+
+/// Removes the white space around punctuation.
+fn compact(json: &[u8]) -> Vec<u8> {
+    let mut text: Vec<u8> = Vec::with_capacity(json.len());
+    for byte in json {
+        if PUNCTUATION.contains(byte) {
+            text.truncate(text.trim_ascii_end().len());
+        }
+        let follows_punctuation = text.last().is_some_and(|last| PUNCTUATION.contains(last));
+        if !(byte.is_ascii_whitespace() && follows_punctuation) {
+            text.push(*byte);
+        }
+    }
+    text
 }
 
 /// Decodes the escapes in the strings of JSON, if it has any. Many encoders escape all but ASCII.
@@ -225,6 +265,23 @@ fn lower_case(bytes: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn layout_of_json_does_not_matter() {
+        let finds = |json: &str, text: &str| {
+            has_compact(json.as_bytes(), &compact_needle(text.as_bytes()).expect("punctuation"))
+        };
+        for json in
+            [r#"{"region":"eu west","n":[1,2]}"#, "{\"region\" : \"eu west\",\n \"n\": [ 1, 2 ]}"]
+        {
+            for text in [r#""region": "eu west""#, r#""region":"eu"#, "region: eu", "n: [1, 2]"] {
+                assert!(finds(json, text), "{text} in {json}");
+            }
+            for text in [r#""region": "eu""#, "region: euwest", "region: us"] {
+                assert!(!finds(json, text), "{text} in {json}");
+            }
+        }
+    }
 
     #[test]
     fn spellings_of_a_text_are_equal() {
