@@ -51,6 +51,21 @@ pub trait Connector: Send {
         None
     }
 
+    /// Tells a sink the committed checkpoint, which it may store together with the next `write`.
+    fn set_checkpoint(&mut self, _checkpoint: Bytes) {}
+
+    /// Returns a small record of the latest `write`, if the destination can lose what that changed.
+    /// A `write` that failed may have one too.
+    fn take_receipt(&mut self) -> Option<Bytes> {
+        None
+    }
+
+    /// Checks whether the destination still has the writes with these receipts, of which the oldest
+    /// comes first. The node calls it after `connect`.
+    fn audit<'a>(&'a mut self, _receipts: &'a [Bytes]) -> ConnectorFuture<'a, WriteAudit> {
+        Box::pin(async { Ok(WriteAudit::Kept) })
+    }
+
     /// Identifies the row that each message replaces or deletes, if it names one. The node calls
     /// it after `connect`, to find out whether a redriven message is outdated.
     fn row_keys<'a>(
@@ -114,6 +129,21 @@ pub trait Connector: Send {
     fn release(&mut self) -> ConnectorFuture<'_, ()> {
         Box::pin(async { Ok(()) })
     }
+}
+
+/// What has become of a sink's earlier writes, for example after a failover of the destination.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WriteAudit {
+    /// The destination has them all.
+    Kept,
+    /// The destination has them all, in a new history to which the receipts do not apply.
+    Inherited,
+    /// The write with this index is the first that is lost.
+    Lost(usize),
+    /// The write with this index is the first that may be lost. Repeating it does no harm.
+    InDoubt(usize),
+    /// The destination's last write came with this checkpoint, and later ones are lost.
+    LostAfter(Bytes),
 }
 
 /// The identity of a connector, which is the same on every node.

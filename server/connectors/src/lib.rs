@@ -47,7 +47,7 @@ pub use batch::{
 pub use changes::{Changes, Sweep};
 #[cfg(not(madsim))]
 pub use config::{ConnectorConfig, open};
-pub use connector::{Connector, ConnectorFuture, ConnectorIdentity};
+pub use connector::{Connector, ConnectorFuture, ConnectorIdentity, WriteAudit};
 #[cfg(not(madsim))]
 pub use environment::Environment;
 pub use error::{ConfigError, ConnectorError, REASON_BYTES_MAX};

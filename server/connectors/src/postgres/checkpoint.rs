@@ -29,6 +29,8 @@ struct SingleTable {
     log: LogPosition,
     #[serde(flatten)]
     table: TableProgress,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    server_version: Option<i32>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +39,9 @@ pub(super) struct Checkpoint {
     pub(super) tables: BTreeMap<String, TableProgress>,
     /// The object ids of tables that have yet to leave the source's own publication.
     pub(super) removed: Vec<u32>,
+    /// The major version of the server. Absent until the first check.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) server_version: Option<i32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,7 +124,7 @@ impl Checkpoint {
     pub(super) fn encode(&self) -> Vec<u8> {
         let stored = match self.tables.get(MAIN_TABLE) {
             Some(table) if self.tables.len() == 1 && self.removed.is_empty() => {
-                StoredCheckpoint::V1(Box::new(SingleTable { log: self.log, table: table.clone() }))
+                StoredCheckpoint::V1(Box::new(SingleTable { log: self.log, table: table.clone(), server_version: self.server_version }))
             }
             _ => StoredCheckpoint::V2(self.clone()),
         };
@@ -129,10 +134,10 @@ impl Checkpoint {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, ConnectorError> {
         match serde_json::from_slice(bytes) {
             Ok(StoredCheckpoint::V1(single)) => {
-                let SingleTable { log, mut table } = *single;
+                let SingleTable { log, mut table, server_version } = *single;
                 table.load_lsn = table.load_lsn.or(table.snapshot.is_some().then_some(log.lsn));
                 let tables = BTreeMap::from([(MAIN_TABLE.to_owned(), table)]);
-                Ok(Self { log, tables, removed: Vec::new() })
+                Ok(Self { log, tables, removed: Vec::new(), server_version })
             }
             Ok(StoredCheckpoint::V2(checkpoint)) => Ok(checkpoint),
             Err(_) => Err(ConnectorError::fatal("the checkpoint has an unknown format")),

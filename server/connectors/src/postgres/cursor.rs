@@ -21,6 +21,7 @@ use super::slot::{ServerState, Slot};
 use super::snapshot::SnapshotReader;
 use super::source_config::WantedTable;
 use super::stream::ChangeStream;
+use super::upgrade::follow_upgrade;
 use crate::batch::SourceBatch;
 use crate::changes::Changes;
 use crate::error::ConnectorError;
@@ -84,6 +85,7 @@ impl Cursor {
         // queued behind a statement that waits for the source's own snapshot. The planner
         // overestimates recursive catalog queries, and would compile them each time.
         control.run("SET row_security = off; SET lock_timeout = '2s'; SET jit = off").await?;
+        follow_upgrade(&control, &origin.slot, &origin.tables, &mut position).await?;
         let mut replication = Replication::connect(&origin.database, &control).await?;
         follow_timeline(&mut replication, &mut position).await?;
         replication.close().await?;

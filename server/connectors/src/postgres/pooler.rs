@@ -1,7 +1,7 @@
 //! Detects a pooler, such as PgBouncer, that shares server sessions between its clients.
 //!
 //! A connector's settings and locks would then be missing from its own queries, and apply to those
-//! of the application. So the check comes first, and changes nothing in a session.
+//! of the application. So the check comes first, and changes no setting that has an effect.
 
 use std::io::Cursor;
 
@@ -24,6 +24,8 @@ pub(super) async fn is_proxied(client: &Client) -> Result<bool, Error> {
 
 /// Returns whether a client loses its session between transactions.
 pub(super) async fn shares_sessions(client: &Client, other: &Client) -> Result<bool, Error> {
+    // Some proxies, such as Amazon RDS Proxy, share a session only until its first `SET`.
+    client.batch_execute("SET sprawl.pinned = on").await?;
     let own = process_id(client).await?;
     for _ in 0..ROUNDS {
         if process_id(client).await? != own || process_id(other).await? == own {

@@ -54,6 +54,14 @@ const WORST_IDENTITY: &str = "WITH RECURSIVE tree AS (\
         ) keys (numbers) \
     ORDER BY 2 DESC, 3 DESC, 6 DESC, 7 DESC, 4 DESC LIMIT 1";
 
+/// Whether the primary key of table `$2` is all the identity that publication `$1` needs of it.
+const KEY_SUFFICES: &str = "SELECT EXISTS (SELECT FROM pg_publication p \
+    JOIN pg_publication_rel r ON r.prpubid = p.oid AND r.prrelid = $2::oid \
+    LEFT JOIN pg_index i ON i.indrelid = r.prrelid AND i.indisprimary AND i.indimmediate \
+    WHERE p.pubname = $1::name AND (NOT (p.pubupdate OR p.pubdelete) \
+    OR (i.indkey::int2[])[0:i.indnkeyatts - 1] @> ARRAY(\
+        SELECT (regexp_matches(to_jsonb(r) ->> 'prqual', ':varattno ([0-9]+)', 'g'))[1]::int2)))";
+
 const MEMBERS: &str = "SELECT ARRAY(SELECT r.prrelid FROM pg_publication_rel r \
     JOIN pg_publication p ON p.oid = r.prpubid WHERE p.pubname = $1::name)";
 
@@ -133,6 +141,9 @@ impl Publication<'_> {
                 session.run_ddl(&format!("ALTER PUBLICATION {name} DROP TABLE {rows}")).await?;
                 self.add(session, published).await?;
             }
+        }
+        for PublishedTable { table, .. } in tables.iter().filter(|one| one.table.is_partitioned) {
+            self.check_future_partitions(session, table).await?;
         }
         if let Some((_, problem)) = self.bad_identity(session).await? {
             return Err(ConnectorError::fatal(problem.to_string()));
@@ -216,6 +227,24 @@ impl Publication<'_> {
         }
         let clauses = selection.clauses(table)?;
         session.run_configured_ddl(&format!("{add}{clauses}")).await
+    }
+
+    /// Fails if a table's writes depend on `REPLICA IDENTITY FULL`. A new partition has only the
+    /// primary key, and then breaks every statement that could reach it.
+    async fn check_future_partitions(
+        &self,
+        session: &Session,
+        table: &Table,
+    ) -> Result<(), ConnectorError> {
+        if session.query_value::<bool>(KEY_SUFFICES, &[self.0, &table.oid.to_string()]).await? {
+            return Ok(());
+        }
+        Err(ConnectorError::fatal(format!(
+            "a new partition of table {} would make UPDATE and DELETE fail, because it does not \
+             inherit REPLICA IDENTITY FULL; the table needs a primary key, and where can use only \
+             key columns; or list its partitions instead",
+            table.quoted
+        )))
     }
 
     /// Returns the worst problem, with the object id of the member that has it.

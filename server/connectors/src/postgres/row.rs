@@ -12,6 +12,7 @@ use time::{OffsetDateTime, UtcOffset};
 use super::cascade::{KEY_CHANGED_HEADER, lock_sql};
 use super::change::{JSON_NULLS_HEADER, LSN_HEADER};
 use super::key_evidence::KeyEvidence;
+use super::spelling::{names_row, record_columns, record_field};
 use super::table::{Column, Table, ValueKind, list};
 use crate::batch::SinkMessage;
 use crate::column_value;
@@ -89,25 +90,13 @@ impl RowStatement {
     pub(super) fn sql(&self, table: &Table, is_inherited: bool) -> String {
         let rows = &table.quoted;
         let name = |column: &Column| column.quoted.clone();
-        // `json_to_record` turns every `null` into SQL `NULL`, so JSON passes through it as text.
-        let field = |column: &Column| {
-            if column.kind == ValueKind::Json {
-                format!("r.{}::{}", column.quoted, column.sql_type)
-            } else {
-                format!("r.{}", column.quoted)
-            }
-        };
+        let field = |column: &Column| record_field("r", column);
         let record = |columns: &[usize]| {
-            let columns = columns.iter().map(|index| &table.columns[*index]);
-            let fields = list(columns, |Column { quoted, kind, sql_type, .. }| {
-                let record_type = if *kind == ValueKind::Json { "text" } else { sql_type.as_str() };
-                format!("{quoted} {record_type}")
-            });
-            format!("json_to_record($1::json) AS r({fields})")
+            format!("json_to_record($1::json) AS r({})", record_columns(table, columns))
         };
+        let has_key = names_row(table, "r");
         let (Self::Upsert(indexes) | Self::Insert(indexes)) = self else {
-            let key = list(table.key_columns(), field);
-            let matching = format!("{} WHERE ({}) = ({key})", record(&table.key), table.key_list());
+            let matching = format!("{} WHERE {has_key}", record(&table.key));
             return if matches!(self, Self::Lock) {
                 lock_sql(table, &format!("{rows} AS t, {matching}"))
             } else {
@@ -130,36 +119,41 @@ impl RowStatement {
         let updates = list(updated.iter().copied(), |Column { quoted, .. }| {
             format!("{quoted} = EXCLUDED.{quoted}")
         });
+        let key = list(table.key_columns(), name);
+        let on_conflict = if !table.spelled.is_empty() {
+            // A row with another spelling violates the key (rule F7h).
+            String::new()
+        } else if updates.is_empty() {
+            format!("ON CONFLICT ({key}) DO NOTHING")
+        } else {
+            format!("ON CONFLICT ({key}) DO UPDATE SET {updates}")
+        };
         let insert = |rows: &str| {
             format!(
                 "INSERT INTO {} AS t ({}) OVERRIDING SYSTEM VALUE SELECT {} FROM {rows} \
-                 ON CONFLICT ({}) DO {}",
+                 {on_conflict}",
                 table.quoted,
                 list(columns(), name),
                 list(columns(), field),
-                list(table.key_columns(), name),
-                if updates.is_empty() { "NOTHING".into() } else { format!("UPDATE SET {updates}") },
             )
         };
         let writable = table.columns.iter().filter(|one| !one.is_generated).count();
-        if indexes.len() == writable && !is_inherited {
+        if indexes.len() == writable && !is_inherited && table.spelled.is_empty() {
             return insert(&record(indexes));
         }
         // PostgreSQL checks the constraints of an insert before it looks for a conflict, and a
         // partial row may break them. Nor does it find a conflict in an inheriting table. So the
         // row is inserted only if no row has its key.
-        let key = list(table.key_columns(), field);
-        let has_key = format!("({}) = ({key})", table.key_list());
-        let existing = if updated.is_empty() {
-            format!("SELECT FROM {rows} AS t, r WHERE {has_key}")
+        let update = if updated.is_empty() {
+            String::new()
         } else {
             let values = list(updated, |column| format!("{} = {}", column.quoted, field(column)));
-            format!("UPDATE {rows} AS t SET {values} FROM r WHERE {has_key} RETURNING 1")
+            format!(", updated AS (UPDATE {rows} AS t SET {values} FROM r WHERE {has_key})")
         };
         format!(
-            "WITH r AS (SELECT * FROM {}), existing AS ({existing}) {}",
+            "WITH r AS (SELECT * FROM {}){update} {}",
             record(indexes),
-            insert("r WHERE NOT EXISTS (SELECT FROM existing)"),
+            insert(&format!("r WHERE NOT EXISTS (SELECT FROM {rows} AS t WHERE {has_key})")),
         )
     }
 }

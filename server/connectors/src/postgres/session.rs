@@ -34,10 +34,13 @@ const ROLE: &str = "SELECT pg_catalog.pg_is_in_recovery(), \
     pg_catalog.current_setting('transaction_read_only')::boolean";
 /// Keeps the functions and operators of other roles out of a source's queries (CVE-2018-1058).
 pub(super) const CLEAR_SEARCH_PATH: &str = "SET search_path = ''";
-/// Fixes the text form of values, and makes commits durable before they are reported.
+/// Fixes the text form of values and the timeouts, and makes commits durable before they are
+/// reported. Older versions lack some of the timeouts.
 pub(super) const SETTINGS: &str = "SET DateStyle = 'ISO, YMD'; SET TimeZone = 'UTC'; \
     SET IntervalStyle = 'postgres'; SET extra_float_digits = 3; SET bytea_output = 'hex'; \
     SET statement_timeout = '60s'; SET idle_in_transaction_session_timeout = '10min'; \
+    SELECT pg_catalog.set_config(name, '0', false) FROM pg_catalog.pg_settings \
+    WHERE name OPERATOR(pg_catalog.=) ANY ('{transaction_timeout,idle_session_timeout}'); \
     SELECT pg_catalog.set_config('synchronous_commit', 'on', false) \
     WHERE pg_catalog.current_setting('synchronous_commit') OPERATOR(pg_catalog.=) 'off'";
 
@@ -212,6 +215,18 @@ impl Session {
         parameters: &[&str],
     ) -> Result<Vec<Row>, ConnectorError> {
         Ok(timed(self.send_query(sql, parameters)).await??)
+    }
+
+    /// Like [`Self::query_one`], for a statement that waits as long as other transactions run. The
+    /// session keeps no timeout, and only TCP keepalives notice a server that is gone.
+    pub(super) async fn query_without_timeout(
+        &self,
+        sql: &str,
+        parameters: &[&str],
+    ) -> Result<Row, ConnectorError> {
+        self.run("SET statement_timeout = 0; SET lock_timeout = 0").await?;
+        let row = self.send_query(sql, parameters).await?.pop();
+        row.ok_or_else(|| ConnectorError::retryable("PostgreSQL returned no row"))
     }
 
     /// Selects a row by its key. A key that its type no longer accepts, such as a renamed enum

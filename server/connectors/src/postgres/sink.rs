@@ -6,15 +6,18 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sprawl_core::streams::RowType;
 
+use super::change::LSN_HEADER;
 use super::key_evidence::KeyEvidence;
+use super::receipt::{Receipt, ServerHistory, audit};
 use super::row::{RowError, RowMapping};
+use super::row_security::check_policies;
 use super::session::{Database, Session};
 use super::sink_progress::InsertProgress;
 use super::sink_transaction::{RowWriter, WaitPolicy};
-use super::table::{Identifier, Table, list, quote};
+use super::table::{Identifier, Table, ValueKind, list, quote};
 use super::url::PostgresUrl;
 use crate::batch::{Rejection, SinkBatch, SinkMessage};
-use crate::connector::{Connector, ConnectorFuture, ConnectorIdentity};
+use crate::connector::{Connector, ConnectorFuture, ConnectorIdentity, WriteAudit};
 use crate::environment::Environment;
 use crate::error::{ConfigError, ConnectorError, one_line};
 use crate::key_fields::KeyFields;
@@ -29,6 +32,9 @@ const END_PREDECESSOR: &str = "SELECT pg_terminate_backend(pid) FROM pg_locks \
     WHERE locktype = 'advisory' AND objsubid = 1 AND granted \
     AND ((classid::int8 << 32) | objid::int8) = $1::int8 \
     AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
+
+/// The id of the open transaction, if it has changed anything.
+const TRANSACTION_ID: &str = "SELECT pg_current_xact_id_if_assigned()::text::int8";
 
 /// The options of a PostgreSQL sink.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,6 +124,14 @@ pub(crate) struct PostgresSink {
     /// The key of the advisory lock that the writing session holds.
     lock_key: String,
     session: Option<Session>,
+    /// Whether the session's server shows the end of its log. Some hosted servers do not.
+    shows_log: bool,
+    /// Whether that server is known to have the earlier writes.
+    is_audited: bool,
+    /// The node's checkpoint before the current batch.
+    checkpoint: Bytes,
+    /// The latest transaction, until the node takes it.
+    receipt: Option<Receipt>,
     /// The progress in the database, in mode `insert`.
     inserted: Option<InsertProgress>,
     /// The unfinished batch of each series.
@@ -142,6 +156,8 @@ struct SettledMessages {
     first_offset: u64,
     /// Whether a row waited for other rows in the latest attempt.
     lacks_rows: bool,
+    /// The tombstones that waited for other rows in that attempt.
+    held_deletions: Vec<String>,
     written: BTreeSet<u64>,
     rejections: Vec<Rejection>,
 }
@@ -166,6 +182,10 @@ impl PostgresSink {
             database,
             lock_key,
             session: None,
+            shows_log: false,
+            is_audited: false,
+            checkpoint: Bytes::new(),
+            receipt: None,
             inserted,
             settled: BTreeMap::new(),
             partial_write: None,
@@ -187,8 +207,30 @@ impl PostgresSink {
         if let Some(inserted) = &self.inserted {
             inserted.prepare(&session).await?;
         }
+        self.shows_log = ServerHistory::read(&session).await.is_ok();
+        self.is_audited = false;
         self.session = Some(session);
         Ok(())
+    }
+
+    /// Checks each session's server once, since a server loses no write while a session lasts.
+    async fn audit_server(&mut self, receipts: &[Bytes]) -> Result<WriteAudit, ConnectorError> {
+        if self.is_audited {
+            return Ok(WriteAudit::Kept);
+        }
+        let session = self.take_session()?;
+        let server = self.server_history(&session).await?;
+        let result = audit(&session, server, self.inserted.as_ref(), receipts).await?;
+        self.is_audited = result == WriteAudit::Kept;
+        self.session = Some(session);
+        Ok(result)
+    }
+
+    async fn server_history(&self, session: &Session) -> Result<Option<ServerHistory>, ConnectorError> {
+        if !self.shows_log {
+            return Ok(None);
+        }
+        ServerHistory::read(session).await.map(Some)
     }
 
     /// Takes the session, so that an error drops it. Connecting here would skip the node's commit
@@ -235,7 +277,8 @@ impl PostgresSink {
         batch: &SinkBatch,
         settled: &mut SettledMessages,
     ) -> Result<Option<(u64, String)>, ConnectorError> {
-        let table = self.describe(session).await?;
+        let mut table = self.describe(session).await?;
+        table.spelled = self.spelled_columns(&table, &batch.messages);
         self.observe_keys(&table, &batch.messages);
         let waits = self.config.on_error != Some(OnError::DeadLetter);
         let mut rows = Vec::new();
@@ -270,15 +313,54 @@ impl PostgresSink {
             true => WaitPolicy::ForMissingObjects,
             false => WaitPolicy::Never,
         };
-        let attempt = RowWriter::prepare(session, &table, &rows).await?.attempt(waiting).await?;
+        let others = self.settled.iter().filter(|(series, _)| **series != batch.series());
+        let held_elsewhere: Vec<&str> =
+            others.flat_map(|(_, other)| &other.held_deletions).map(String::as_str).collect();
+        let writer = RowWriter::prepare(session, &table, &rows).await?;
+        let attempt = writer.attempt(waiting, &held_elsewhere).await?;
         settled.written.extend(attempt.written);
         settled.rejections.extend(attempt.rejections);
         if let Some(inserted) = &self.inserted {
             inserted.store(session, batch, &settled.written).await?;
+        } else {
+            check_policies(session, &table).await?;
+        }
+        self.commit(session).await?;
+        settled.lacks_rows = attempt.lacks_rows;
+        settled.held_deletions = attempt.held_deletions;
+        Ok(attempt.obstacle.or(obstacle))
+    }
+
+    /// Commits the open transaction, and keeps its receipt (rule F7g).
+    async fn commit(&mut self, session: &Session) -> Result<(), ConnectorError> {
+        let Some(xid) = session.query_value::<Option<i64>>(TRANSACTION_ID, &[]).await? else {
+            return session.run("COMMIT").await;
+        };
+        if let Some(inserted) = &self.inserted {
+            inserted.store_checkpoint(session, xid, &self.checkpoint).await?;
         }
         session.run("COMMIT").await?;
-        settled.lacks_rows = attempt.lacks_rows;
-        Ok(attempt.obstacle.or(obstacle))
+        let log_end = self.server_history(session).await?.map(|server| server.end);
+        let progress = self.inserted.as_ref().map(|inserted| inserted.table().to_owned());
+        self.receipt = Some(Receipt { xid, progress, log_end });
+        Ok(())
+    }
+
+    /// Returns the key columns in which each spelling is a row of its own (rule F7h). That needs a
+    /// writer which follows every change of a spelling with a tombstone.
+    fn spelled_columns(&self, table: &Table, messages: &[SinkMessage]) -> Vec<usize> {
+        let key = self.key_fields.as_ref().filter(|key| key.follows_changes);
+        if !self.conflicts_can_pass || key.and_then(|key| key_order(table, key)).is_none() {
+            return Vec::new();
+        }
+        let is_from_source =
+            messages.iter().all(|one| one.headers.iter().any(|(name, _)| name == LSN_HEADER));
+        // A job keeps the spelling of a text, but not that of a number or a document.
+        let is_spelled = |index: &usize| {
+            let column = &table.columns[*index];
+            column.has_spellings && (is_from_source || column.kind == ValueKind::Text)
+        };
+        table.key.iter().copied().filter(is_spelled).collect()
     }
 
     async fn identify_rows(
@@ -370,6 +452,18 @@ impl Connector for PostgresSink {
 
     fn take_partial_write(&mut self) -> Option<usize> {
         self.partial_write.take()
+    }
+
+    fn set_checkpoint(&mut self, checkpoint: Bytes) {
+        self.checkpoint = checkpoint;
+    }
+
+    fn take_receipt(&mut self) -> Option<Bytes> {
+        self.receipt.take().map(|receipt| receipt.encode())
+    }
+
+    fn audit<'a>(&'a mut self, receipts: &'a [Bytes]) -> ConnectorFuture<'a, WriteAudit> {
+        Box::pin(async move { self.audit_server(receipts).await.map_err(passing) })
     }
 
     fn row_keys<'a>(

@@ -1,11 +1,17 @@
 //! The table for the records of inserted messages, which commit with their rows (rule F7d).
+//! One more row has the sink's checkpoint, to which it goes back after a loss (rule F7g).
 
 use std::collections::BTreeSet;
+
+use bytes::Bytes;
 
 use super::session::Session;
 use super::table::{Identifier, quote};
 use crate::batch::SinkBatch;
 use crate::error::ConnectorError;
+
+/// Stands for the checkpoint in the key of a row. No partition has a series with this number.
+const CHECKPOINT_SERIES: u64 = 1 << 63;
 
 /// The rows of one connector in the table `sprawl_sink_progress`.
 pub(super) struct InsertProgress {
@@ -16,6 +22,11 @@ pub(super) struct InsertProgress {
 impl InsertProgress {
     pub(super) fn new(schema: &Identifier, connector: u64) -> Self {
         Self { table: format!("{}.sprawl_sink_progress", quote(schema.as_str())), connector }
+    }
+
+    /// Returns the quoted name of the table.
+    pub(super) fn table(&self) -> &str {
+        &self.table
     }
 
     /// Creates the table if it is missing. `IF NOT EXISTS` would need `CREATE` in any case.
@@ -35,13 +46,8 @@ impl InsertProgress {
         session: &Session,
         batch: &SinkBatch,
     ) -> Result<BTreeSet<u64>, ConnectorError> {
-        let sql = format!("SELECT written FROM {} WHERE connector = $1::int8", self.table);
         let record = batch.insert_record(self.connector);
-        let mut stored = Vec::<i64>::new();
-        for row in session.query(&sql, &[&record.key.to_string()]).await? {
-            stored.extend(row.try_get::<_, Vec<i64>>(0)?);
-        }
-        Ok(record.inserted(&stored))
+        Ok(record.inserted(&self.read_row(session, record.key).await?))
     }
 
     /// Stores the inserted offsets of the batch, in the open transaction.
@@ -52,15 +58,62 @@ impl InsertProgress {
         offsets: &BTreeSet<u64>,
     ) -> Result<(), ConnectorError> {
         let record = batch.insert_record(self.connector);
-        let written: Vec<_> = record.to_stored(offsets).iter().map(i64::to_string).collect();
+        self.store_row(session, record.key, &record.to_stored(offsets)).await
+    }
+
+    /// Returns the id of the sink's latest transaction, and the checkpoint that preceded it.
+    pub(super) async fn read_checkpoint(
+        &self,
+        session: &Session,
+    ) -> Result<Option<(i64, Bytes)>, ConnectorError> {
+        let stored = self.read_row(session, self.checkpoint_key()).await?;
+        let [xid, length, words @ ..] = &stored[..] else { return Ok(None) };
+        let mut bytes: Vec<u8> = words.iter().flat_map(|word| word.to_be_bytes()).collect();
+        bytes.truncate(usize::try_from(*length).unwrap_or_default());
+        Ok(Some((*xid, bytes.into())))
+    }
+
+    /// Stores a checkpoint in the open transaction, whose id is `xid`.
+    pub(super) async fn store_checkpoint(
+        &self,
+        session: &Session,
+        xid: i64,
+        checkpoint: &[u8],
+    ) -> Result<(), ConnectorError> {
+        let mut stored = vec![xid, (checkpoint.len() as u64).cast_signed()];
+        for chunk in checkpoint.chunks(size_of::<i64>()) {
+            let mut word = [0; size_of::<i64>()];
+            word[..chunk.len()].copy_from_slice(chunk);
+            stored.push(i64::from_be_bytes(word));
+        }
+        self.store_row(session, self.checkpoint_key(), &stored).await
+    }
+
+    fn checkpoint_key(&self) -> i64 {
+        (self.connector ^ CHECKPOINT_SERIES).cast_signed()
+    }
+
+    async fn read_row(&self, session: &Session, key: i64) -> Result<Vec<i64>, ConnectorError> {
+        let sql = format!("SELECT written FROM {} WHERE connector = $1::int8", self.table);
+        match session.query(&sql, &[&key.to_string()]).await?.pop() {
+            Some(row) => Ok(row.try_get(0)?),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    async fn store_row(
+        &self,
+        session: &Session,
+        key: i64,
+        values: &[i64],
+    ) -> Result<(), ConnectorError> {
+        let values: Vec<_> = values.iter().map(i64::to_string).collect();
         let sql = format!(
             "INSERT INTO {} (connector, written) VALUES ($1::int8, $2::int8[]) \
              ON CONFLICT (connector) DO UPDATE SET written = EXCLUDED.written",
             self.table
         );
-        session
-            .query(&sql, &[&record.key.to_string(), &format!("{{{}}}", written.join(","))])
-            .await?;
+        session.query(&sql, &[&key.to_string(), &format!("{{{}}}", values.join(","))]).await?;
         Ok(())
     }
 }

@@ -14,6 +14,7 @@ use tokio_postgres::types::Type;
 use super::cascade::{CHECK_REFERENCES, can_cascade, would_cascade};
 use super::row::{RowStatement, RowWrite};
 use super::session::{Session, TextParameter, is_row_error, timed};
+use super::spelling::respell_sql;
 use super::table::{Table, quote};
 use crate::batch::Rejection;
 use crate::error::{ConnectorError, one_line};
@@ -45,6 +46,8 @@ pub(super) struct Attempt {
     pub(super) obstacle: Option<(u64, String)>,
     /// Whether a row waits because of a foreign key or a conflict, which other rows can resolve.
     pub(super) lacks_rows: bool,
+    /// The values of the tombstones that wait because other rows refer to theirs.
+    pub(super) held_deletions: Vec<String>,
 }
 
 /// Rows with their prepared statements.
@@ -79,8 +82,9 @@ impl<'a> RowWriter<'a> {
         Ok(Self { session, table, rows, statements })
     }
 
-    /// Begins a transaction, and writes the rows that PostgreSQL accepts.
-    pub(super) async fn attempt(&self, waiting: WaitPolicy) -> Result<Attempt, ConnectorError> {
+    /// Begins a transaction, and writes the rows that PostgreSQL accepts. `held_elsewhere` are the
+    /// [`Attempt::held_deletions`] of other batches.
+    pub(super) async fn attempt(&self, waiting: WaitPolicy, held_elsewhere: &[&str]) -> Result<Attempt, ConnectorError> {
         // The rows of one statement at the origin arrive as many statements.
         self.session.run("BEGIN; SET CONSTRAINTS ALL DEFERRED").await?;
         if self.write_all().await? {
@@ -88,7 +92,7 @@ impl<'a> RowWriter<'a> {
             return Ok(Attempt { written, ..Attempt::default() });
         }
         self.session.run(&format!("ROLLBACK; BEGIN; {CHECK_CONSTRAINTS}; SAVEPOINT one")).await?;
-        self.write_each(waiting).await
+        self.write_each(waiting, held_elsewhere).await
     }
 
     /// Sends all statements without waiting between them. Returns whether all rows were accepted.
@@ -111,7 +115,7 @@ impl<'a> RowWriter<'a> {
 
     /// Writes each row under a savepoint. A row that waits holds back only the later rows of its
     /// key, because one of the others may be what it, or another sink, is waiting for.
-    async fn write_each(&self, waiting: WaitPolicy) -> Result<Attempt, ConnectorError> {
+    async fn write_each(&self, waiting: WaitPolicy, held_elsewhere: &[&str]) -> Result<Attempt, ConnectorError> {
         let mut attempt = Attempt::default();
         let mut held = BTreeSet::<&String>::new();
         let mut reset = KEEP_ROW;
@@ -140,6 +144,9 @@ impl<'a> RowWriter<'a> {
                 Some(reason) => {
                     attempt.lacks_rows |= violates_foreign_key(&report) || is_conflict(&report);
                     conflicting.extend(is_conflict(&report).then_some(row));
+                    if row.statement == RowStatement::DeleteUnreferenced {
+                        attempt.held_deletions.push(row.values.clone());
+                    }
                     attempt.obstacle.get_or_insert((row.offset, reason));
                     held.extend(&row.key);
                 }
@@ -152,8 +159,11 @@ impl<'a> RowWriter<'a> {
                 }
             }
         }
+        let mut deletions = held_elsewhere.to_vec();
+        deletions.extend(attempt.held_deletions.iter().map(String::as_str));
+        let has_respelled = self.respell(&conflicting, &deletions, &mut reset).await?;
         // Where each row needs the value of the next, going forward writes only one per attempt.
-        if !attempt.written.is_empty() {
+        if has_respelled || !attempt.written.is_empty() {
             for row in conflicting.into_iter().rev() {
                 if self.write_one(row, &mut reset).await?.is_none() {
                     attempt.written.push(row.offset);
@@ -162,6 +172,31 @@ impl<'a> RowWriter<'a> {
         }
         self.session.run(reset).await?;
         Ok(attempt)
+    }
+
+    /// Turns each waiting deletion, for which a row with an equal key waits, into an update of the
+    /// key (rule F7h). Returns whether there was one.
+    async fn respell(
+        &self,
+        conflicting: &[&RowWrite],
+        deletions: &[&str],
+        reset: &mut &'static str,
+    ) -> Result<bool, ConnectorError> {
+        if self.table.spelled.is_empty() || conflicting.is_empty() || deletions.is_empty() {
+            return Ok(false);
+        }
+        let rows: Vec<&str> = conflicting.iter().map(|row| row.values.as_str()).collect();
+        let rows = format!("[{}]", rows.join(","));
+        let deletions = format!("[{}]", deletions.join(","));
+        let client = &self.session.client;
+        self.session.run(reset).await?;
+        let sql = respell_sql(self.table);
+        let statement = timed(client.prepare_typed(&sql, &[Type::TEXT, Type::TEXT])).await??;
+        let values = [TextParameter(&rows), TextParameter(&deletions)];
+        let result = timed(client.execute_raw(&statement, values)).await?;
+        let has_changed = result.as_ref().is_ok_and(|count| *count > 0);
+        *reset = if row_error(result.map(drop))?.is_some() { UNDO_ROW } else { KEEP_ROW };
+        Ok(has_changed)
     }
 
     /// Writes a row, or returns its rejection. `reset` ends the previous row's savepoint in the

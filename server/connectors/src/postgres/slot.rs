@@ -67,6 +67,7 @@ const IS_ORPHAN: &str = "SELECT \
 const LAG: &str = "SELECT (SELECT (pg_current_wal_flush_lsn() - confirmed_flush_lsn)::bigint \
     FROM pg_replication_slots WHERE slot_name = $1::name)";
 
+#[derive(Clone)]
 pub(super) struct Slot {
     name: String,
     /// Whether the user named the slot. It may then be another client's, so it is never dropped.
@@ -151,6 +152,8 @@ impl Slot {
     }
 
     /// Creates the slot unless it exists. Returns the position of the source's first change.
+    ///
+    /// PostgreSQL waits for the running transactions, and then for those that began meanwhile.
     pub(super) async fn create(&self, session: &Session) -> Result<u64, ConnectorError> {
         let status = self.status(session).await?;
         if status.server.confirmed > 0 && self.is_given {
@@ -165,13 +168,13 @@ impl Slot {
             "SELECT lsn FROM pg_create_logical_replication_slot($1::name, 'pgoutput'{})",
             if has_failover { ", failover => true" } else { "" }
         );
-        let created = session.query_value::<PgLsn>(&create, &[&self.name]).await;
+        let created = session.query_without_timeout(&create, &[&self.name]).await;
         if matches!(created, Err(ConnectorError::Fatal { .. }))
             && !self.status(session).await?.exists
         {
             self.drop_publication(session).await?;
         }
-        Ok(created?.into())
+        Ok(created?.try_get::<_, PgLsn>(0)?.into())
     }
 
     /// Keeps tables writable, and drops a slot that can never be read again: it would retain the
@@ -365,7 +368,7 @@ pub(super) async fn check_wal_level(session: &Session) -> Result<(), ConnectorEr
 /// Returns the position at which a new slot would start. An existing slot may hold transactions
 /// that began before the publication existed, and PostgreSQL cannot decode those.
 async fn find_start(session: &Session) -> Result<u64, ConnectorError> {
-    let row = session.query_one(CREATE_TEMPORARY, &[]).await?;
+    let row = session.query_without_timeout(CREATE_TEMPORARY, &[]).await?;
     let name: String = row.try_get(0)?;
     let lsn: PgLsn = row.try_get(1)?;
     session.query("SELECT pg_drop_replication_slot($1::name)::text", &[&name]).await?;

@@ -13,7 +13,7 @@ use super::checkpoint::{Checkpoint, SnapshotOverlap, SnapshotProgress, TableProg
 use super::published_table::PublishedTable;
 use super::row_id::{RowId, content_id};
 use super::session::{CLEAR_SEARCH_PATH, Database, Session, TextParameter, timed};
-use super::table::{list, text_array};
+use super::table::{Table, list, text_array};
 use crate::batch::{KEY_BYTES_MAX, SourceMessage};
 use crate::error::ConnectorError;
 
@@ -23,6 +23,12 @@ const PAGE_ROWS_MAX: usize = 2_000;
 const VISIBILITY: &str = "SELECT pg_current_wal_insert_lsn(), pg_snapshot_xmax(s)::text::int8, \
     ARRAY(SELECT pg_snapshot_xip(s)::text::int8), pg_current_wal_flush_lsn() \
     FROM pg_current_snapshot() s";
+
+/// Whether table `$1` or a partition has another file than in the transaction's snapshot.
+const IS_REWRITTEN: &str = "WITH RECURSIVE tree (id) AS (SELECT $1::oid UNION ALL \
+    SELECT inhrelid FROM tree JOIN pg_inherits ON inhparent = id) \
+    SELECT EXISTS (SELECT FROM pg_class WHERE oid = ANY (ARRAY(TABLE tree)) \
+    AND relfilenode <> pg_relation_filenode(oid))";
 
 const INTERRUPT: &str = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a \
     WHERE a.application_name = current_setting('application_name') AND a.usename = session_user \
@@ -60,9 +66,7 @@ impl SnapshotReader {
         checkpoint: &mut Checkpoint,
     ) -> Result<Self, ConnectorError> {
         let PublishedTable { id, table, .. } = published;
-        // The lock precedes the snapshot, to which a table rewritten in between would look empty.
-        let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY";
-        session.run(&format!("{begin}; LOCK {} IN ACCESS SHARE MODE", table.own_rows())).await?;
+        begin_with_lock(session, table).await?;
         let (overlap, log_end) = visible_transactions(session).await?;
         let is_numbered = published.row_id == Some(RowId::Position);
         if is_numbered {
@@ -176,6 +180,22 @@ impl SnapshotReader {
             self.page_rows = 0;
         }
     }
+}
+
+/// Begins a transaction that sees the table's rows, and keeps it from being altered.
+///
+/// `LOCK` needs a privilege on the whole table, so a query takes the lock. Its snapshot precedes
+/// that lock, and a table that was rewritten in between would look empty to it.
+async fn begin_with_lock(session: &Session, table: &Table) -> Result<(), ConnectorError> {
+    let rows = table.own_rows();
+    let begin =
+        format!("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT FROM {rows} LIMIT 0");
+    session.run(&begin).await?;
+    if session.query_value::<bool>(IS_REWRITTEN, &[&table.oid.to_string()]).await? {
+        let reason = format!("table {} was rewritten as its snapshot began", table.quoted);
+        return Err(ConnectorError::retryable(reason));
+    }
+    Ok(())
 }
 
 /// Returns the transactions that a session's queries see, and the end of the flushed log.

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use sprawl_core::tasks::connectors::{Gap, SourceTable};
+use tokio::time::timeout;
 
 use super::baseline::Baseline;
 use super::checkpoint::{Checkpoint, SnapshotProgress, TableIdentity, TableProgress};
@@ -18,6 +19,7 @@ use super::session::{Database, Session};
 use super::slot::{Slot, check_wal_level};
 use super::snapshot::SnapshotReader;
 use super::source_config::{PostgresSourceConfig, WantedTable};
+use super::upgrade::follow_upgrade;
 use crate::batch::{CHECKPOINT_BYTES_MAX, SourceBatch};
 use crate::changes::Changes;
 use crate::connector::{Connector, ConnectorFuture, ConnectorIdentity};
@@ -26,6 +28,8 @@ use crate::error::ConnectorError;
 
 /// The time for which added tables wait for older transactions, before the status says so.
 const BARRIER_WAIT: Duration = Duration::from_secs(2);
+/// The time for which a new slot waits for running transactions, before the status says so.
+const SLOT_WAIT: Duration = Duration::from_secs(20);
 const HAS_PASSED: &str = "SELECT pg_snapshot_xmin(pg_current_snapshot()) > $1::xid8";
 
 pub(crate) struct PostgresSource {
@@ -36,6 +40,19 @@ pub(crate) struct PostgresSource {
     cursor: Option<Cursor>,
     /// The gap that an operator has accepted, until the source has passed it.
     accepted: Option<Gap>,
+    /// Whether the checkpoint no longer allows an upgrade, after an accepted gap (rule F6j).
+    has_ruled_out_upgrade: bool,
+    /// The start for which PostgreSQL is still creating the slot.
+    starting: Option<PendingStart>,
+}
+
+/// The tables of a first checkpoint. A new attempt to create their slot would wait for newer
+/// transactions, so the first one continues while the source reports its wait.
+struct PendingStart {
+    slot: ConnectorFuture<'static, u64>,
+    tables: Vec<PublishedTable>,
+    identities: Vec<Option<TableIdentity>>,
+    baselines: Vec<Baseline>,
 }
 
 impl PostgresSource {
@@ -54,11 +71,15 @@ impl PostgresSource {
         };
         let slot = Slot::new(identity, config.slot, config.publication);
         let origin = Origin { database, slot, tables, takes_snapshots: config.snapshot };
-        Self { origin, barrier: None, cursor: None, accepted: None }
+        Self { origin, barrier: None, cursor: None, accepted: None, has_ruled_out_upgrade: false, starting: None }
     }
 
     /// Reads a batch, or starts tables anew if it meets the accepted gap (rule F6h).
     async fn read_past_gap(&mut self, checkpoint: &[u8]) -> Result<Changes, ConnectorError> {
+        if self.starting.is_some() && !checkpoint.is_empty() {
+            let position = self.create_slot().await?;
+            return self.pass_gap(checkpoint, position);
+        }
         let error = match self.read_batch(checkpoint).await {
             Ok(changes) => {
                 // The cause is gone if the source has caught up. Another gap needs its own consent.
@@ -70,11 +91,26 @@ impl PostgresSource {
             Err(error) => error,
         };
         let ConnectorError::Fatal { gap: found, .. } = error else { return Err(error) };
-        let mut position = match self.accepted.filter(|gap| found == Some(*gap)) {
+        let position = match self.accepted.filter(|gap| found == Some(*gap)) {
+            // After a crash, the new slot must not pass for one that `pg_upgrade` has kept.
+            Some(Gap::AllTables) if !self.has_ruled_out_upgrade => {
+                self.has_ruled_out_upgrade = true;
+                let earlier = Checkpoint::decode(checkpoint)?;
+                return Ok(without_messages(Checkpoint { server_version: None, ..earlier }));
+            }
             Some(Gap::AllTables) => self.restart_all().await?,
             Some(Gap::SomeTables) => self.restart_tables(Checkpoint::decode(checkpoint)?).await?,
             None => return Err(error),
         };
+        self.pass_gap(checkpoint, position)
+    }
+
+    /// Continues at a position after the accepted gap, in place of `checkpoint`.
+    fn pass_gap(
+        &mut self,
+        checkpoint: &[u8],
+        mut position: Checkpoint,
+    ) -> Result<Changes, ConnectorError> {
         self.keep_events(&Checkpoint::decode(checkpoint)?, &mut position);
         self.accepted = None;
         Ok(without_messages(position))
@@ -145,7 +181,25 @@ impl PostgresSource {
 
     /// Returns the first checkpoint. Once it is committed, a missing slot is an error.
     async fn create_slot(&mut self) -> Result<Checkpoint, ConnectorError> {
-        let Origin { database, slot, tables, .. } = &self.origin;
+        let mut start = match self.starting.take() {
+            Some(start) => start,
+            None => Self::prepare_start(&self.origin).await?,
+        };
+        let Ok(created) = timeout(SLOT_WAIT, &mut start.slot).await else {
+            self.starting = Some(start);
+            let reason = "the new replication slot waits for running transactions to end";
+            return Err(ConnectorError::retryable(reason));
+        };
+        let lsn = created?;
+        let mut position = Checkpoint::default();
+        position.advance(lsn);
+        self.start_tables(&mut position, start.tables, start.identities, start.baselines, lsn);
+        Ok(position)
+    }
+
+    /// Checks and publishes the tables.
+    async fn prepare_start(origin: &Origin) -> Result<PendingStart, ConnectorError> {
+        let Origin { database, slot, tables, .. } = origin;
         let session = database.connect_source().await?;
         let tables = PublishedTable::describe_all(&session, slot.publication(), tables).await?;
         check_wal_level(&session).await?;
@@ -153,12 +207,10 @@ impl PostgresSource {
         Replication::connect(database, &session).await?.close().await?;
         slot.prepare(&session, &tables).await?;
         let identities = require_published(&session, slot, &tables).await?;
-        let mut position = Checkpoint::default();
-        let baselines = Baseline::read_all(&self.origin, &session, &tables).await?;
-        let lsn = slot.create(&session).await?;
-        position.advance(lsn);
-        self.start_tables(&mut position, tables, identities, baselines, lsn);
-        Ok(position)
+        let baselines = Baseline::read_all(origin, &session, &tables).await?;
+        let slot = slot.clone();
+        let slot = Box::pin(async move { slot.create(&session).await });
+        Ok(PendingStart { slot, tables, identities, baselines })
     }
 
     /// Returns a checkpoint with the tables of the options. A table enters the publication before
@@ -195,6 +247,7 @@ impl PostgresSource {
         let Origin { database, slot, tables, takes_snapshots } = &self.origin;
         let session = database.connect_source().await?;
         slot.verify_exists(&session).await?;
+        follow_upgrade(&session, slot, tables, &mut position).await?;
         let mut tables = PublishedTable::describe_all(&session, slot.publication(), tables).await?;
         tables.retain(|one| position.tables[&one.id].selection != one.selection.digest());
         let earlier = identify(&session, slot.publication(), &tables).await?;
@@ -316,6 +369,7 @@ impl Connector for PostgresSource {
 
     fn release(&mut self) -> ConnectorFuture<'_, ()> {
         self.cursor = None;
+        self.starting = None;
         let Origin { database, slot, .. } = &self.origin;
         Box::pin(async move { slot.drop_all(&database.connect_source().await?).await })
     }

@@ -14,19 +14,40 @@ pub(super) const IDENTIFIER_BYTES_MAX: usize = 63;
 
 const DESCRIBE: &str = "SELECT c.oid, c.relkind = 'p', c.relreplident IN ('d', 'f') \
     AND coalesce(i.indimmediate, false), a.attname::text, format_type(a.atttypid, a.atttypmod), \
-    a.atttypid, (WITH RECURSIVE chain AS (SELECT t.oid, t.typbasetype UNION ALL \
-    SELECT b.oid, b.typbasetype FROM pg_type b JOIN chain ON b.oid = chain.typbasetype) \
-    SELECT oid FROM chain WHERE typbasetype = 0), \
-    a.attgenerated <> '', a.attidentity = 'a', \
+    a.atttypid, base.id, a.attgenerated <> '', a.attidentity = 'a', \
     array_position((i.indkey::int2[])[0:i.indnkeyatts - 1], a.attnum), a.attnum, \
     a.attnotnull OR t.typnotnull, \
-    c.relkind = 'p' AND current_setting('server_version_num')::int < 150000 \
+    c.relkind = 'p' AND current_setting('server_version_num')::int < 150000, \
+    NOT EXISTS (SELECT FROM pg_collation WHERE oid = a.attcollation AND NOT collisdeterministic), \
+    (SELECT format('OPERATOR(%s.=)', oprnamespace::regnamespace) FROM pg_operator \
+        WHERE oprname = '=' AND oprleft = base.id AND oprright = base.id \
+        AND oprnamespace = base.typnamespace) \
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
     JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
     JOIN pg_type t ON t.oid = a.atttypid \
+    CROSS JOIN LATERAL (WITH RECURSIVE chain AS (\
+        SELECT t.oid, t.typbasetype, t.typnamespace UNION ALL \
+        SELECT b.oid, b.typbasetype, b.typnamespace \
+        FROM pg_type b JOIN chain ON b.oid = chain.typbasetype) \
+        SELECT oid AS id, typnamespace FROM chain WHERE typbasetype = 0 LIMIT 1) base \
     LEFT JOIN pg_index i ON i.indrelid = c.oid AND i.indisprimary \
     WHERE n.nspname = $1::name AND c.relname = $2::name AND c.relkind IN ('r', 'p') \
     ORDER BY a.attnum";
+
+/// The types whose equal values have the same text, unless their collation is nondeterministic.
+const TYPES_WITH_ONE_SPELLING: [Type; 11] = [
+    Type::BOOL,
+    Type::INT2,
+    Type::INT4,
+    Type::INT8,
+    Type::TEXT,
+    Type::VARCHAR,
+    Type::BYTEA,
+    Type::UUID,
+    Type::DATE,
+    Type::TIMESTAMP,
+    Type::TIMESTAMPTZ,
+];
 
 /// The name of a schema, table or column, exactly as the catalog has it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,6 +133,11 @@ pub(super) struct Column {
     pub(super) number: i16,
     /// Whether the column is `GENERATED ALWAYS AS IDENTITY`, which cannot be updated.
     pub(super) is_identity: bool,
+    /// Whether equal values may differ in their text, as `1.0` and `1.00` do.
+    pub(super) has_spellings: bool,
+    /// The type's own equality. A bare `=` compares an extension's type as another type, if its
+    /// schema is not in the search path.
+    pub(super) equality: String,
 }
 
 pub(super) struct Table {
@@ -130,6 +156,8 @@ pub(super) struct Table {
     pub(super) key: Vec<usize>,
     /// The indexes in `columns` of those that are `NOT NULL`.
     pub(super) required: Vec<usize>,
+    /// The indexes in `columns` of the key columns that a sink also compares as text (rule F7h).
+    pub(super) spelled: Vec<usize>,
     /// The options that decide about logged columns which have since been dropped or renamed.
     pub(super) former_columns: Selection,
 }
@@ -151,16 +179,21 @@ impl Table {
         let mut required = Vec::new();
         for (index, row) in rows.iter().enumerate() {
             let name: String = row.try_get(3)?;
+            let base_type: u32 = row.try_get(6)?;
+            let is_deterministic: bool = row.try_get(13)?;
+            let has_one_spelling = TYPES_WITH_ONE_SPELLING.iter().any(|one| one.oid() == base_type);
             columns.push(Column {
                 quoted: quote(&name),
                 name,
                 sql_type: row.try_get(4)?,
                 type_oid: row.try_get(5)?,
-                kind: ValueKind::of_type(row.try_get(6)?),
+                kind: ValueKind::of_type(base_type),
                 is_generated: row.try_get(7)?,
                 is_published: !row.try_get::<_, bool>(7)?,
                 number: row.try_get(10)?,
                 is_identity: row.try_get(8)?,
+                has_spellings: !has_one_spelling || !is_deterministic,
+                equality: row.try_get::<_, Option<String>>(14)?.unwrap_or_else(|| "=".to_owned()),
             });
             key.extend(row.try_get::<_, Option<i32>>(9)?.map(|position| (position, index)));
             required.extend(row.try_get::<_, bool>(11)?.then_some(index));
@@ -176,6 +209,7 @@ impl Table {
             columns,
             key: key.into_iter().map(|(_, index)| index).collect(),
             required,
+            spelled: Vec::new(),
             former_columns: Selection::default(),
         })
     }

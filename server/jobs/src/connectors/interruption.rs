@@ -9,7 +9,8 @@ use sprawl_server_service::{ErrorKind, ServiceError};
 /// The reason why a step did not complete. The texts hold no payloads or secrets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Interruption {
-    /// Another worker has changed the checkpoint. This one starts again from the committed state.
+    /// Another worker has changed the checkpoint, or a sink has gone back to an earlier one. The
+    /// worker starts again from the committed state.
     Superseded,
     /// The step is repeated after a backoff, and not before `wait_min` has passed.
     Retry { reason: String, wait_min: Duration },

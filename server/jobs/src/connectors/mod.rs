@@ -24,6 +24,7 @@ mod source_topics;
 mod status;
 mod supervisor;
 mod worker;
+mod write_history;
 
 use std::sync::Arc;
 

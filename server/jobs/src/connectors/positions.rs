@@ -26,6 +26,8 @@ use sprawl_core::tasks::connectors::SinkDelays;
 use sprawl_core::wire::{self, BadFrame};
 use sprawl_server_service::Page;
 
+use super::write_history::WriteHistory;
+
 /// The progress of a sink. This is a stored form: add no fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SinkPositions {
@@ -49,6 +51,9 @@ pub(super) struct SinkPositions {
     /// Whether `pending` is a release of such messages, and does not start at the position.
     #[serde(skip)]
     pub(super) is_releasing: bool,
+    /// The writes that the destination may still lose (rule F7g).
+    #[serde(skip)]
+    pub(super) history: WriteHistory,
 }
 
 /// The progress of a sink in one partition. This is a stored form: add no fields.
@@ -98,6 +103,14 @@ enum StoredPositions {
         delays: SinkDelays,
         is_releasing: bool,
     },
+    /// With a history of writes. It needs feature level 11.
+    V4 {
+        positions: SinkPositions,
+        parked: BTreeMap<u32, Offset>,
+        delays: SinkDelays,
+        is_releasing: bool,
+        history: WriteHistory,
+    },
 }
 
 impl SinkPositions {
@@ -125,21 +138,60 @@ impl SinkPositions {
             StoredPositions::V3 { positions, parked, delays, is_releasing } => {
                 Self { parked, delays, is_releasing, ..positions }
             }
+            StoredPositions::V4 { positions, parked, delays, is_releasing, history } => {
+                Self { parked, delays, is_releasing, history, ..positions }
+            }
         })
     }
 
     pub(super) fn encode(&self) -> Bytes {
         let positions = self.clone();
         let parked = self.parked.clone();
-        let stored = if !self.delays.is_empty() {
-            let delays = self.delays.clone();
-            StoredPositions::V3 { positions, parked, delays, is_releasing: self.is_releasing }
+        let delays = self.delays.clone();
+        let is_releasing = self.is_releasing;
+        let stored = if !self.history.is_empty() {
+            let history = self.history.clone();
+            StoredPositions::V4 { positions, parked, delays, is_releasing, history }
+        } else if !delays.is_empty() {
+            StoredPositions::V3 { positions, parked, delays, is_releasing }
         } else if !parked.is_empty() {
             StoredPositions::V2(positions, parked)
         } else {
             StoredPositions::V1(positions)
         };
         wire::encode(&stored).into()
+    }
+
+    /// Encodes the positions for a later return to them, which starts a new history.
+    pub(super) fn encode_without_history(&self) -> Bytes {
+        Self { history: WriteHistory::default(), ..self.clone() }.encode()
+    }
+
+    /// Decodes a checkpoint that this sink has passed. It may come from the destination, so this
+    /// returns `None` for any other.
+    pub(super) fn decode_earlier(&self, checkpoint: &[u8]) -> Option<Self> {
+        let earlier = Self::decode(checkpoint).ok()?;
+        let count = earlier.partitions.len();
+        let mut pairs = earlier.partitions.iter().zip(&self.partitions);
+        let is_behind = count <= self.partitions.len()
+            && pairs.all(|(then, now)| then.id == now.id && then.next <= now.next);
+        let delayed = earlier.delays.earliest().map(|(number, _)| number);
+        let last_used = delayed.chain(earlier.pending.map(|batch| batch.partition)).max();
+        let is_consistent = earlier.admitted as usize <= count
+            && last_used.is_none_or(|number| (number as usize) < count);
+        (is_behind && is_consistent && earlier.generation == self.generation).then_some(earlier)
+    }
+
+    /// Passes the messages that the topic no longer has, as far as the sink had got at `later`.
+    pub(super) fn skip_removed(&mut self, pages: &[Page], later: &Self) {
+        for ((position, page), reached) in
+            self.partitions.iter_mut().zip(pages).zip(&later.partitions)
+        {
+            position.next = position.next.max(page.start.min(reached.next));
+        }
+        self.pending = None;
+        self.is_releasing = false;
+        self.parked.clear();
     }
 
     /// Notes that the sink is done with a partition below `end`.
@@ -199,6 +251,7 @@ impl SinkPositions {
         self.pending = None;
         self.is_releasing = false;
         self.has_lost_input = false;
+        self.history = WriteHistory::default();
     }
 
     /// Returns the number of offsets between the positions and the given ends of the partitions.
@@ -322,6 +375,26 @@ mod tests {
         sink.parked.insert(0, Offset(8));
         sink.delays.complete_batch(0, &[(Offset(3), sprawl_core::time::WallTime(9_000))]);
         assert_eq!(SinkPositions::decode(&sink.encode()), Ok(sink));
+    }
+
+    #[test]
+    fn checkpoint_keeps_the_way_back_to_an_earlier_one() {
+        let mut sink = sink_at(9);
+        sink.history.record(sink_at(5).encode(), 1, Bytes::from_static(b"receipt"));
+        assert_eq!(SinkPositions::decode(&sink.encode()).as_ref(), Ok(&sink));
+        assert_eq!(sink.encode_without_history(), sink_at(9).encode());
+        assert_eq!(sink.decode_earlier(&sink.history.checkpoint_before(0)), Some(sink_at(5)));
+        assert_eq!(sink.decode_earlier(&sink_at(10).encode()), None);
+        assert_eq!(sink.decode_earlier(b"other"), None);
+    }
+
+    #[test]
+    fn repeat_skips_only_removed_messages_that_were_written() {
+        for (start, expected) in [(0, 2), (4, 4), (8, 6)] {
+            let mut sink = sink_at(2);
+            sink.skip_removed(&[page(start, 9)], &sink_at(6));
+            assert_eq!(sink, sink_at(expected));
+        }
     }
 
     #[test]

@@ -26,7 +26,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use sprawl_connectors::{Connector, ConnectorConfig, REASON_BYTES_MAX};
+use sprawl_connectors::{Connector, ConnectorConfig, REASON_BYTES_MAX, WriteAudit};
 use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::broker::origin_headers::connector_recipient;
 use sprawl_core::cluster::access::{Action, Traffic};
@@ -38,7 +38,7 @@ use sprawl_core::tasks::connectors::{COMMIT_BYTES_MAX, COMMIT_MESSAGES_MAX};
 use sprawl_core::zoo::is_planted;
 use sprawl_server_service::ServiceError;
 use sprawl_server_service::memory::CONNECTORS;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::checkpoint::{CheckpointStore, Output};
 use super::dead_letter::dead_letter;
@@ -47,12 +47,16 @@ use super::interruption::Interruption;
 use super::positions::{InputLoss, PendingBatch, SinkPositions};
 use super::redriven::RedriveCheck;
 use super::sink_input::{InputBatch, ReadFailure, ReadScope};
+use super::write_history::WriteHistory;
 use crate::Connectors;
 use crate::streams::former_writers::is_derived;
 use crate::streams::{has_changes, key_fields, topic_columns};
 
 /// The time for which a read waits for a message.
 const FETCH_WAIT: Duration = Duration::from_secs(10);
+/// The time after a write for which an idle sink reconnects, to notice its loss. Doing so for ever
+/// would keep a serverless database awake.
+const WATCH_TIME: Duration = Duration::from_secs(900);
 /// The size to which a parked batch can grow, as a multiple of the usual size.
 const GROWTH_MAX: usize = 16;
 /// The number of messages in one sample of keys.
@@ -92,6 +96,8 @@ pub(super) struct Sink<'a> {
     has_released: bool,
     /// The partition whose due messages are next in turn.
     next_release: u32,
+    /// The time until which the sink checks its writes while it is idle.
+    watch_until: Option<Instant>,
 }
 
 /// The source of a sink's next batch.
@@ -151,6 +157,7 @@ impl<'a> Sink<'a> {
             sampled: BTreeSet::new(),
             has_released: false,
             next_release: 0,
+            watch_until: Some(Instant::now() + WATCH_TIME),
         })
     }
 
@@ -166,7 +173,7 @@ impl<'a> Sink<'a> {
             Some(pending) => (pending.partition, Some(pending.end)),
             None => match self.next_turn(&view).await? {
                 Some(turn) => (self.begin(turn, &view), None),
-                None => return Ok(()),
+                None => return self.watch_writes(store).await,
             },
         };
         let mut input = match self.input.take() {
@@ -445,6 +452,7 @@ impl<'a> Sink<'a> {
         }
         let Self { connectors, definition, .. } = *self;
         self.connector.connect().await?;
+        self.audit_writes(store).await?;
         if !is_planted("sink-range-uncommitted") {
             store.commit(self.positions.encode(), Output::default()).await?;
         }
@@ -468,8 +476,62 @@ impl<'a> Sink<'a> {
             check.apply(input, &mut *self.connector).await?;
             input.is_checked = true;
         }
-        let rejected = self.connector.write(&input.batch).await?.into_iter();
+        let checkpoint = self.positions.encode_without_history();
+        self.connector.set_checkpoint(checkpoint.clone());
+        let written = self.connector.write(&input.batch).await;
+        if let Some(receipt) = self.connector.take_receipt()
+            && connectors.service.view().level >= SAFE_DEFAULTS_LEVEL
+        {
+            self.positions.history.record(checkpoint, store.state().version, receipt);
+            self.watch_until = Some(Instant::now() + WATCH_TIME);
+        }
+        let rejected = written?.into_iter();
         Ok(rejected.map(|one| (one.offset, one.reason)).chain(input.rejected.clone()).collect())
+    }
+
+    /// Notices the loss of the latest writes although no further message arrives.
+    async fn watch_writes(&mut self, store: &mut CheckpointStore) -> Result<(), Interruption> {
+        if self.positions.history.is_empty() || self.watch_until.is_none() {
+            return Ok(());
+        }
+        let checked = self.connectors.service.actors().check_grants(&self.definition.actor());
+        checked.map_err(|_| Interruption::Suspended)?;
+        self.connector.connect().await?;
+        self.audit_writes(store).await?;
+        self.watch_until.take_if(|end| *end <= Instant::now());
+        Ok(())
+    }
+
+    /// Goes back to an earlier checkpoint if the destination has lost writes (rule F7g). The worker
+    /// then starts again from there.
+    async fn audit_writes(&mut self, store: &mut CheckpointStore) -> Result<(), Interruption> {
+        let audit = self.connector.audit(&self.positions.history.receipts()).await?;
+        let checkpoint = match &audit {
+            WriteAudit::Kept => return Ok(()),
+            WriteAudit::Inherited => {
+                self.positions.history = WriteHistory::default();
+                return store.commit(self.positions.encode(), Output::default()).await;
+            }
+            WriteAudit::Lost(first) | WriteAudit::InDoubt(first) => {
+                self.positions.history.checkpoint_before(*first)
+            }
+            WriteAudit::LostAfter(checkpoint) => checkpoint.clone(),
+        };
+        let Some(mut earlier) = self.positions.decode_earlier(&checkpoint) else {
+            return Err(Interruption::fatal(
+                "the destination has lost rows, and its progress does not fit the topic; delete \
+                 the connector and create it again",
+            ));
+        };
+        if matches!(audit, WriteAudit::InDoubt(_)) {
+            let count = earlier.partitions.len() as u32;
+            let pages = self.connectors.sink_bounds(self.topic(), count).await?;
+            earlier.skip_removed(&pages, &self.positions);
+        }
+        store.commit(earlier.encode(), Output::default()).await?;
+        let connector = self.definition.name();
+        tracing::warn!(connector, "writing again what the destination may have lost");
+        Err(Interruption::Superseded)
     }
 
     /// Tells the connector what the topic's keys mean. Finding that out may decode every job.
