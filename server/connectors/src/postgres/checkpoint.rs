@@ -124,7 +124,11 @@ impl Checkpoint {
     pub(super) fn encode(&self) -> Vec<u8> {
         let stored = match self.tables.get(MAIN_TABLE) {
             Some(table) if self.tables.len() == 1 && self.removed.is_empty() => {
-                StoredCheckpoint::V1(Box::new(SingleTable { log: self.log, table: table.clone(), server_version: self.server_version }))
+                StoredCheckpoint::V1(Box::new(SingleTable {
+                    log: self.log,
+                    table: table.clone(),
+                    server_version: self.server_version,
+                }))
             }
             _ => StoredCheckpoint::V2(self.clone()),
         };

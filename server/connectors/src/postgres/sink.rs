@@ -226,7 +226,10 @@ impl PostgresSink {
         Ok(result)
     }
 
-    async fn server_history(&self, session: &Session) -> Result<Option<ServerHistory>, ConnectorError> {
+    async fn server_history(
+        &self,
+        session: &Session,
+    ) -> Result<Option<ServerHistory>, ConnectorError> {
         if !self.shows_log {
             return Ok(None);
         }

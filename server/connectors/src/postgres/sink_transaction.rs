@@ -84,7 +84,11 @@ impl<'a> RowWriter<'a> {
 
     /// Begins a transaction, and writes the rows that PostgreSQL accepts. `held_elsewhere` are the
     /// [`Attempt::held_deletions`] of other batches.
-    pub(super) async fn attempt(&self, waiting: WaitPolicy, held_elsewhere: &[&str]) -> Result<Attempt, ConnectorError> {
+    pub(super) async fn attempt(
+        &self,
+        waiting: WaitPolicy,
+        held_elsewhere: &[&str],
+    ) -> Result<Attempt, ConnectorError> {
         // The rows of one statement at the origin arrive as many statements.
         self.session.run("BEGIN; SET CONSTRAINTS ALL DEFERRED").await?;
         if self.write_all().await? {
@@ -115,7 +119,11 @@ impl<'a> RowWriter<'a> {
 
     /// Writes each row under a savepoint. A row that waits holds back only the later rows of its
     /// key, because one of the others may be what it, or another sink, is waiting for.
-    async fn write_each(&self, waiting: WaitPolicy, held_elsewhere: &[&str]) -> Result<Attempt, ConnectorError> {
+    async fn write_each(
+        &self,
+        waiting: WaitPolicy,
+        held_elsewhere: &[&str],
+    ) -> Result<Attempt, ConnectorError> {
         let mut attempt = Attempt::default();
         let mut held = BTreeSet::<&String>::new();
         let mut reset = KEEP_ROW;

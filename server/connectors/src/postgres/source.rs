@@ -71,7 +71,14 @@ impl PostgresSource {
         };
         let slot = Slot::new(identity, config.slot, config.publication);
         let origin = Origin { database, slot, tables, takes_snapshots: config.snapshot };
-        Self { origin, barrier: None, cursor: None, accepted: None, has_ruled_out_upgrade: false, starting: None }
+        Self {
+            origin,
+            barrier: None,
+            cursor: None,
+            accepted: None,
+            has_ruled_out_upgrade: false,
+            starting: None,
+        }
     }
 
     /// Reads a batch, or starts tables anew if it meets the accepted gap (rule F6h).
