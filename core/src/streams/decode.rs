@@ -5,12 +5,13 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::encode::Members;
-use super::extensions::{Environment, FormatError};
+use super::extensions::{Environment, FormatError, JsonForm};
 use super::fields::read_fields;
+use super::json_nulls;
 use super::plan::{Column, Plan, Source, TIME_MAX};
 use super::row_error::RowError;
 use super::row_type::DataType;
-use super::value::Value;
+use super::value::{Value, unmarked};
 use crate::broker::log::{ExtendedMessage, Record};
 use crate::ids::{Offset, TopicName};
 use crate::time::WallTime;
@@ -61,7 +62,10 @@ impl InputMessage {
         env.spend(payload.len() as u64);
         match payload.first() {
             None => Ok(None),
-            Some(&REGISTERED_FORMAT) => env.to_json(payload).map(|json| Some(json.into())),
+            Some(&REGISTERED_FORMAT) => {
+                let json = env.to_json(&self.topic, &self.message, false, JsonForm::Plain)?;
+                Ok(Some(json.into()))
+            }
             Some(_) => match str::from_utf8(payload) {
                 Ok(text) => Ok(Some(text.into())),
                 Err(_) => Err(FormatError::Invalid("the payload is not UTF-8".to_owned())),
@@ -75,36 +79,36 @@ impl InputMessage {
         plan: &Plan,
         env: &Environment<'_>,
     ) -> Result<Option<Cow<'_, str>>, FormatError> {
-        match self.registered(self.message.payload.as_deref(), VALUE_SCHEMA_HEADER, Some(plan), env)
-        {
-            Some(json) => Ok(Some(json?.into())),
-            None => self.text(env),
+        if !self.may_name_schema(self.message.payload.as_deref(), VALUE_SCHEMA_HEADER) {
+            return self.text(env);
         }
+        let topic = &self.topic;
+        let form = match plan.reader_schema(topic) {
+            Some(reader) => JsonForm::Resolved { topic, reader, plan },
+            None => JsonForm::Exact,
+        };
+        Ok(Some(env.to_json(topic, &self.message, false, form)?.into()))
     }
 
     /// Returns the key, as the text of its value if it has a registered format. Other binary keys,
     /// such as big-endian integers, can also start with a zero byte, and stay as they are.
     pub(super) fn decoded_key(&self, env: &Environment<'_>) -> Option<Bytes> {
-        match self.registered(self.message.key.as_deref(), KEY_SCHEMA_HEADER, None, env) {
-            Some(Ok(json)) => Some(serde_json::from_str::<String>(&json).unwrap_or(json).into()),
-            Some(Err(_)) | None => self.message.key.clone(),
+        if self.may_name_schema(self.message.key.as_deref(), KEY_SCHEMA_HEADER)
+            && let Ok(json) = env.to_json(&self.topic, &self.message, true, JsonForm::Exact)
+        {
+            // A key is text, in which a mark would only hide the value.
+            let json = unmarked(&json);
+            let text = serde_json::from_str::<String>(json).unwrap_or_else(|_| json.to_owned());
+            return Some(text.into());
         }
+        self.message.key.clone()
     }
 
-    /// Converts the key or the payload to JSON, if it names a schema.
-    fn registered(
-        &self,
-        bytes: Option<&[u8]>,
-        header: &str,
-        plan: Option<&Plan>,
-        env: &Environment<'_>,
-    ) -> Option<Result<String, FormatError>> {
+    /// Whether the key or the payload has a schema header, or starts like the wire format.
+    fn may_name_schema(&self, bytes: Option<&[u8]>, header: &str) -> bool {
         let header = self.message.headers.iter().rfind(|(name, _)| name == header);
-        let header = header.and_then(|(_, value)| value.as_deref());
-        let bytes = bytes?;
-        let reader = || plan?.reader_schema(&self.topic);
-        (header.is_some() || bytes.starts_with(&[REGISTERED_FORMAT]))
-            .then(|| env.to_exact_json(header, reader(), bytes))
+        let has_header = header.is_some_and(|(_, value)| value.is_some());
+        bytes.is_some_and(|bytes| has_header || bytes.starts_with(&[REGISTERED_FORMAT]))
     }
 }
 
@@ -133,7 +137,8 @@ pub(super) fn read_row(
         Column::Offset => number(input.offset.0),
     };
     let mut row: Vec<Value> = source.columns.iter().map(initial).collect();
-    match read_object(source, json, &mut row) {
+    let marked = json_nulls::mark(message, json, env);
+    match read_object(source, marked.as_deref().unwrap_or(json), &mut row) {
         Err(RowError::PayloadNotObject | RowError::InvalidPayload(_)) if takes_any_text(source) => {
         }
         outcome => outcome?,

@@ -42,12 +42,12 @@ pub(super) fn write_row(
         match item {
             Selected::Named(name, expr) if has_star => {
                 let mut value = Vec::new();
-                expr.value_for(row, env)?.write_json(&mut value);
+                expr.result_for(row, env)?.write_json(&mut value);
                 members.insert(name.clone(), value);
             }
             Selected::Named(name, expr) => {
                 write_name(name, &mut out);
-                expr.value_for(row, env)?.write_json(&mut out);
+                expr.result_for(row, env)?.write_json(&mut out);
             }
             Selected::AllFields(index) => {
                 let mut parser = serde_json::Deserializer::from_str(object(index));
@@ -117,6 +117,16 @@ impl Members {
             out.extend_from_slice(value);
         }
         out.extend_from_slice(if out.is_empty() { b"{}" } else { b"}" });
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&[u8]> {
+        self.positions.get(name).map(|position| self.in_order[*position].1.as_slice())
+    }
+
+    /// The names of the members that have this JSON.
+    pub(super) fn names_with(&self, json: &[u8]) -> Vec<String> {
+        let found = self.in_order.iter().filter(|(_, own)| own == json);
+        found.map(|(name, _)| name.clone()).collect()
     }
 
     pub(super) fn rename(&mut self, old: &str, new: &str) {

@@ -9,15 +9,17 @@ use bytes::Bytes;
 
 use super::expression::RegexCache;
 use super::limit_error::LIMIT_NOTE;
+use super::plan::Plan;
 use super::value::Value;
+use crate::broker::log::ExtendedMessage;
 use crate::cluster::access::{Action, Actor, Allowance, Traffic};
 use crate::cluster::metadata::View;
 use crate::ids::{PartitionId, TopicName};
 
 /// The decoders and custom functions of a node.
 pub trait Extensions: fmt::Debug + Send + Sync {
-    /// Converts a payload in the schema registry's wire format to JSON. For a job, `task` is the
-    /// partition of its task.
+    /// Converts a key or a payload in the schema registry's wire format to JSON. For a job, `task`
+    /// is the partition of its task.
     ///
     /// # Errors
     ///
@@ -26,18 +28,25 @@ pub trait Extensions: fmt::Debug + Send + Sync {
         &self,
         _: &View,
         _task: Option<PartitionId>,
-        _: JsonForm,
+        _: JsonForm<'_>,
         _payload: &[u8],
     ) -> Result<String, FormatError> {
         Err(no_registry())
     }
 
-    /// Converts a body whose schema is named by a message's header to the wire format.
+    /// Returns the key or the payload of a message in wire format, also if a header names its
+    /// schema.
     ///
     /// # Errors
     ///
-    /// The header is malformed, or its schema is unknown.
-    fn with_schema_id(&self, _: &View, _header: &[u8], _body: &[u8]) -> Result<Bytes, FormatError> {
+    /// It names no schema of the message's topic.
+    fn wire_format(
+        &self,
+        _: &View,
+        _: &TopicName,
+        _: &ExtendedMessage,
+        _is_key: bool,
+    ) -> Result<Bytes, FormatError> {
         Err(no_registry())
     }
 
@@ -69,14 +78,21 @@ pub trait Extensions: fmt::Debug + Send + Sync {
 }
 
 /// The JSON to which a payload in the registry's wire format is converted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JsonForm {
+#[derive(Clone, Copy, Debug)]
+pub enum JsonForm<'a> {
     /// The form that the registry shows. Stored plans that are not revised read it.
     Plain,
     /// A date is text, and the milliseconds of a time have a fraction.
     Exact,
-    /// The exact form, in which nested records follow the reader's schema with this id.
-    Resolved(u32),
+    /// The exact form, after the format's rules of evolution have been applied.
+    Resolved {
+        /// The topic of the message.
+        topic: &'a TopicName,
+        /// The id of the schema that the plan was made for.
+        reader: u32,
+        /// The plan. A field that it names stays, even if the reader has dropped it.
+        plan: &'a Plan,
+    },
 }
 
 /// The reason why a payload in the registry's wire format cannot be decoded.
@@ -85,6 +101,9 @@ pub enum FormatError {
     /// The view has no schema with this id. A newer view may have it.
     #[error("schema {0} is not registered")]
     UnknownSchema(u32),
+    /// Only other topics have the schema with this id. In a newer view, this one may have it too.
+    #[error("schema {0} is not a schema of this topic; register it under the topic's subject")]
+    OtherTopic(u32),
     /// The payload does not match its schema.
     #[error("{0}")]
     Invalid(String),
@@ -155,6 +174,11 @@ impl<'a> Environment<'a> {
         Self { task: Some(task), ..self }
     }
 
+    /// The feature level of the cluster.
+    pub(super) fn level(&self) -> u32 {
+        self.view.level
+    }
+
     /// Calls a custom function.
     pub(crate) fn call(&self, name: &str, arguments: &[Value]) -> Result<Value, FunctionError> {
         let (result, fuel) = self.extensions.call(self.view, name, arguments);
@@ -179,21 +203,16 @@ impl<'a> Environment<'a> {
         self.extensions.encode(self.view, schema, json).map(Bytes::from)
     }
 
-    /// Decodes a key or a payload that is in wire format, or whose schema a header names.
-    pub(super) fn to_exact_json(
+    /// Decodes the key or the payload of a message by a schema of its topic.
+    pub(super) fn to_json(
         &self,
-        header: Option<&[u8]>,
-        reader: Option<u32>,
-        bytes: &[u8],
+        topic: &TopicName,
+        message: &ExtendedMessage,
+        is_key: bool,
+        form: JsonForm<'_>,
     ) -> Result<String, FormatError> {
-        self.spend(bytes.len() as u64);
-        let whole = header.map(|header| self.extensions.with_schema_id(self.view, header, bytes));
-        let form = reader.map_or(JsonForm::Exact, JsonForm::Resolved);
-        let whole = whole.transpose()?;
-        self.extensions.to_json(self.view, self.task, form, whole.as_deref().unwrap_or(bytes))
-    }
-
-    pub(super) fn to_json(&self, payload: &[u8]) -> Result<String, FormatError> {
-        self.extensions.to_json(self.view, self.task, JsonForm::Plain, payload)
+        let encoded = self.extensions.wire_format(self.view, topic, message, is_key)?;
+        self.spend(encoded.len() as u64);
+        self.extensions.to_json(self.view, self.task, form, &encoded)
     }
 }

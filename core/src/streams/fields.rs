@@ -7,10 +7,11 @@ use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::encode::Members;
-use super::plan::Column;
+use super::plan::{Column, Plan};
 use super::row_error::RowError;
 use super::row_type::DataType;
-use super::value::Value;
+use super::value::{Value, unmarked};
+use crate::ids::TopicName;
 
 impl Column {
     /// The type, if the column is `_payload` or `_headers`.
@@ -28,6 +29,15 @@ impl Column {
             Self::Typed(field) => Some(&field.name),
             _ => None,
         }
+    }
+}
+
+impl Plan {
+    /// Whether the statement reads a top-level field of a topic by its name.
+    #[must_use]
+    pub fn names_field(&self, topic: &TopicName, name: &str) -> bool {
+        let sources = self.sources().filter(|source| source.topic == *topic);
+        sources.flat_map(|source| &source.columns).any(|column| spelling(column, name).is_some())
     }
 }
 
@@ -52,6 +62,8 @@ pub(super) fn read_fields(
             (Column::Typed(_), None) if column.message_part().is_some() => continue,
             (Column::Typed(field), json) => {
                 let json = json.or(field.default.as_deref()).unwrap_or("null");
+                let keeps_mark = matches!(field.data_type, DataType::Any | DataType::Json);
+                let json = if keeps_mark { json } else { unmarked(json) };
                 Value::read_as(json, field.data_type).map_err(|reason| RowError::InColumn {
                     name: field.name.as_str().into(),
                     reason: Box::new(reason),

@@ -17,6 +17,7 @@ mod family;
 mod fields;
 mod groups;
 mod join;
+mod json_nulls;
 mod limit_error;
 mod list;
 mod memory_rows;
@@ -34,6 +35,7 @@ mod watermark;
 pub use decode::{InputMessage, member_text};
 pub use expression::Expr;
 pub use extensions::{Environment, Extensions, FormatError, FunctionError, JsonForm, NoExtensions};
+pub use json_nulls::{JSON_NULLS_HEADER, take_json_nulls};
 pub(crate) use pipeline::{Floors, Mode, Pipeline, SessionScan, Share, WatermarkHold};
 pub use plan::{
     Aggregate, AggregateFunction, Aggregation, Column, Distinct, Join, JoinKind, Plan, Selected,
@@ -46,4 +48,4 @@ pub(crate) use results::{Output, RESULT_BYTES_MAX, Rejected, ResultRow, table_ro
 pub use row_type::{DataType, Field, OutputFormat, RowType};
 pub use state::KEY_BYTES_MAX;
 pub(crate) use state::{Section, StoredRows};
-pub use value::{DECIMAL_DIGITS_MAX, Decimal, Interval, Timestamp, Value, sort_key};
+pub use value::{DECIMAL_DIGITS_MAX, Decimal, Interval, Timestamp, Value, sort_key, unmarked};

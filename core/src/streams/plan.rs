@@ -56,7 +56,7 @@ pub struct Plan {
     pub row_type: Option<RowType>,
     /// The encoding of a job's results.
     pub format: Option<OutputFormat>,
-    /// The id of the schema whose names and defaults the nested records of each topic get.
+    /// The id of the Avro or Protobuf schema by which the messages of each topic are read.
     pub reader_schemas: Vec<(TopicName, u32)>,
     /// The most by which an event time may be ahead of the time at which its message was stored,
     /// and still move the watermark.
@@ -277,7 +277,8 @@ impl Plan {
     }
 
     /// The reader schema of a topic, in any branch.
-    pub(super) fn reader_schema(&self, topic: &TopicName) -> Option<u32> {
+    #[must_use]
+    pub fn reader_schema(&self, topic: &TopicName) -> Option<u32> {
         let mut schemas = self.branches().flat_map(|branch| &branch.reader_schemas);
         schemas.find(|(own, _)| own == topic).map(|(_, id)| *id)
     }

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::decode::InputMessage;
 use super::encode::message_key;
+use super::json_nulls::take_json_nulls;
 use super::state::{Section, State, time_key};
 use super::value::{Value, sort_key};
 use crate::wire;
@@ -39,6 +40,8 @@ pub(crate) struct ResultRow {
     pub(crate) input_partition: u32,
     /// The JSON object; `None` deletes the key from a table.
     pub(crate) json: Option<Bytes>,
+    /// The header that lists the fields with JSON `null`. It is set once the result is output.
+    pub(crate) json_nulls: Option<Bytes>,
     pub(super) window_end: Option<i64>,
     /// The `_timestamp` that the result takes over from its input message.
     pub(crate) timestamp: Option<i64>,
@@ -98,7 +101,8 @@ impl ResultRow {
     pub(super) fn bytes(&self) -> usize {
         let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
         let key: usize = self.key.iter().flatten().map(Value::bytes).sum();
-        key + len(&self.input_key) + len(&self.json) + MESSAGE_OVERHEAD_BYTES
+        let json = len(&self.json) + len(&self.json_nulls);
+        key + len(&self.input_key) + json + MESSAGE_OVERHEAD_BYTES
     }
 
     /// Writes the result to the table. If that changes it, returns whether the key is new.
@@ -165,7 +169,8 @@ impl Output {
         self.rejected.iter().any(|row| row.exceeds_limit)
     }
 
-    pub(super) fn push(&mut self, row: ResultRow, counters: &mut Counters) {
+    pub(super) fn push(&mut self, mut row: ResultRow, counters: &mut Counters) {
+        row.json_nulls = row.json.as_mut().and_then(take_json_nulls);
         counters.rows_out += 1;
         self.bytes += row.bytes();
         self.results.push(row);

@@ -44,7 +44,7 @@ impl ConnectorConfig {
         check_size(json)?;
         let config = match kind {
             ConnectorKind::WebhookSink => Self::WebhookSink(parse_options(json)?),
-            ConnectorKind::PostgresSink => Self::PostgresSink(parse_options(json)?),
+            ConnectorKind::PostgresSink => Self::PostgresSink(parse_sink_options(json)?),
             ConnectorKind::PostgresSource => Self::PostgresSource(parse_options(json)?),
             ConnectorKind::S3Sink => Self::S3Sink(parse_options(json)?),
         };
@@ -115,12 +115,6 @@ impl ConnectorConfig {
     pub fn source_tables(&self, topic: &str) -> Vec<(String, String)> {
         let Self::PostgresSource(options) = self else { return Vec::new() };
         options.topics(topic)
-    }
-
-    /// Returns whether this is a sink that should keep JSON `null` apart from SQL `NULL`.
-    #[must_use]
-    pub fn needs_json_nulls(&self) -> bool {
-        matches!(self, Self::PostgresSink(options) if !options.accept_json_null_loss)
     }
 
     /// Returns what a message does at the destination of a sink.
@@ -243,6 +237,15 @@ fn check_size(json: &str) -> Result<(), ConfigError> {
         return Err(ConfigError::invalid(format!("config exceeds {CONFIG_BYTES_MAX} bytes")));
     }
     Ok(())
+}
+
+/// Stored PostgreSQL sinks can have an option that no longer has a meaning.
+fn parse_sink_options(json: &str) -> Result<PostgresSinkConfig, ConfigError> {
+    let mut options: Map<String, Value> = parse_options(json)?;
+    match options.remove("accept_json_null_loss") {
+        Some(_) => parse_options(&Value::Object(options).to_string()),
+        None => parse_options(json),
+    }
 }
 
 fn parse_options<T: DeserializeOwned>(json: &str) -> Result<T, ConfigError> {

@@ -86,10 +86,6 @@ impl ConnectorConfig {
         Ok(())
     }
 
-    pub fn needs_json_nulls(&self) -> bool {
-        false
-    }
-
     pub fn effect(&self) -> SinkEffect {
         match self.writes_columns() {
             true if self.options.inserts => SinkEffect::Insert,

@@ -15,6 +15,11 @@ use crate::error::Violation;
 const DIGITS_MAX: u64 = 2100;
 pub(crate) const EPOCH: DateTime = jiff::civil::datetime(1970, 1, 1, 0, 0, 0, 0);
 
+/// The member that names the branch of an Avro union.
+pub(crate) const BRANCH: &str = "@branch";
+/// The member beside it that holds the value, unless that is a record.
+pub(crate) const BRANCH_VALUE: &str = "@value";
+
 /// One JSON value.
 #[derive(Clone, Copy, Deserialize)]
 #[serde(transparent)]
@@ -31,6 +36,23 @@ impl<'a> Input<'a> {
 
     pub(crate) fn is_null(self) -> bool {
         self.json() == "null"
+    }
+
+    /// Returns the branch that an object names, and the value without the wrapper that names it. A
+    /// record has no wrapper, and keeps its member [`BRANCH`].
+    pub(crate) fn branch(self) -> Option<(String, Self)> {
+        if !self.json().starts_with('{') || !self.json().contains(BRANCH) {
+            return None;
+        }
+        let members = self.members().ok()?;
+        let name = members.get(BRANCH)?.string().ok()?;
+        let wrapped = members.get(BRANCH_VALUE).filter(|_| members.len() == 2);
+        Some((name, wrapped.copied().unwrap_or(self)))
+    }
+
+    /// Returns the value without a wrapper that names its branch.
+    pub(crate) fn unwrapped(self) -> Self {
+        self.branch().map_or(self, |(_, value)| value)
     }
 
     pub(crate) fn boolean(self) -> Result<bool, Violation> {
@@ -122,6 +144,24 @@ pub(crate) fn expected(kind: &str) -> Violation {
 
 pub(crate) fn in_range<T: TryFrom<i128>>(number: i128) -> Result<T, Violation> {
     number.try_into().map_err(|_| Violation::new("the number is out of range"))
+}
+
+/// Removes the member that names a record's branch. Fails if it names another type.
+pub(crate) fn take_branch(
+    members: &mut BTreeMap<String, Input<'_>>,
+    is_own_name: impl Fn(&str) -> bool,
+) -> Result<(), Violation> {
+    let Some(name) = members.remove(BRANCH) else { return Ok(()) };
+    let name = name.string()?;
+    if is_own_name(&name) {
+        return Ok(());
+    }
+    Err(Violation::new(format_args!("the schema has no type {name:?} here")))
+}
+
+/// Returns a name without its namespace or package.
+pub(crate) fn unqualified(name: &str) -> &str {
+    name.rsplit_once('.').map_or(name, |(_, last)| last)
 }
 
 /// Fails if members are left that no field has taken, because writing would lose them.

@@ -10,6 +10,8 @@
 //! | Value | JSON |
 //! |---|---|
 //! | Avro union, Protobuf wrapper, `Struct`, `Value` | The value inside |
+//! | Avro record in a union with another record or a map | It also has `"@branch": NAME` |
+//! | Other branch that would be encoded as a different one | `{"@branch": NAME, "@value": …}` |
 //! | Integer, decimal | A number with all of its digits |
 //! | Timestamp | Milliseconds since the epoch |
 //! | Bytes, Avro `fixed` | Base64 text |
@@ -20,6 +22,7 @@
 mod avro;
 mod columns;
 mod error;
+mod evolution;
 mod input;
 #[cfg(not(madsim))]
 mod json;
@@ -39,6 +42,7 @@ pub mod wire;
 
 pub use columns::{Column, Columns};
 pub use error::{SchemaError, Violation};
+pub use evolution::Evolution;
 pub use limits::{MESSAGE_DEPTH_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX};
 pub use metadata::Metadata;
 pub use notation::{Notation, Notations, TimeUnit};

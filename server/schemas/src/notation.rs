@@ -13,7 +13,7 @@ use crate::output::Output;
 pub type Notations = BTreeMap<String, Notation>;
 
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
-const NANOS_PER_DAY: i128 = 86_400_000_000_000;
+pub(crate) const NANOS_PER_DAY: i128 = 86_400_000_000_000;
 /// The counts that Debezium writes for PostgreSQL's infinite timestamps, whatever their unit.
 const DEBEZIUM_INFINITY: i64 = 9_223_372_036_825_200_000;
 const DEBEZIUM_MINUS_INFINITY: i64 = -9_223_372_036_832_400_000;
@@ -53,7 +53,7 @@ pub enum TimeUnit {
 }
 
 impl TimeUnit {
-    fn nanos(self) -> i128 {
+    pub(crate) fn nanos(self) -> i128 {
         match self {
             Self::Millis => 1_000_000,
             Self::Micros => 1_000,

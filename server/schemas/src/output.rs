@@ -7,7 +7,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use jiff::SignedDuration;
 
 use crate::error::Violation;
-use crate::input::EPOCH;
+use crate::input::{BRANCH, BRANCH_VALUE, EPOCH};
 
 /// Field names and defaults make the JSON larger than the message. It may have this size,
 const JSON_BYTES_BASE_MAX: usize = 256 << 10;
@@ -67,6 +67,28 @@ impl Output {
         if let Some(json) = &mut self.json {
             json.extend_from_slice(text.as_bytes());
         }
+    }
+
+    /// Returns the length of the text so far; `None` if it is discarded.
+    pub(crate) fn position(&self) -> Option<usize> {
+        self.json.as_ref().map(Vec::len)
+    }
+
+    pub(crate) fn since(&self, position: usize) -> &[u8] {
+        self.json.as_ref().map_or(&[], |json| &json[position..])
+    }
+
+    /// Wraps the value that starts at `position` in an object that names its branch of a union.
+    pub(crate) fn name_branch(&mut self, position: usize, name: &str) {
+        let Some(value) = self.json.as_mut().map(|json| json.split_off(position)) else { return };
+        self.raw("{");
+        self.key(0, BRANCH);
+        self.string(name);
+        self.key(1, BRANCH_VALUE);
+        if let Some(json) = &mut self.json {
+            json.extend(value);
+        }
+        self.raw("}");
     }
 
     /// Writes the comma before every member of an array or object but the first.

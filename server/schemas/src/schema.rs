@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::avro::AvroSchema;
 use crate::columns::{Columns, of_json_schema};
 use crate::error::{SchemaError, Violation};
+use crate::evolution::Evolution;
 use crate::input::Input;
 use crate::limits::{INCOMPATIBILITIES_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX, TOTAL_BYTES_MAX};
 use crate::notation::Notations;
@@ -152,24 +153,31 @@ impl Schema {
         self.decode(body, Output::for_body(body).exact())
     }
 
-    /// Like [`Self::to_exact_json`], but nested Avro records get the field names and the defaults
-    /// of `reader`. Fields that it lacks stay.
+    /// Like [`Self::to_exact_json`], but reads the body as `reader` by the rules of its format:
+    /// Avro's schema resolution, or Protobuf's field numbers. A value that the reader's type cannot
+    /// hold stays as it was written. Top-level Avro fields get no defaults, which are those of the
+    /// reader's [columns](Self::columns).
     ///
     /// # Errors
     ///
     /// As for [`Self::to_exact_json`], or a default that is needed is invalid.
-    pub fn to_resolved_json(&self, reader: &Self, body: &[u8]) -> Result<String, Violation> {
-        let (Parsed::Avro(writer), Parsed::Avro(reader)) = (&self.parsed, &reader.parsed) else {
-            return self.to_exact_json(body);
-        };
+    pub fn to_resolved_json(
+        &self,
+        reader: &Self,
+        evolution: Evolution<'_>,
+        body: &[u8],
+    ) -> Result<String, Violation> {
         let mut output = Output::for_body(body).exact();
-        writer.decode_for(Some(reader), body, &mut output)?;
+        match (&self.parsed, &reader.parsed) {
+            (Parsed::Avro(writer), Parsed::Avro(reader)) => {
+                writer.decode_for(reader, evolution, body, &mut output)?;
+            }
+            (Parsed::Protobuf(writer), Parsed::Protobuf(reader)) => {
+                writer.decode_for(reader, evolution, body, &mut output)?;
+            }
+            _ => return self.decode(body, output),
+        }
         output.finish()
-    }
-
-    /// Returns whether this schema, as the reader in [`Self::to_resolved_json`], has any effect.
-    pub fn resolves_nested_fields(&self) -> bool {
-        matches!(&self.parsed, Parsed::Avro(schema) if schema.resolves_nested_fields())
     }
 
     /// Converts [exact JSON](Self::to_exact_json) to a valid body. A time may be RFC 3339 text.
@@ -198,8 +206,18 @@ impl Schema {
     /// Returns the top-level fields of all kinds of record that the schema describes; `None` if it
     /// names none.
     pub fn input_columns(&self) -> Option<Columns> {
+        self.input_columns_after(&[])
+    }
+
+    /// Like [`Self::input_columns`]. A Protobuf message that was a kind of record in an `older`
+    /// version remains one, even if another message now contains it.
+    pub fn input_columns_after(&self, older: &[Arc<Self>]) -> Option<Columns> {
         let Parsed::Protobuf(schema) = &self.parsed else { return self.columns() };
-        let columns = schema.input_columns();
+        let older = older.iter().filter_map(|one| match &one.parsed {
+            Parsed::Protobuf(older) => Some(older),
+            Parsed::Avro(_) | Parsed::Json(_) => None,
+        });
+        let columns = schema.input_columns(&older.collect::<Vec<_>>());
         (!columns.is_empty()).then_some(Columns { columns, is_open: false })
     }
 

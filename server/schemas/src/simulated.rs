@@ -3,6 +3,7 @@
 
 use crate::columns::{Column, Columns};
 use crate::error::{SchemaError, Violation};
+use crate::evolution::Evolution;
 use crate::input::Input;
 use crate::output::Output;
 use crate::reference::Reference;
@@ -34,6 +35,16 @@ impl Unsupported {
         match *self {}
     }
 
+    pub(crate) fn decode_for(
+        &self,
+        _: &Self,
+        _: Evolution<'_>,
+        _: &[u8],
+        _: &mut Output,
+    ) -> Result<(), Violation> {
+        match *self {}
+    }
+
     pub(crate) fn encode(&self, _: Input<'_>) -> Result<Vec<u8>, Violation> {
         match *self {}
     }
@@ -42,7 +53,7 @@ impl Unsupported {
         match *self {}
     }
 
-    pub(crate) fn input_columns(&self) -> Vec<Column> {
+    pub(crate) fn input_columns(&self, _: &[&Self]) -> Vec<Column> {
         match *self {}
     }
 

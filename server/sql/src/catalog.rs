@@ -18,7 +18,7 @@ pub trait Catalog {
         None
     }
 
-    /// Returns the id of a topic's schema, if it has defaults or aliases for nested records.
+    /// Returns the id of the schema that has a topic's columns, if it is Avro or Protobuf.
     fn reader_schema(&self, _topic: &TopicName) -> Option<u32> {
         None
     }

@@ -5,11 +5,12 @@ use std::cmp::Ordering;
 
 use super::form::{Comparison, Expr, Function, Operator};
 use super::operation::Operation;
-use super::{cast, functions, numbers, typed};
+use super::{cast, functions, json, numbers, typed};
 use crate::streams::extensions::Environment;
 use crate::streams::limit_error::LimitError;
 use crate::streams::list;
 use crate::streams::row_error::RowError;
+use crate::streams::row_type::DataType;
 use crate::streams::value::Value;
 
 /// The maximum number of bytes that one evaluation of one expression scans and produces. It bounds
@@ -33,6 +34,15 @@ impl Expr {
         env: &Environment<'_>,
     ) -> Result<Value, RowError> {
         Evaluation { row, env, work: 0 }.value(self).map(Cow::into_owned)
+    }
+
+    /// Computes a column of a result. A value that is only passed on keeps its mark.
+    pub(crate) fn result_for<'a>(
+        &'a self,
+        row: &'a [Value],
+        env: &'a Environment<'_>,
+    ) -> Outcome<'a> {
+        Evaluation { row, env, work: 0 }.passed_on(self)
     }
 
     /// Tests a condition on a row. NULL counts as false.
@@ -63,14 +73,47 @@ impl<'a> Evaluation<'a, '_> {
     fn value(&mut self, expr: &'a Expr) -> Outcome<'a> {
         match expr {
             Expr::Literal(value) => Ok(Cow::Borrowed(value)),
-            Expr::Column(index) => match self.row.get(*index as usize) {
-                Some(value) => Ok(Cow::Borrowed(value)),
-                None => Err(RowError::NoColumn(*index)),
-            },
+            Expr::Column(index) => {
+                let value = self.column(*index)?;
+                match value.inside_mark() {
+                    Some(inside) => Ok(Cow::Owned(inside?)),
+                    None => Ok(Cow::Borrowed(value)),
+                }
+            }
             Expr::Operator(operator, operands) => self.operator(*operator, operands, false),
             Expr::Typed(operation, operands) => self.typed(*operation, operands),
             Expr::Function(function, arguments) => self.function(*function, arguments),
             Expr::Custom(name, arguments) => self.custom(name, arguments),
+        }
+    }
+
+    #[inline]
+    fn column(&self, index: u32) -> Result<&'a Value, RowError> {
+        match self.row.get(index as usize) {
+            Some(value) => Ok(value),
+            None => Err(RowError::NoColumn(index)),
+        }
+    }
+
+    /// Like [`Self::value`], but a column or a member keeps its mark, also if `CASE` chooses it.
+    fn passed_on(&mut self, expr: &'a Expr) -> Outcome<'a> {
+        match (expr, expr.operands()) {
+            (Expr::Column(index), _) => self.column(*index).map(Cow::Borrowed),
+            (Expr::Operator(Operator::Case, _), [branches @ .., otherwise]) => {
+                let chosen = self.choose(None, branches, otherwise)?;
+                self.passed_on(chosen)
+            }
+            (Expr::Typed(operation @ Operation::Function(Function::Member), _), all @ [_, ..]) => {
+                let all = self.arguments(all)?;
+                if all.iter().any(|one| **one == Value::Null) {
+                    return Ok(Cow::Owned(Value::Null));
+                }
+                json::locate_with_mark(&all[0], &all[1..], &mut |work| self.charge(work))
+                    .and_then(|json| Ok(Value::read_as(json.unwrap_or("null"), DataType::Any)?))
+                    .map(Cow::Owned)
+                    .map_err(|reason| reason.in_operation(operation.name()))
+            }
+            _ => self.value(expr),
         }
     }
 
@@ -110,6 +153,9 @@ impl<'a> Evaluation<'a, '_> {
                 } else {
                     Value::Null
                 }
+            }
+            (Operation::JsonText, [Expr::Column(index)]) if self.column(*index)?.is_json_null() => {
+                Value::Text("null".to_owned())
             }
             (Operation::Cast(target) | Operation::TryCast(target), [operand]) => {
                 let value = self.value(operand)?;
@@ -314,16 +360,27 @@ impl<'a> Evaluation<'a, '_> {
         branches: &'a [Expr],
         otherwise: &'a Expr,
     ) -> Outcome<'a> {
+        let chosen = self.choose(operand, branches, otherwise)?;
+        self.value(chosen)
+    }
+
+    /// Returns the result of the first branch of `CASE` whose test holds.
+    fn choose(
+        &mut self,
+        operand: Option<&Operand<'_>>,
+        branches: &'a [Expr],
+        otherwise: &'a Expr,
+    ) -> Result<&'a Expr, RowError> {
         for [test, result] in branches.as_chunks().0 {
             let is_chosen = match operand {
                 Some(operand) => self.order(operand, test)? == Some(Ordering::Equal),
                 None => self.truth(test)? == Some(true),
             };
             if is_chosen {
-                return self.value(result);
+                return Ok(result);
             }
         }
-        self.value(otherwise)
+        Ok(otherwise)
     }
 
     fn coalesce(&mut self, operands: &'a [Expr]) -> Outcome<'a> {

@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 
 use super::text::{check_size, expect};
 use crate::streams::row_error::RowError;
-use crate::streams::value::{Value, ValueError};
+use crate::streams::value::{Value, ValueError, unmarked};
 
 /// Follows field names and array indexes into a value. Anything that is not there is NULL.
 pub(super) fn follow(
@@ -26,11 +26,21 @@ pub(super) fn locate<'a>(
     path: &[Cow<'_, Value>],
     charge: &mut dyn FnMut(usize) -> Result<(), RowError>,
 ) -> Result<Option<&'a str>, RowError> {
+    Ok(locate_with_mark(value, path, charge)?.map(unmarked))
+}
+
+/// Like [`locate`], but a marked member keeps its mark.
+pub(super) fn locate_with_mark<'a>(
+    value: &'a Value,
+    path: &[Cow<'_, Value>],
+    charge: &mut dyn FnMut(usize) -> Result<(), RowError>,
+) -> Result<Option<&'a str>, RowError> {
     let Value::Json(json) = value else { return Ok(None) };
     let mut json = json.as_str();
     for (depth, step) in path.iter().enumerate() {
         if depth > 0 {
             charge(json.len())?;
+            json = unmarked(json);
         }
         // EXTRACT and ROUND yield decimals.
         let whole = if let Value::Decimal(number) = &**step { number.to_integer() } else { None };

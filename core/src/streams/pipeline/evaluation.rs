@@ -155,7 +155,7 @@ impl Step<'_> {
             bounded_key(key)?;
         }
         let timestamp = self.timestamp_of(values);
-        Ok(ResultRow { key, input_key, input_partition, json: None, window_end: None, timestamp })
+        Ok(ResultRow { key, input_key, input_partition, timestamp, ..ResultRow::default() })
     }
 
     /// Whether WHERE drops a row of one source, whatever it is joined with.

@@ -52,7 +52,7 @@ impl Step<'_> {
         let text =
             if self.is_revised { input.exact_text(root, self.env) } else { input.text(self.env) };
         if may_wait
-            && matches!(text, Err(FormatError::UnknownSchema(_)))
+            && matches!(text, Err(FormatError::UnknownSchema(_) | FormatError::OtherTopic(_)))
             && root.sources().any(|source| source.topic == input.topic && needs_payload(source))
         {
             return false;

@@ -4,6 +4,7 @@ use serde_json::value::RawValue;
 
 use super::Value;
 use super::error::ValueError;
+use super::marks::unmarked;
 use crate::streams::row_type::DataType;
 
 impl Value {
@@ -15,7 +16,7 @@ impl Value {
             _ => None,
         };
         let elements = elements.ok_or_else(|| self.is_not("an array"))?;
-        elements.iter().map(|element| Self::read_as(element.get(), DataType::Any)).collect()
+        elements.iter().map(|one| Self::read_as(unmarked(one.get()), DataType::Any)).collect()
     }
 }
 

@@ -8,6 +8,7 @@ mod error;
 mod interval;
 mod json_order;
 mod key;
+mod marks;
 mod sum;
 mod timestamp;
 
@@ -20,6 +21,8 @@ pub(crate) use self::error::ValueError;
 pub use self::interval::Interval;
 pub(crate) use self::interval::{DAY, HOUR, MINUTE, SECOND};
 pub use self::key::sort_key;
+pub(crate) use self::marks::JSON_NULL;
+pub use self::marks::unmarked;
 pub(crate) use self::sum::Sum;
 pub use self::timestamp::Timestamp;
 pub(crate) use self::timestamp::{checked_date, time_zone};

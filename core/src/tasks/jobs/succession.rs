@@ -4,7 +4,8 @@
 //!
 //! Plans are compared, not statements. The state does not depend on the options that only say when
 //! windows close or expire, or where errors go. Nor does it depend on the columns and the `HAVING`
-//! clause, as long as the job can still compute every result that it has to change.
+//! clause, as long as the job can still compute every result that it has to change. A newer
+//! version of an input's schema shows in the plan's columns, unless the plan reads nested values.
 //!
 //! *Without it:* a line break in a statement resets the totals to those of the retained input.
 //!
@@ -19,7 +20,7 @@
 use super::definition::{JobDefinition, JobRevision};
 use super::protocol::JobProgress;
 use crate::ids::{Offset, PartitionId, TopicName};
-use crate::streams::{Division, JoinKind, Plan, Window};
+use crate::streams::{Column, DataType, Division, JoinKind, Plan, Window};
 use crate::time::WallTime;
 use crate::zoo::is_planted;
 
@@ -84,7 +85,10 @@ impl Succession {
         if new.is_table && old.starts_at_latest() && !new.starts_at_latest() {
             return Self::Rebuilds;
         }
-        if without_timing(&old.plan) == without_timing(&new.plan) {
+        if reads_nested_values_differently(&old.plan, &new.plan) {
+            return Self::Rebuilds;
+        }
+        if without_options(&old.plan) == without_options(&new.plan) {
             return if has_same_options(old, new) { Self::Unchanged } else { Self::KeepsState };
         }
         let has_same_state = without_results(&old.plan) == without_results(&new.plan);
@@ -206,7 +210,7 @@ impl Rebuild<'_> {
 
 /// Whether two plans that share their state compute different results from it.
 pub(super) fn has_other_results(old: &Plan, new: &Plan) -> bool {
-    without_timing(old) != without_timing(new)
+    without_options(old) != without_options(new)
 }
 
 /// Compares the options outside the operators. A default of a newer release is no change.
@@ -218,6 +222,20 @@ fn has_same_options(old: &JobDefinition, new: &JobDefinition) -> bool {
         && (old.retention == new.retention || !has_windows)
         && old.idle_timeout == new.idle_timeout
         && old.errors == new.errors
+        && (new.plan.sources())
+            .all(|one| old.plan.reader_schema(&one.topic) == new.plan.reader_schema(&one.topic))
+}
+
+/// Whether a plan reads values whose types it does not hold by another schema than the old one.
+fn reads_nested_values_differently(old: &Plan, new: &Plan) -> bool {
+    let is_nested = |column: &Column| {
+        let Column::Typed(field) = column else { return *column == Column::Payload };
+        matches!(field.data_type, DataType::Any | DataType::Json | DataType::Payload)
+    };
+    new.sources().filter(|source| source.columns.iter().any(is_nested)).any(|source| {
+        let before = old.reader_schema(&source.topic);
+        before.is_some() && before != new.reader_schema(&source.topic)
+    })
 }
 
 /// Whether a job can bring its results in line with a new plan that has the same state.
@@ -240,14 +258,17 @@ fn can_change_results(old: &JobDefinition, new: &JobDefinition) -> bool {
         && old.plan.retains_for_mqtt == new.plan.retains_for_mqtt
 }
 
-/// Returns a plan without the options that only decide when its watermark moves.
-fn without_timing(plan: &Plan) -> Plan {
-    Plan { grace: 0, clock_tolerance: None, ..plan.clone() }
+/// Returns a plan without its reader schemas, and the options that decide when its watermark moves.
+fn without_options(plan: &Plan) -> Plan {
+    let mut plan = Plan { grace: 0, clock_tolerance: None, ..plan.clone() };
+    plan.reader_schemas.clear();
+    plan.union_all.iter_mut().for_each(|branch| branch.reader_schemas.clear());
+    plan
 }
 
 /// Returns the part of a plan that decides its groups, its joined rows and its distinct keys.
 fn without_results(plan: &Plan) -> Plan {
-    let mut plan = without_timing(plan);
+    let mut plan = without_options(plan);
     plan.key.clear();
     if let Some(aggregation) = &mut plan.aggregation {
         aggregation.having = None;

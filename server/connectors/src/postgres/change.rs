@@ -1,6 +1,7 @@
 //! Converts the rows of a source to messages, and collects them into batches.
 
 use serde_json::value::RawValue;
+use sprawl_core::streams::JSON_NULLS_HEADER;
 use tokio_postgres::types::PgLsn;
 
 use super::table::{Table, ValueKind};
@@ -11,9 +12,8 @@ use crate::envelope::json_string;
 /// The maximum size of a row as JSON. Such a row and the tombstone of its old key fit one batch.
 pub(super) const ROW_BYTES_MAX: usize = 1_000_000;
 
-/// Lists the fields whose `null` is a JSON value instead of SQL `NULL`, as a JSON array.
-pub(super) const JSON_NULLS_HEADER: &str = "postgres-json-nulls";
-/// The maximum size of that list. It fits a message's headers, and a batch with the largest row.
+/// The maximum size of [`JSON_NULLS_HEADER`]. It fits a message's headers, and a batch with the
+/// largest row.
 const JSON_NULLS_BYTES_MAX: usize = 24 << 10;
 
 pub(super) const LSN_HEADER: &str = "postgres-lsn";

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::value::RawValue;
-use sprawl_core::streams::{DataType, RowType, Value};
+use sprawl_core::streams::{DataType, JSON_NULLS_HEADER, RowType, Value, unmarked};
 use time::format_description::well_known::Rfc3339;
 use time::{OffsetDateTime, UtcOffset};
 
 use super::cascade::{KEY_CHANGED_HEADER, lock_sql};
-use super::change::{JSON_NULLS_HEADER, LSN_HEADER};
+use super::change::LSN_HEADER;
 use super::key_evidence::KeyEvidence;
 use super::spelling::{names_row, record_columns, record_field};
 use super::table::{Column, Table, ValueKind, list};
@@ -335,15 +335,13 @@ impl RowMapping<'_> {
 /// Returns the indexes of the columns for which a message's `null` is the JSON value.
 fn json_null_columns(table: &Table, message: &SinkMessage) -> Vec<usize> {
     let header = |wanted: &str| message.headers.iter().find(|(name, _)| name == wanted);
-    let mut indexes: Vec<usize> = match header(JSON_NULLS_HEADER) {
-        Some((_, value)) => {
-            let names: Vec<String> = serde_json::from_slice(value).unwrap_or_default();
-            names.iter().filter_map(|name| table.position(name)).collect()
-        }
-        // A source would have named them, so this row has only SQL `NULL`.
-        None if message.payload.is_some() && header(LSN_HEADER).is_some() => Vec::new(),
-        None => table.required.clone(),
-    };
+    let listed = header(JSON_NULLS_HEADER).and_then(|(_, json)| serde_json::from_slice(json).ok());
+    let names: Vec<String> = listed.unwrap_or_default();
+    let mut indexes: Vec<usize> = names.iter().filter_map(|name| table.position(name)).collect();
+    // A source names them all. Another writer may have computed one, or know no such header.
+    if message.payload.is_none() || header(LSN_HEADER).is_none() {
+        indexes.extend(&table.required);
+    }
     indexes.retain(|index| table.columns[*index].kind == ValueKind::Json);
     indexes
 }
@@ -360,7 +358,11 @@ fn payload_values(
     for (field, value) in fields {
         match table.position(&field) {
             Some(index) if table.columns[index].is_generated => {}
-            Some(index) => drop(values.insert(index, value.get().to_owned())),
+            Some(index) if table.columns[index].kind == ValueKind::Json => {
+                values.insert(index, value.get().to_owned());
+            }
+            // Only a JSON column has room for the branch of a union.
+            Some(index) => drop(values.insert(index, unmarked(value.get()).to_owned())),
             None if ignores_unknown_fields => {}
             None => return Err(RowError::NoColumn { table: table.quoted.clone(), field }),
         }

@@ -60,9 +60,6 @@ pub struct PostgresSinkConfig {
     /// By default, only the tombstones of a job or a source are restricted.
     #[serde(skip_serializing_if = "Option::is_none")]
     on_delete: Option<OnDelete>,
-    /// Whether the user accepts that a job before the sink reads JSON `null` as SQL `NULL`.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) accept_json_null_loss: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

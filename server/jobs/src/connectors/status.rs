@@ -17,13 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::definition::{ConnectorSettings, Definition};
 use super::positions::SinkPositions;
 use crate::Connectors;
-use crate::streams::may_lose_json_nulls;
 
-const JSON_NULL_LOSS: &str = "the sink may write JSON null as SQL NULL, because a job before it \
-    reads both as NULL; let it read the source's topic, or set accept_json_null_loss";
-
-/// The wait for each answer that a health check needs.
-const HEALTH_WAIT: Duration = Duration::from_millis(400);
 /// The pause before a task that is not ready is asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -204,11 +198,6 @@ impl Connectors {
         Definition::all(view).any(|one| one.source_topics().contains(topic))
     }
 
-    /// Returns whether a topic has a sink that should keep JSON `null` apart from SQL `NULL`.
-    pub(crate) fn sink_needs_json_nulls(view: &View, topic: &TopicName) -> bool {
-        Definition::all(view).any(|one| one.settings.topic == *topic && needs_json_nulls(&one))
-    }
-
     /// Describes a source that should write one of these topics, but has stopped or left out rows.
     pub(crate) async fn source_stop(
         service: &Service,
@@ -277,8 +266,6 @@ impl Connectors {
             (None, _) => None,
         };
         let error = suspension.or(failure.map(|failure| failure.message.clone())).or(degradation);
-        let warning =
-            loses_json_nulls(&self.service.view(), &definition).then(|| JSON_NULL_LOSS.to_owned());
         let name = definition.name().to_owned();
         let topics = definition.topics();
         let ConnectorSettings { kind, config, topic, dead_letter_topic, starts_at_latest } =
@@ -293,7 +280,7 @@ impl Connectors {
             dead_letter_topic,
             created: definition.created,
             status,
-            error: error.or(warning),
+            error,
             ownership,
             lag,
             messages: state.as_ref().map(|state| state.transferred),
@@ -328,15 +315,6 @@ impl Connectors {
         let ends = ids.iter().map(|id| Some((*id, stats.get(id)?.end)));
         Some(positions.lag(ends.collect::<Option<Vec<_>>>()?))
     }
-}
-
-/// Returns whether a sink may get JSON `null` as SQL `NULL`, and no user has accepted that.
-pub(super) fn loses_json_nulls(view: &View, definition: &Definition) -> bool {
-    needs_json_nulls(definition) && may_lose_json_nulls(view, &definition.settings.topic)
-}
-
-fn needs_json_nulls(definition: &Definition) -> bool {
-    definition.config().is_ok_and(|config| config.needs_json_nulls())
 }
 
 fn status_of(

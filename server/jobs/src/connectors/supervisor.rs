@@ -17,7 +17,6 @@ use super::checkpoint::CheckpointStore;
 use super::definition::Definition;
 use super::interruption::Interruption;
 use super::metrics::{ConnectorCounters, ConnectorMetrics, WorkerFlags};
-use super::status::loses_json_nulls;
 use super::worker::Worker;
 use crate::Connectors;
 
@@ -97,14 +96,6 @@ impl Connectors {
         workers
             .counters
             .read(workers.lock().values().filter(is_admitted).map(|worker| &*worker.flags))
-    }
-
-    /// Names the sinks of this node that may write JSON `null` as SQL `NULL`.
-    pub fn sinks_losing_json_nulls(&self) -> Vec<String> {
-        let view = self.service.view();
-        let workers = self.state.lock();
-        let sinks = workers.values().filter(|one| loses_json_nulls(&view, &one.definition));
-        sinks.map(|one| one.definition.name().to_owned()).collect()
     }
 
     async fn supervise_connectors(&self) {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::cluster::access::{Action, Actor, Allowance, Traffic};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
@@ -21,19 +22,20 @@ impl Extensions for JobAdmission {
         &self,
         view: &View,
         task: Option<PartitionId>,
-        form: JsonForm,
+        form: JsonForm<'_>,
         payload: &[u8],
     ) -> Result<String, FormatError> {
         self.inner.to_json(view, task, form, payload)
     }
 
-    fn with_schema_id(
+    fn wire_format(
         &self,
         view: &View,
-        header: &[u8],
-        body: &[u8],
+        topic: &TopicName,
+        message: &ExtendedMessage,
+        is_key: bool,
     ) -> Result<Bytes, FormatError> {
-        self.inner.with_schema_id(view, header, body)
+        self.inner.wire_format(view, topic, message, is_key)
     }
 
     fn encode(&self, view: &View, schema: u32, json: &[u8]) -> Result<Vec<u8>, FormatError> {

@@ -1,16 +1,13 @@
 //! The advice for a job whose results may be wrong although it runs.
 
-use std::collections::BTreeSet;
-
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
-use sprawl_core::streams::{DataType, Plan, Selected};
+use sprawl_core::streams::{Column, Plan, Selected};
 use sprawl_core::tasks::connectors::SourceTable;
 use sprawl_core::tasks::jobs::JobDefinition;
 use sprawl_server_service::cluster::node::StatsByPartition;
 
 use super::source_types::orders_outdated_enum;
-use crate::Connectors;
 
 pub(super) const OUTDATED_ENUM: &str =
     "orders an enum whose labels have changed; run its statement again with CREATE OR REPLACE";
@@ -23,6 +20,12 @@ pub(super) fn advice(view: &View, job: &JobDefinition) -> Option<String> {
     }
     if orders_outdated_enum(view, plan) {
         return Some(format!("the job {OUTDATED_ENUM}"));
+    }
+    if let Some(topic) = topic_without_reader(view, plan) {
+        return Some(format!(
+            "the job was planned by an older version, and would miss a field of '{topic}' that is \
+             renamed; run its statement again with CREATE OR REPLACE"
+        ));
     }
     if plan.is_revised {
         return super::untyped_keys::advice(view, job);
@@ -43,6 +46,16 @@ pub(super) fn advice(view: &View, job: &JobDefinition) -> Option<String> {
         "the job was planned by an older version and {fault}; to correct that, run its statement \
          again with CREATE OR REPLACE"
     ))
+}
+
+/// Finds an input whose columns have the defaults of a schema that the plan does not name.
+fn topic_without_reader<'a>(view: &View, plan: &'a Plan) -> Option<&'a TopicName> {
+    let has_default = |one: &Column| matches!(one, Column::Typed(field) if field.default.is_some());
+    let typed = plan.sources().filter(|source| source.columns.iter().any(has_default));
+    // The output of a job inherits defaults through `*`.
+    typed.map(|source| &source.topic).find(|topic| {
+        plan.reader_schema(topic).is_none() && JobDefinition::writer_of(view, topic).is_none()
+    })
 }
 
 /// Warns of an input that a source writes, and whose oldest messages were removed.
@@ -76,55 +89,6 @@ pub(super) fn expiring_rows(view: &View, job: &JobDefinition) -> Option<String> 
              on compaction"
         )
     })
-}
-
-/// Warns of a job that passes JSON from a PostgreSQL source to a PostgreSQL sink.
-pub(super) fn lost_json_nulls(view: &View, job: &JobDefinition) -> Option<String> {
-    let applies = may_select_json(&job.plan)
-        && Connectors::sink_needs_json_nulls(view, &job.output)
-        && has_source_json(view, &job.output);
-    applies.then(|| {
-        String::from(
-            "the job reads JSON null in a json or jsonb column as SQL NULL, which its PostgreSQL \
-             sink writes unless the column is NOT NULL; to keep both, let the sink read the \
-             source's topic",
-        )
-    })
-}
-
-/// Returns whether a job writes JSON from a PostgreSQL source to a topic.
-pub(crate) fn may_lose_json_nulls(view: &View, topic: &TopicName) -> bool {
-    JobDefinition::writer_of(view, topic).is_some() && has_source_json(view, topic)
-}
-
-/// Returns whether a JSON column of a source's table may reach a topic.
-fn has_source_json(view: &View, topic: &TopicName) -> bool {
-    let mut pending = vec![topic.clone()];
-    let mut seen = BTreeSet::new();
-    while let Some(topic) = pending.pop() {
-        if let Some(table) = SourceTable::find(view, &topic)
-            && table.columns.iter().any(|one| matches!(one.sql_type.as_str(), "json" | "jsonb"))
-        {
-            return true;
-        }
-        if let Some(writer) = JobDefinition::writer_of(view, &topic)
-            && let Some(job) = JobDefinition::of(view, &writer)
-            && may_select_json(&job.plan)
-            && seen.insert(topic)
-        {
-            pending.extend(job.sources().into_iter().cloned());
-        }
-    }
-    false
-}
-
-fn may_select_json(plan: &Plan) -> bool {
-    let is_json = |data_type: DataType| matches!(data_type, DataType::Any | DataType::Json);
-    plan.select.iter().any(|item| matches!(item, Selected::AllFields(_)))
-        || plan
-            .row_type
-            .as_ref()
-            .is_none_or(|row| row.fields.iter().any(|one| is_json(one.data_type)))
 }
 
 /// Returns whether a job is a stream whose results replace and delete each other.

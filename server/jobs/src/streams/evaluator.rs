@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sprawl_core::broker::log::Record;
+use sprawl_core::broker::log::{ExtendedMessage, Record};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
 use sprawl_core::small_limits::Limit;
@@ -134,20 +134,21 @@ impl Extensions for CancellableExtensions {
         &self,
         view: &View,
         task: Option<PartitionId>,
-        form: JsonForm,
+        form: JsonForm<'_>,
         payload: &[u8],
     ) -> Result<String, FormatError> {
         self.check_schema(view, payload)?;
         self.inner.to_json(view, task, form, payload)
     }
 
-    fn with_schema_id(
+    fn wire_format(
         &self,
         view: &View,
-        header: &[u8],
-        body: &[u8],
+        topic: &TopicName,
+        message: &ExtendedMessage,
+        is_key: bool,
     ) -> Result<Bytes, FormatError> {
-        self.inner.with_schema_id(view, header, body)
+        self.inner.wire_format(view, topic, message, is_key)
     }
 
     fn call(

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::cluster::metadata::{SettingKey, View};
-use sprawl_core::ids::PartitionId;
+use sprawl_core::ids::{PartitionId, TopicName};
 use sprawl_core::streams::{Extensions, FormatError, FunctionError, JsonForm, Value};
 use sprawl_core::time::WallTime;
 use sprawl_server_service::Service;
 use sprawl_server_service::catalog::function_definition::FunctionDefinition;
-use sprawl_server_service::schemas::{DecodeError, SchemaCache, with_schema_id};
+use sprawl_server_service::schemas::{DecodeError, MessagePart, SchemaCache};
 
 use super::wasm::CompiledFunction;
 
@@ -45,25 +46,31 @@ impl Extensions for NodeExtensions {
         &self,
         view: &View,
         task: Option<PartitionId>,
-        form: JsonForm,
+        form: JsonForm<'_>,
         payload: &[u8],
     ) -> Result<String, FormatError> {
         task.map_or(Ok(()), |task| self.check_schema(view, task, payload))?;
         let json = match form {
             JsonForm::Plain => self.schemas.to_json(view, payload),
             JsonForm::Exact => self.schemas.to_exact_json(view, payload),
-            JsonForm::Resolved(reader) => self.schemas.to_resolved_json(view, reader, payload),
+            JsonForm::Resolved { topic, reader, plan } => {
+                let names_field = |name: &str| plan.names_field(topic, name);
+                self.schemas.to_resolved_json(view, topic, reader, &names_field, payload)
+            }
         };
         json.map_err(format_error)
     }
 
-    fn with_schema_id(
+    fn wire_format(
         &self,
         view: &View,
-        header: &[u8],
-        body: &[u8],
+        topic: &TopicName,
+        message: &ExtendedMessage,
+        is_key: bool,
     ) -> Result<Bytes, FormatError> {
-        with_schema_id(view, header, body).map_err(format_error)
+        let part = if is_key { MessagePart::Key } else { MessagePart::Value };
+        let encoded = self.schemas.wire_format(view, topic, message, part).map_err(format_error)?;
+        encoded.ok_or_else(|| FormatError::Invalid("the payload has no schema id".to_owned()))
     }
 
     fn encode(&self, view: &View, schema: u32, json: &[u8]) -> Result<Vec<u8>, FormatError> {
@@ -95,7 +102,8 @@ impl Extensions for NodeExtensions {
 
 fn format_error(error: DecodeError) -> FormatError {
     match error {
-        DecodeError::UnknownId(id) | DecodeError::OtherTopic(id) => FormatError::UnknownSchema(id),
+        DecodeError::UnknownId(id) => FormatError::UnknownSchema(id),
+        DecodeError::OtherTopic(id) => FormatError::OtherTopic(id),
         DecodeError::Invalid(reason) => FormatError::Invalid(reason),
     }
 }

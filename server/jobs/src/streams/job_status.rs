@@ -17,7 +17,7 @@ use sprawl_server_service::owners::ActorStatus;
 use sprawl_server_service::{Caller, ServiceError};
 use tokio::time::{Instant, timeout_at};
 
-use super::advice::{advice, expiring_rows, lost_json_nulls, lost_snapshot};
+use super::advice::{advice, expiring_rows, lost_snapshot};
 use super::job::{JobEntry, no_job};
 use crate::Jobs;
 
@@ -338,7 +338,6 @@ fn summarize(
         advice(view, &job.definition),
         lost_snapshot(view, stats, &job.definition),
         expiring_rows(view, &job.definition),
-        lost_json_nulls(view, &job.definition),
     ];
     let advice = all.into_iter().flatten().reduce(join);
     let state_limit = job.control.state_limit();

@@ -41,7 +41,7 @@ mod wasm;
 #[cfg(not(madsim))]
 mod wasm_limits;
 
-pub(crate) use advice::{has_changes, may_lose_json_nulls};
+pub(crate) use advice::has_changes;
 pub(crate) use columns::topic_columns;
 pub use functions::{FunctionRequest, ModuleSource};
 pub use history::QueryPosition;

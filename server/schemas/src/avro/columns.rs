@@ -28,7 +28,7 @@ impl AvroSchema {
         encoder.out.clear();
         encoder.default(field, 0).ok()?;
         let mut output = Output::for_body(&encoder.out).exact();
-        self.decode_as(field.node, None, &encoder.out, &mut output).ok()?;
+        self.decode_as(field.node, &encoder.out, &mut output).ok()?;
         output.finish().ok()
     }
 

@@ -80,7 +80,7 @@ impl Check<'_> {
             {
                 self.report(path, format!("the reader's scale is {scale}, the writer's {written}"));
             }
-            (Kind::Enum { symbols, has_default: false }, Kind::Enum { symbols: written, .. }) => {
+            (Kind::Enum { symbols, default: None }, Kind::Enum { symbols: written, .. }) => {
                 self.comparisons += symbols.len() + written.len();
                 let known: HashSet<_> = symbols.iter().collect();
                 if let Some(symbol) = written.iter().find(|symbol| !known.contains(symbol)) {

@@ -2,7 +2,7 @@
 
 use super::model::{AvroSchema, Field, Kind, Logical, Node};
 use crate::error::Violation;
-use crate::input::{EPOCH, Input, check_used, expected, in_range};
+use crate::input::{EPOCH, Input, check_used, expected, in_range, take_branch};
 use crate::limits::MESSAGE_DEPTH_MAX;
 use crate::wire::put_signed_varint;
 
@@ -46,14 +46,40 @@ impl<'a> Encoder<'a> {
         written
     }
 
+    /// Returns whether [`Self::union`] would take the JSON of the branch `node` for another branch.
+    /// It says so if finding out takes too much work.
+    pub(super) fn mistakes(&mut self, branches: &[usize], node: usize, json: &[u8]) -> bool {
+        let Ok(value) = Input::parse(json) else { return true };
+        self.out.clear();
+        match self.union(branches, value, 0) {
+            Ok(chosen) => chosen != node && !is_conversion(&self.schema.nodes[chosen], value),
+            // The plain form of a date fits no branch, and so looks like no other.
+            Err(_) => self.work_left == 0 || json.starts_with(b"{"),
+        }
+    }
+
+    /// Returns whether a union has several branches that are objects in JSON. It says so if finding
+    /// out takes too much work.
+    pub(super) fn has_several_objects(&mut self, branches: &[usize]) -> bool {
+        let nodes = &self.schema.nodes;
+        let is_object = |one: &&usize| matches!(nodes[**one].kind, Kind::Record(_) | Kind::Map(_));
+        self.charge(branches.len()).is_err() || branches.iter().filter(is_object).count() > 1
+    }
+
     fn value(&mut self, node: usize, value: Input<'_>, depth: usize) -> Result<(), Violation> {
+        let is_union = matches!(self.schema.nodes[node].kind, Kind::Union(_));
+        self.bare_value(node, if is_union { value } else { value.unwrapped() }, depth)
+    }
+
+    fn bare_value(&mut self, node: usize, value: Input<'_>, depth: usize) -> Result<(), Violation> {
         self.charge(value.json().len() + 8)?;
         let node = &self.schema.nodes[node];
         match &node.kind {
             _ if depth > MESSAGE_DEPTH_MAX => Err(Violation::too_deep()),
-            Kind::Union(branches) => self.union(branches, value, depth),
+            Kind::Union(branches) => self.union(branches, value, depth).map(drop),
             Kind::Record(fields) => {
                 let mut members = value.members()?;
+                take_branch(&mut members, |name| node.reads_branch(name))?;
                 for field in fields {
                     match members.remove(&field.name) {
                         Some(member) => self.value(field.node, member, depth + 1),
@@ -76,35 +102,97 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// Takes the first branch that fits. Those that would convert the value come last.
+    /// Writes the branch that the value names, or else the first that fits. Returns its type.
     fn union(
         &mut self,
         branches: &[usize],
         value: Input<'_>,
         depth: usize,
-    ) -> Result<(), Violation> {
+    ) -> Result<usize, Violation> {
         self.charge(branches.len())?;
-        let mut order: Vec<_> = branches.iter().zip(0..).collect();
-        order.sort_by_key(|(node, _)| match self.schema.nodes[**node].kind {
-            Kind::Null => 0,
-            Kind::Double => 2,
-            Kind::Float => 3,
-            Kind::String if !value.json().starts_with('"') => 4,
-            _ => 1,
-        });
+        let Some((name, value)) = value.branch() else {
+            return self.first_fit(branches, value, depth);
+        };
+        let nodes = &self.schema.nodes;
+        let named = branches.iter().zip(0..).filter(|(node, _)| nodes[**node].reads_branch(&name));
+        let Some((node, index)) = named.min_by_key(|(node, _)| nodes[**node].branch_name() != name)
+        else {
+            // A record still has the name, and so fits no other record.
+            return self.first_fit(branches, value, depth);
+        };
+        self.long(index);
+        self.bare_value(*node, value, depth).map(|()| *node)
+    }
+
+    /// Fails if two records fit equally well, because either could be the wrong kind of event.
+    fn first_fit(
+        &mut self,
+        branches: &[usize],
+        value: Input<'_>,
+        depth: usize,
+    ) -> Result<usize, Violation> {
+        let nodes = &self.schema.nodes;
+        let is_record = |node: usize| matches!(nodes[node].kind, Kind::Record(_));
+        let has_rivals = branches.iter().filter(|node| is_record(**node)).count() > 1;
+        let members = if has_rivals { value.members().ok().map(|all| all.len()) } else { None };
+        let rank = |node: usize| match self.is_default {
+            true => u8::from(is_conversion(&nodes[node], value)),
+            false => misfit(&nodes[node], value, members),
+        };
+        let mut order: Vec<(u8, i64, usize)> =
+            branches.iter().zip(0..).map(|(node, index)| (rank(*node), index, *node)).collect();
+        order.sort_unstable();
         let start = self.out.len();
         let mut error = expected("a branch of the union");
-        for (node, index) in order {
+        for (position, &(rank, index, node)) in order.iter().enumerate() {
             self.out.truncate(start);
             self.long(index);
-            let Err(mismatch) = self.value(*node, value, depth) else { return Ok(()) };
-            error = mismatch;
+            if let Err(mismatch) = self.bare_value(node, value, depth) {
+                error = mismatch;
+                continue;
+            }
+            if has_rivals && is_record(node) && !self.is_default {
+                let equals = order[position + 1..].iter().take_while(|other| other.0 == rank);
+                let rivals = equals.map(|other| other.2).filter(|other| is_record(*other));
+                self.check_rivals(node, rivals, value, depth)?;
+            }
+            return Ok(node);
         }
         Err(error)
     }
 
+    fn check_rivals(
+        &mut self,
+        chosen: usize,
+        rivals: impl Iterator<Item = usize>,
+        value: Input<'_>,
+        depth: usize,
+    ) -> Result<(), Violation> {
+        let end = self.out.len();
+        for rival in rivals {
+            let fits = self.bare_value(rival, value, depth).is_ok();
+            self.out.truncate(end);
+            if fits {
+                let first = self.schema.nodes[chosen].branch_name();
+                let second = self.schema.nodes[rival].branch_name();
+                return Err(Violation::new(format_args!(
+                    "the object fits both {first} and {second}; name one in the member \"@branch\""
+                )));
+            }
+        }
+        // A rival may have failed only for lack of work.
+        self.charge(0)
+    }
+
     fn scalar(&mut self, node: &Node, value: Input<'_>) -> Result<(), Violation> {
         let logical = if self.is_default { None } else { node.logical };
+        if let Some(notation) = node.notation.filter(|one| one.is_count() && logical.is_none())
+            && value.json().starts_with('"')
+        {
+            let count = notation.count_of(&value.string()?);
+            self.long(count.ok_or_else(|| expected("a time in the field's unit"))?);
+            return Ok(());
+        }
         match (&node.kind, logical) {
             (Kind::Boolean, _) => self.out.push(value.boolean()?.into()),
             (Kind::Int, Some(Logical::Date)) => {
@@ -193,5 +281,26 @@ impl<'a> Encoder<'a> {
             0 => Err(Violation::new("the schema needs too much work for a value of this size")),
             _ => Ok(()),
         }
+    }
+}
+
+/// Returns whether a branch would take a value only as the text of its JSON.
+fn is_conversion(branch: &Node, value: Input<'_>) -> bool {
+    matches!(branch.kind, Kind::String) && !value.json().starts_with('"')
+}
+
+/// Orders the branches of a union by how well they suit a value. `members` is the size of an object.
+fn misfit(branch: &Node, value: Input<'_>, members: Option<usize>) -> u8 {
+    let is_plain = branch.logical.is_none();
+    match &branch.kind {
+        Kind::Null => 0,
+        Kind::Double => 2,
+        Kind::Float => 3,
+        // Much text happens to be valid base64.
+        Kind::Bytes { .. } | Kind::Fixed { .. } if is_plain => 2,
+        Kind::Record(fields) if members.is_some_and(|count| count != fields.len()) => 2,
+        Kind::Int | Kind::Long { .. } if is_plain && value.json().contains(['.', 'e', 'E']) => 4,
+        _ if is_conversion(branch, value) => 5,
+        _ => 1,
     }
 }

@@ -209,7 +209,9 @@ impl Parser {
         if has_default && !seen.contains(string(attributes, "default")?) {
             return Err(SchemaError::new("the default is not one of the symbols"));
         }
-        Ok(Kind::Enum { symbols, has_default })
+        let default = attributes.get("default").and_then(Value::as_str);
+        let default = symbols.iter().position(|symbol| Some(symbol.as_str()) == default);
+        Ok(Kind::Enum { symbols, default })
     }
 
     /// Reads an optional array of strings.

@@ -1,118 +1,177 @@
-//! Gives the nested records of a message the names and defaults of a reader's schema.
+//! Avro's schema resolution: finds the reader's type for each type of the writer.
 //!
-//! Unlike Avro's own resolution, it keeps what the reader lacks, and converts no value. The fields
-//! of the outermost record are columns, whose aliases and defaults are part of a query's plan.
+//! Where Avro would fail, a value stays as it was written, and its column decides whether it fits.
+//! The defaults of the outermost record are those of columns, and so part of a query's plan.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::discriminant;
 use std::rc::Rc;
 
 use super::compatibility::resolves;
 use super::encode::Encoder;
 use super::model::{AvroSchema, Field, Kind, Node};
 use crate::error::Violation;
+use crate::evolution::Evolution;
 use crate::limits::COMPARISONS_MAX;
 
 /// The pairs of types that one message has used so far.
 pub(super) struct Resolver<'a> {
-    reader: &'a AvroSchema,
+    pub(super) reader: &'a AvroSchema,
     writer: &'a AvroSchema,
-    /// By the writer's type, the reader's type, and whether the value is the whole message.
-    known: BTreeMap<(usize, usize, bool), Rc<Resolution<'a>>>,
-    /// One encoder bounds the work for all defaults together.
-    encoder: Encoder<'a>,
+    evolution: Evolution<'a>,
+    /// By the writer's type, the reader's type, and the place of the value.
+    known: BTreeMap<(usize, usize, Place), Rc<Resolution<'a>>>,
+    /// One encoder bounds the work for all defaults and unions of the reader together.
+    pub(super) encoder: Encoder<'a>,
     comparisons: usize,
 }
 
-/// The reader's view of a record, an array or a map. It is empty if the types do not match.
-#[derive(Default)]
-pub(super) struct Resolution<'a> {
-    /// The reader's type for the items.
-    pub(super) item: Option<usize>,
-    /// The name and the reader's type of written fields, by position.
-    pub(super) fields: BTreeMap<usize, (&'a str, usize)>,
-    /// The name and the JSON of each field that only the reader has.
-    pub(super) defaults: Vec<(&'a str, String)>,
+/// The place of a written value.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Place {
+    Message,
+    /// A field of a record, or an item of an array or a map.
+    Inside,
+    /// A branch of a union.
+    Branch,
 }
 
-impl AvroSchema {
-    /// Whether a field of a nested record has a default or an alias.
-    pub(crate) fn resolves_nested_fields(&self) -> bool {
-        let evolves = |node: &usize| {
-            let Kind::Record(fields) = &self.nodes[*node].kind else { return false };
-            fields.iter().any(|field| field.default.is_some() || !field.aliases.is_empty())
-        };
-        self.nodes.iter().any(|node| match &node.kind {
-            Kind::Array(item) | Kind::Map(item) => evolves(item),
-            Kind::Union(branches) => branches.iter().any(evolves),
-            Kind::Record(fields) => fields.iter().any(|field| evolves(&field.node)),
-            _ => false,
-        })
-    }
+/// The reader's view of a type. It is empty if the reader has no counterpart.
+#[derive(Default)]
+pub(super) struct Resolution<'a> {
+    /// The reader's type, which is never a union.
+    pub(super) node: Option<usize>,
+    /// The reader's type for the items.
+    pub(super) item: Option<usize>,
+    /// What becomes of each written field.
+    pub(super) fields: Vec<FieldUse<'a>>,
+    /// The name and the JSON of each field that only the reader has.
+    pub(super) defaults: Vec<(&'a str, String)>,
+    /// The reader's symbol for each written one.
+    pub(super) symbols: Vec<&'a str>,
+}
+
+/// The fate of a written field.
+#[derive(Clone, Copy)]
+pub(super) enum FieldUse<'a> {
+    /// It is this field of the reader.
+    ReadAs(&'a Field),
+    Kept,
+    Dropped,
 }
 
 impl<'a> Resolver<'a> {
-    pub(super) fn new(reader: &'a AvroSchema, writer: &'a AvroSchema) -> Self {
-        let encoder = Encoder::new(reader, 0);
-        Self { reader, writer, known: BTreeMap::new(), encoder, comparisons: 0 }
+    pub(super) fn new(
+        reader: &'a AvroSchema,
+        writer: &'a AvroSchema,
+        evolution: Evolution<'a>,
+        body_bytes: usize,
+    ) -> Self {
+        let encoder = Encoder::new(reader, body_bytes);
+        Self { reader, writer, evolution, known: BTreeMap::new(), encoder, comparisons: 0 }
     }
 
+    /// `written` is not a union.
     pub(super) fn resolve(
         &mut self,
         written: usize,
         wanted: usize,
-        is_row: bool,
+        place: Place,
     ) -> Result<Rc<Resolution<'a>>, Violation> {
-        let key = (written, wanted, is_row);
+        let key = (written, wanted, place);
         if let Some(known) = self.known.get(&key) {
             return Ok(Rc::clone(known));
         }
+        let reader = self.reader;
         let writer = self.writer;
         let written = &writer.nodes[written];
-        let resolution = Rc::new(match (&written.kind, self.counterpart(written, wanted)) {
+        let node = self.counterpart(written, wanted, place);
+        let mut resolution = Resolution { node, ..Resolution::default() };
+        match (&written.kind, node.map(|node| &reader.nodes[node].kind)) {
             (Kind::Array(_), Some(Kind::Array(item))) | (Kind::Map(_), Some(Kind::Map(item))) => {
-                Resolution { item: Some(*item), ..Resolution::default() }
+                resolution.item = Some(*item);
             }
-            (Kind::Record(written), Some(Kind::Record(wanted))) => {
-                self.record(written, wanted, is_row)?
+            (Kind::Record(written), Some(Kind::Record(fields))) => {
+                let has_columns = place == Place::Message && node == Some(wanted);
+                self.record(written, fields, has_columns, &mut resolution)?;
             }
-            _ => Resolution::default(),
-        });
+            (Kind::Enum { symbols: written, .. }, Some(Kind::Enum { symbols, default }))
+                if self.evolution.is_reader_newer =>
+            {
+                if let Some(default) = default {
+                    resolution.symbols = self.symbols(written, symbols, &symbols[*default]);
+                }
+            }
+            _ => {}
+        }
         if self.comparisons > COMPARISONS_MAX {
             return Err(Violation::too_complex());
         }
+        let resolution = Rc::new(resolution);
         self.known.insert(key, Rc::clone(&resolution));
         Ok(resolution)
     }
 
     /// The reader's type, or the branch of its union that reads `written`.
-    fn counterpart(&mut self, written: &Node, wanted: usize) -> Option<&'a Kind> {
+    fn counterpart(&mut self, written: &Node, wanted: usize, place: Place) -> Option<usize> {
         let nodes: &'a [Node] = &self.reader.nodes;
-        let Kind::Union(branches) = &nodes[wanted].kind else { return Some(&nodes[wanted].kind) };
-        let branches = branches.iter().map(|branch| &nodes[*branch]);
-        self.comparisons += branches.clone().map(|one| 1 + one.aliases.len()).sum::<usize>();
-        let matching = branches.filter(|one| resolves(one, written));
-        matching.min_by_key(|one| one.name != written.name).map(|one| &one.kind)
+        let candidates = match (&nodes[wanted].kind, &written.kind) {
+            (Kind::Union(branches), _) => branches.as_slice(),
+            // Only in a union does the name of a record tell values apart.
+            (Kind::Record(_), Kind::Record(_)) if place != Place::Branch => return Some(wanted),
+            _ => std::slice::from_ref(&wanted),
+        };
+        let work = candidates.iter().map(|one| 1 + nodes[*one].aliases.len());
+        self.comparisons += work.sum::<usize>();
+        let matching = candidates.iter().copied().filter(|one| reads(&nodes[*one], written));
+        matching.min_by_key(|one| {
+            let is_promotion = discriminant(&nodes[*one].kind) != discriminant(&written.kind);
+            (is_promotion, nodes[*one].name != written.name)
+        })
+    }
+
+    fn symbols(
+        &mut self,
+        written: &'a [String],
+        wanted: &[String],
+        default: &'a str,
+    ) -> Vec<&'a str> {
+        self.comparisons += written.len() + wanted.len();
+        let known: BTreeSet<&String> = wanted.iter().collect();
+        written.iter().map(|one| if known.contains(one) { one.as_str() } else { default }).collect()
     }
 
     fn record(
         &mut self,
         written: &'a [Field],
         wanted: &'a [Field],
-        is_row: bool,
-    ) -> Result<Resolution<'a>, Violation> {
-        self.comparisons += written.len();
-        let mut unused: BTreeMap<&String, usize> =
-            written.iter().map(|field| &field.name).zip(0..).collect();
+        has_columns: bool,
+        resolution: &mut Resolution<'a>,
+    ) -> Result<(), Violation> {
         let current: BTreeSet<&String> = wanted.iter().map(|field| &field.name).collect();
-        let mut resolution = Resolution::default();
+        let mut positions: BTreeMap<&String, usize> =
+            written.iter().map(|field| &field.name).zip(0..).collect();
+        for (position, field) in written.iter().enumerate() {
+            self.comparisons += 1 + field.aliases.len();
+            // A reader that is older than the message knows a renamed field by its alias.
+            if !self.evolution.is_reader_newer && !current.contains(&field.name) {
+                for alias in &field.aliases {
+                    positions.entry(alias).or_insert(position);
+                }
+            }
+            let is_kept = self.evolution.keeps(&field.name, has_columns);
+            resolution.fields.push(if is_kept { FieldUse::Kept } else { FieldUse::Dropped });
+        }
         for field in wanted {
             self.comparisons += 1 + field.aliases.len();
             let aliases = field.aliases.iter().filter(|alias| !current.contains(alias));
-            let mut names = std::iter::once(&field.name).chain(aliases);
-            if let Some(position) = names.find_map(|name| unused.remove(&name)) {
-                let name = if is_row { &written[position].name } else { &field.name };
-                resolution.fields.insert(position, (name.as_str(), field.node));
-            } else if field.default.is_some() && !is_row {
+            let position = std::iter::once(&field.name)
+                .chain(aliases)
+                .filter_map(|name| positions.get(name).copied())
+                .find(|position| !matches!(resolution.fields[*position], FieldUse::ReadAs(_)));
+            if let Some(position) = position {
+                resolution.fields[position] = FieldUse::ReadAs(field);
+            } else if field.default.is_some() && !has_columns {
                 let json = self.reader.default_json(field, &mut self.encoder).ok_or_else(|| {
                     Violation::new("the default is invalid or too large").in_field(&field.name)
                 })?;
@@ -123,6 +182,14 @@ impl<'a> Resolver<'a> {
                 return Err(Violation::too_complex());
             }
         }
-        Ok(resolution)
+        Ok(())
+    }
+}
+
+/// Returns whether the bytes of a written value are those of the reader's type, or are promoted.
+fn reads(reader: &Node, writer: &Node) -> bool {
+    match (&reader.kind, &writer.kind) {
+        (Kind::Fixed { size, .. }, Kind::Fixed { size: written, .. }) if size != written => false,
+        _ => resolves(reader, writer),
     }
 }

@@ -15,10 +15,7 @@ impl ProtobufSchema {
             name: field.name.clone(),
             sql_type: self.sql_type(field).to_owned(),
             aliases: Vec::new(),
-            default: Some(match field.label {
-                Label::Repeated => if self.is_map(field) { "{}" } else { "[]" }.to_owned(),
-                Label::Optional | Label::Required => field.absent.clone(),
-            }),
+            default: Some(self.absent_json(field).to_owned()),
             is_required: field.label == Label::Required,
             number: field.number,
             notation: self.notation(field),
@@ -27,13 +24,17 @@ impl ProtobufSchema {
     }
 
     /// The fields of all messages that can be rows. A row lacks those of the other messages, so
-    /// several messages have no defaults.
-    pub(crate) fn input_columns(&self) -> Vec<Column> {
-        if let Some(only) = self.columns() {
+    /// several messages have no defaults. Those that could be rows in an `older` version still can.
+    pub(crate) fn input_columns(&self, older: &[&Self]) -> Vec<Column> {
+        let roots = older.iter().copied().chain([self]).flat_map(Self::roots);
+        let names: BTreeSet<&String> = roots.map(|(_, message)| &message.name).collect();
+        let top_level = self.top_level.iter().map(|index| &self.messages[*index]);
+        let rows: Vec<_> = top_level.filter(|message| names.contains(&message.name)).collect();
+        if let ([_], Some(only)) = (&rows[..], self.columns()) {
             return only.columns;
         }
         let mut types = BTreeMap::new();
-        for field in self.roots().flat_map(|(_, message)| &message.fields) {
+        for field in rows.iter().flat_map(|message| &message.fields) {
             let own = (self.sql_type(field), self.notation(field));
             let known = types.entry(field.name.clone()).or_insert(own);
             if known.0 != own.0 {

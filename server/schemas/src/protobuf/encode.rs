@@ -8,7 +8,7 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use super::decode::wrapped_field;
 use super::model::{Field, MessageType, ProtobufSchema};
 use crate::error::Violation;
-use crate::input::{Input, check_used, expected, in_range};
+use crate::input::{Input, check_used, expected, in_range, take_branch, unqualified};
 use crate::limits::MESSAGE_DEPTH_MAX;
 use crate::wire::put_signed_varint;
 
@@ -78,6 +78,7 @@ impl ProtobufSchema {
         out: &mut Vec<u8>,
     ) -> EncodeResult {
         let mut members = value.members()?;
+        take_branch(&mut members, |name| unqualified(name) == unqualified(&message.name))?;
         let mut oneofs = BTreeSet::new();
         for field in &message.fields {
             let Some(member) = members.remove(&field.name).filter(|one| !one.is_null()) else {
@@ -111,7 +112,7 @@ impl ProtobufSchema {
         let [key, item] = &self.messages[field.target].fields[..] else {
             return Err(Violation::new("the map has no key and value"));
         };
-        for (name, member) in value.members()? {
+        for (name, member) in value.unwrapped().members()? {
             let mut entry = Vec::new();
             match key.kind {
                 Type::String => put::string::encode(key.number, &name, &mut entry),
@@ -131,6 +132,7 @@ impl ProtobufSchema {
         out: &mut Vec<u8>,
     ) -> EncodeResult {
         let number = field.number;
+        let value = value.unwrapped();
         let nested = || self.message_bytes(&self.messages[field.target], value, depth + 1);
         match field.kind {
             Type::Double => put::double::encode(number, &value.double()?, out),

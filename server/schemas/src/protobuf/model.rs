@@ -83,6 +83,15 @@ impl ProtobufSchema {
         compile::descriptor_bytes(text).is_some()
     }
 
+    /// Returns the JSON of a field that a message omits.
+    pub(super) fn absent_json<'a>(&self, field: &'a Field) -> &'a str {
+        match field.label {
+            Label::Repeated if self.is_map(field) => "{}",
+            Label::Repeated => "[]",
+            Label::Optional | Label::Required => &field.absent,
+        }
+    }
+
     pub(crate) fn serialized(&self) -> &str {
         &self.serialized
     }

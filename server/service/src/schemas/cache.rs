@@ -85,23 +85,6 @@ impl SchemaCache {
         self.convert(view, id, |schema| schema.to_exact_json(body))
     }
 
-    /// Like [`Self::to_exact_json`], but nested records follow the schema `reader`. Once that is
-    /// deleted, only the messages of later schemas can be read.
-    pub fn to_resolved_json(
-        &self,
-        view: &View,
-        reader: u32,
-        payload: &[u8],
-    ) -> Result<String, DecodeError> {
-        let (id, body) = split(payload)?;
-        if id == reader || id > reader && Registry(view).schema_entry(reader).is_none() {
-            return self.to_exact_json(view, payload);
-        }
-        self.convert(view, reader, |reader| {
-            Ok(self.convert(view, id, |writer| writer.to_resolved_json(reader, body)))
-        })?
-    }
-
     /// Returns the notations of the fields of a payload in wire format.
     pub fn notations(&self, view: &View, payload: &[u8]) -> Result<Arc<Notations>, DecodeError> {
         self.convert(view, split(payload)?.0, |schema| Ok(schema.notations()))
@@ -113,7 +96,7 @@ impl SchemaCache {
         Ok([&[0][..], &id.to_be_bytes(), &body].concat())
     }
 
-    fn convert<T>(
+    pub(super) fn convert<T>(
         &self,
         view: &View,
         id: u32,
@@ -175,7 +158,7 @@ impl SchemaCache {
     }
 }
 
-fn split(payload: &[u8]) -> Result<(u32, &[u8]), DecodeError> {
+pub(super) fn split(payload: &[u8]) -> Result<(u32, &[u8]), DecodeError> {
     schema_id(payload)
         .ok_or_else(|| DecodeError::Invalid("the payload has no schema id".to_owned()))
 }

@@ -38,7 +38,11 @@ impl FromStr for Guid {
 
 /// Converts a key or a payload whose schema is named by `header` to the wire format. A GUID that
 /// the view lacks is reported as the unknown id 0, which no schema has.
-pub fn with_schema_id(view: &View, header: &[u8], body: &[u8]) -> Result<Bytes, DecodeError> {
+pub(super) fn with_schema_id(
+    view: &View,
+    header: &[u8],
+    body: &[u8],
+) -> Result<Bytes, DecodeError> {
     let (id, indexes) = match header.strip_prefix(&[1]).and_then(<[u8]>::split_first_chunk) {
         Some((guid, indexes)) => {
             let id = Registry(view).id_of(u128::from_be_bytes(*guid));

@@ -30,7 +30,7 @@ mod tests;
 pub use cache::{DecodeError, SchemaCache};
 pub use enforcement::Incoming;
 pub use error::RegistryError;
-pub use guid::{Guid, with_schema_id};
+pub use guid::Guid;
 pub use mirroring::{ExportedSchema, ExportedSubjects, count_schemas};
 pub use operations::{Deleted, SchemaInfo, TextForm, VersionInfo};
 pub use ownership::MessagePart;

@@ -4,13 +4,13 @@ use sprawl_core::cluster::access::Permissions;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
 use sprawl_core::streams::{DataType, Field, RowType};
-use sprawl_schemas::Column;
+use sprawl_schemas::{Column, Evolution, Format};
 
-use super::cache::SchemaCache;
+use super::cache::{DecodeError, SchemaCache, split};
 use super::error::RegistryError;
 use super::requirement::required_subject;
 use super::store::Registry;
-use super::subject::{Subject, SubjectName};
+use super::subject::{Subject, SubjectName, Version};
 
 /// The number of older versions that are searched for fields that have changed since.
 const VERSIONS_MAX: usize = 16;
@@ -25,17 +25,21 @@ impl SchemaCache {
         topic: &TopicName,
     ) -> Option<RowType> {
         let subject = self.readable_subject(view, granted, topic)?;
-        let mut versions =
-            subject.live().rev().map(|one| self.get(Registry(view), one.id).ok()?.input_columns());
-        let newest = versions.next().flatten()?;
-        let older: Vec<_> =
-            versions.take(VERSIONS_MAX).flatten().flat_map(|one| one.columns).collect();
+        let schema = |version: Version| self.get(Registry(view), version.id).ok();
+        let mut live = subject.live().rev();
+        let newest = schema(live.next()?)?;
+        let mut older: Vec<_> = live.take(VERSIONS_MAX).filter_map(schema).collect();
+        let former = older.iter().filter_map(|one| one.input_columns());
+        let former: Vec<_> = former.flat_map(|one| one.columns).collect();
+        // The first version knows the kind of the rows, however many versions have followed it.
+        older.extend(subject.versions.first().copied().and_then(schema));
+        let newest = newest.input_columns_after(&older)?;
         let has_history = subject.versions.len() > 1;
         let is_current = |name: &String| newest.columns.iter().any(|one| one.name == *name);
         let fields = newest.columns.iter().map(|column| {
             let mut field = Field::new(&column.name, data_type(column));
             // Protobuf renames a field by keeping its number.
-            let renamed = older.iter().filter(|old| old.number > 0 && old.number == column.number);
+            let renamed = former.iter().filter(|old| old.number > 0 && old.number == column.number);
             let aliases = column.aliases.iter().chain(renamed.map(|old| &old.name));
             field.aliases = aliases.filter(|alias| !is_current(alias)).cloned().collect();
             field.aliases.dedup();
@@ -47,7 +51,7 @@ impl SchemaCache {
         Some(RowType::new(fields.collect(), newest.is_open))
     }
 
-    /// Returns the id of that schema, if it has defaults or aliases for nested records.
+    /// Returns the id of that schema, if its format has rules of evolution.
     pub fn reader_schema(
         &self,
         view: &View,
@@ -55,7 +59,29 @@ impl SchemaCache {
         topic: &TopicName,
     ) -> Option<u32> {
         let id = self.readable_subject(view, granted, topic)?.live().next_back()?.id;
-        self.get(Registry(view), id).ok()?.resolves_nested_fields().then_some(id)
+        (Registry(view).schema(id).ok()?.schema_type != Format::Json).then_some(id)
+    }
+
+    /// Like [`Self::to_exact_json`], but reads a payload of `topic` as the schema `reader`. Once
+    /// that is deleted, only the messages of later schemas can be read. A top-level field that the
+    /// reader has dropped stays only if `names_field` wants it.
+    pub fn to_resolved_json(
+        &self,
+        view: &View,
+        topic: &TopicName,
+        reader: u32,
+        names_field: &dyn Fn(&str) -> bool,
+        payload: &[u8],
+    ) -> Result<String, DecodeError> {
+        let (id, body) = split(payload)?;
+        if id == reader || id > reader && Registry(view).schema_entry(reader).is_none() {
+            return self.to_exact_json(view, payload);
+        }
+        let evolution =
+            Evolution { is_reader_newer: follows(view, topic, reader, id), names_field };
+        self.convert(view, reader, |reader| {
+            Ok(self.convert(view, id, |writer| writer.to_resolved_json(reader, evolution, body)))
+        })?
     }
 
     fn readable_subject(
@@ -70,6 +96,15 @@ impl SchemaCache {
         }
         Registry(view).subject(&name).ok()
     }
+}
+
+/// Returns whether one schema is a later version of a topic's values than another. Ids do not tell,
+/// because subjects share them.
+fn follows(view: &View, topic: &TopicName, later: u32, earlier: u32) -> bool {
+    let subject = value_subject(view, topic).and_then(|name| Registry(view).subject(&name));
+    let Ok(Subject { versions, .. }) = subject else { return false };
+    let position = |id: u32| versions.iter().rposition(|version| version.id == id);
+    position(later).zip(position(earlier)).is_some_and(|(later, earlier)| later > earlier)
 }
 
 /// The subject that a topic requires, or else the one that serializers use for its values.

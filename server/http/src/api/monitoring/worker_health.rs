@@ -52,19 +52,10 @@ pub(super) async fn findings(state: &ApiState) -> Vec<HealthFinding> {
     let failing = state.backups.failing_schedules().into_iter().map(|name| name.to_string());
     let backups = HealthFinding::listing(HealthCode::BackupsFailing, "backups", text, failing);
     let found = jobs.into_iter().chain(incomplete).chain(mirrors).chain(stuck).chain(backups);
-    found.chain(outdated).chain(connectors).chain(check_json_nulls(state)).collect()
+    found.chain(outdated).chain(connectors).collect()
 }
 
-fn check_json_nulls(state: &ApiState) -> Option<HealthFinding> {
-    let text = (
-        "sinks behind a job may write JSON null as SQL NULL",
-        "let them read the source's topic, or set accept_json_null_loss",
-    );
-    let names = state.connectors.sinks_losing_json_nulls().into_iter();
-    HealthFinding::listing(HealthCode::ConnectorsFailing, "connectors", text, names)
-}
-
-async fn check_connectors(state: &ApiState) -> Option<HealthFinding> {
+fn check_connectors(state: &ApiState) -> Option<HealthFinding> {
     let failing = state.connectors.failing_connectors().await.into_iter();
     let names = failing.map(|(name, reason)| format!("{name} ({reason})"));
     let text = (

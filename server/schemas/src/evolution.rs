@@ -1,0 +1,27 @@
+//! The relation of a reader's schema to the schema that a message was written with.
+
+/// Decides what becomes of the fields and symbols that only the writer's schema has.
+///
+/// A later version has dropped them on purpose. A reader that is older than the message keeps them,
+/// so that a job which was created before they existed loses nothing.
+#[derive(Clone, Copy)]
+pub struct Evolution<'a> {
+    /// Whether the reader's schema is a later version of the writer's.
+    pub is_reader_newer: bool,
+    /// Whether a top-level field is wanted, even if the reader has dropped it.
+    pub names_field: &'a dyn Fn(&str) -> bool,
+}
+
+impl Evolution<'_> {
+    /// Returns whether a field that the reader lacks stays.
+    pub(crate) fn keeps(&self, name: &str, is_top_level: bool) -> bool {
+        !self.is_reader_newer || (is_top_level && (self.names_field)(name))
+    }
+}
+
+impl std::fmt::Debug for Evolution<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut fields = f.debug_struct("Evolution");
+        fields.field("is_reader_newer", &self.is_reader_newer).finish_non_exhaustive()
+    }
+}
