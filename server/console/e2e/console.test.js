@@ -197,15 +197,15 @@ scenario("a limit that deletes messages is explained, and must be confirmed", as
   await ui.visit("topics/audit?tab=settings");
   await ui.click("Configure");
   await ui.submit({ Retention: "1ms" });
-  await ui.see("With a retention of 1ms, this deletes about 140 of 140 messages.");
+  await ui.see("This deletes about 140 of 140 messages in topic audit.");
   await ui.submit({ Retention: "1d", "Size limit per partition": "1" });
-  await ui.see("a size limit of 1 byte, this deletes about 140 of 140 messages.");
+  await ui.see(/This deletes about 140 of 140 messages/);
   await ui.dialog.getByLabel("Compaction").selectOption("true");
   await ui.submit({ "Size limit per partition": "" });
-  await ui.see(/^Compaction deletes all but the newest/);
+  await ui.see(/compaction deletes all but the newest/);
   await ui.dialog.getByLabel("Compaction").selectOption("false");
   await ui.submit({ Retention: "P1D" });
-  await ui.see("may delete messages, which cannot be counted");
+  await ui.see("The lower limit shortens the life of 140 messages");
   assert.equal((await config()).retention, 7 * 86_400);
   await ui.submit({ "Type audit to confirm": "audit" });
   await ui.see("Kept for 1d");
@@ -284,6 +284,7 @@ scenario("the topology shows zones and nodes, and starts a rebalance", async () 
   await ui.see(/already balanced|Rebalancing has started/);
   await row(/n3Healthyeu-west-c/).waitFor();
   await row(/gRPC127\.0\.0\.1:\d+Off/).waitFor();
+  await ui.page.getByLabel("Busiest links").getByText("n1 ↔ n2").waitFor();
   await ui.inspect("topology");
   await row("n2").getByRole("link").click();
   await ui.see("Network interfaces");

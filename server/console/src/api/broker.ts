@@ -140,6 +140,7 @@ export interface Topic {
   replication_in_effect: number;
   dead_letter_owner?: string;
   dead_letter_paused?: string;
+  read_only?: "mirrored" | "sealed";
   message_count: number | null;
   subscribers: string[];
   storage_tier: string;

@@ -63,6 +63,12 @@ export async function send<T>(
   return json;
 }
 
+/** Sends a request that creates something, and fails if that exists. */
+export async function create<T>(method: string, url: string, body: object): Promise<T> {
+  const response = await open(method, url, body, withTimeout(), { "if-none-match": "*" });
+  return (await response.json()) as T;
+}
+
 /** Returns a signal that also aborts after the time limit of a request. */
 export function withTimeout(signal?: AbortSignal): AbortSignal {
   const timeout = AbortSignal.timeout(TIMEOUT_MS);
@@ -75,6 +81,7 @@ export async function open(
   url: string,
   body: Body | undefined,
   signal: AbortSignal,
+  headers: Record<string, string> = {},
 ): Promise<Response> {
   const { token } = credential.get();
   let response: Response;
@@ -82,6 +89,7 @@ export async function open(
     response = await fetch(url, {
       method,
       headers: {
+        ...headers,
         accept: "application/json",
         ...(body && { "content-type": "application/json" }),
         ...(token && { authorization: `Bearer ${token}` }),
@@ -104,5 +112,7 @@ export async function open(
 
 function problemError(status: number, problem: Problem): ApiError {
   const message = problem.detail ?? problem.message ?? `Unexpected response (HTTP ${status}).`;
-  return new ApiError(status, message, problem);
+  // The user has filled in a form, and has not seen the JSON.
+  const ofField = /^the JSON does not have the expected form: (.*?)(?: at line \d+ column \d+)?$/;
+  return new ApiError(status, ofField.exec(message)?.[1] ?? message, problem);
 }

@@ -2,6 +2,7 @@ import type { Incident } from "../api/broker";
 import { nodeHealth } from "../lib/cluster";
 import { plural } from "../lib/format";
 import { href, route } from "../lib/route";
+import { Prose } from "./Prose";
 import { Notice } from "./States";
 
 /** The page with the details of a finding, by its code. */
@@ -49,16 +50,19 @@ function Explanation({ of: { code, cause, effect, remedy, symptoms } }: { of: In
   return (
     <div class="incident">
       <div class="cause">
-        <strong>{cause}</strong> <Reference code={code} />
+        <strong>
+          <Prose text={cause} />
+        </strong>{" "}
+        <Reference code={code} />
       </div>
       {effect && (
         <div>
-          <strong>Effect:</strong> {effect}.
+          <strong>Effect:</strong> <Prose text={effect} />.
         </div>
       )}
       {remedy && (
         <div>
-          <strong>Remedy:</strong> {remedy}.
+          <strong>Remedy:</strong> <Prose text={remedy} />.
         </div>
       )}
       {symptoms.length > 0 && (
@@ -67,7 +71,7 @@ function Explanation({ of: { code, cause, effect, remedy, symptoms } }: { of: In
           <ul>
             {symptoms.map((symptom) => (
               <li key={symptom.detail}>
-                {symptom.detail} <Reference code={symptom.code} />
+                <Prose text={symptom.detail} /> <Reference code={symptom.code} />
               </li>
             ))}
           </ul>

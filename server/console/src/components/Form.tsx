@@ -1,8 +1,10 @@
 import type { ComponentChildren } from "preact";
-import { useRef, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { toError } from "../api/client";
+import { describeConsequences } from "../api/consequences";
 import { refreshAll } from "../lib/poll";
 import { closeDialog } from "./Dialog";
+import { Prose } from "./Prose";
 import { Notice } from "./States";
 import { toast } from "./Toast";
 
@@ -24,21 +26,65 @@ interface Props {
   isDangerous?: boolean;
   /** A name that the user must type before the form can be submitted. */
   confirm?: string;
+  /** The address of the node's report on the change. The form waits for it, and shows it. */
+  consequences?: string;
   /** Describes the data that the change deletes. If there is any, the user must type `name`. */
   review?: { name: string; losses: (read: Read) => string[] | Promise<string[]> };
   children: ComponentChildren;
 }
 
+/** Returns the sentences of a report, or `undefined` while it loads. */
+function useConsequences(url: string | undefined): string[] | undefined {
+  const [found, setFound] = useState<string[]>();
+  useEffect(() => {
+    if (url === undefined) return;
+    describeConsequences(url).then(setFound, (thrown: unknown) =>
+      setFound([toError(thrown).message]),
+    );
+  }, [url]);
+  return url === undefined ? [] : found;
+}
+
+export function Losses({ sentences }: { sentences: string[] }) {
+  if (sentences.length === 0) return null;
+  return (
+    <Notice tone="bad">
+      <ul class="losses" tabIndex={0} aria-label="Consequences">
+        {sentences.map((text) => (
+          <li key={text}>
+            <Prose text={text} />
+          </li>
+        ))}
+      </ul>
+    </Notice>
+  );
+}
+
 /** The form of a dialog. After a failure it stays open, and shows the node's explanation. */
-export function Form({ submit, action, isDangerous, confirm, review, children }: Props) {
+export function Form({
+  submit,
+  action,
+  isDangerous,
+  confirm,
+  consequences,
+  review,
+  children,
+}: Props) {
   const [isBusy, setBusy] = useState(false);
   const [error, setError] = useState("");
   const [typed, setTyped] = useState("");
   const [losses, setLosses] = useState<string[]>([]);
   const edits = useRef(0);
+  const buttons = useRef<HTMLDivElement>(null);
+  const reported = useConsequences(consequences);
   const hasLosses = losses.length > 0;
   const expected = hasLosses ? review?.name : confirm;
-  const isBlocked = isBusy || (expected !== undefined && typed !== expected);
+  const isBlocked = isBusy || !reported || (expected !== undefined && typed !== expected);
+
+  // In a low window, the answer to a submission would appear below the fold.
+  useLayoutEffect(() => {
+    if (error || hasLosses) buttons.current?.scrollIntoView({ block: "nearest" });
+  }, [error, hasLosses]);
 
   // Consent covers only the reviewed values. The field that takes it has no name.
   const onInput = ({ target }: Event) => {
@@ -85,7 +131,8 @@ export function Form({ submit, action, isDangerous, confirm, review, children }:
       }}
     >
       {children}
-      {hasLosses && <Notice tone="bad">{losses.join(" ")}</Notice>}
+      {!reported && <p class="muted">Checking what depends on it…</p>}
+      <Losses sentences={[...(reported ?? []), ...losses]} />
       {expected !== undefined && (
         <label class="field">
           <span>
@@ -98,8 +145,12 @@ export function Form({ submit, action, isDangerous, confirm, review, children }:
           />
         </label>
       )}
-      {error && <Notice tone="bad">{error}</Notice>}
-      <div class="row end">
+      {error && (
+        <Notice tone="bad">
+          <Prose text={error} />
+        </Notice>
+      )}
+      <div class="row end" ref={buttons}>
         <button type="button" onClick={closeDialog}>
           Cancel
         </button>

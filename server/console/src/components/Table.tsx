@@ -36,6 +36,18 @@ interface Props<T> {
   tools?: ComponentChildren;
 }
 
+/** The buttons of a row stay in view while a wide table scrolls. */
+function classOf<T>({ title, isNumeric }: Column<T>): string | undefined {
+  return (
+    [isNumeric && "number", title === "Actions" && "actions"].filter(Boolean).join(" ") || undefined
+  );
+}
+
+/** Leaves out the column of buttons, unless the user may use them. */
+export function withActionsIf<T>(isAllowed: boolean, columns: Column<T>[]): Column<T>[] {
+  return columns.filter(({ title }) => isAllowed || title !== "Actions");
+}
+
 function sorted<T>(rows: T[], column: Column<T> | undefined, isDescending: boolean): T[] {
   const value = column?.value;
   if (!value) return rows;
@@ -78,7 +90,7 @@ export function Table<T>({ label, rows, columns, id, empty, sortBy, filter, tool
       <th
         key={title}
         scope="col"
-        class={column.isNumeric ? "number" : undefined}
+        class={classOf(column)}
         aria-sort={isSorted ? (isDescending ? "descending" : "ascending") : undefined}
       >
         {column.value ? <button onClick={onClick}>{title}</button> : title}
@@ -119,9 +131,9 @@ export function Table<T>({ label, rows, columns, id, empty, sortBy, filter, tool
             <tbody>
               {shown.map((row) => (
                 <tr key={id(row)}>
-                  {columns.map(({ title, cell, isNumeric }) => (
-                    <td key={title} class={isNumeric ? "number" : undefined}>
-                      {cell(row)}
+                  {columns.map((column) => (
+                    <td key={column.title} class={classOf(column)}>
+                      {column.cell(row)}
                     </td>
                   ))}
                 </tr>

@@ -1,4 +1,5 @@
 import { Store } from "../lib/store";
+import { Prose } from "./Prose";
 
 const VISIBLE_MS = 6000;
 
@@ -14,5 +15,13 @@ export function toast(text: string): void {
 
 export function ToastHost() {
   const text = current.use();
-  return <div role="status">{text && <div class="toast">{text}</div>}</div>;
+  return (
+    <div role="status">
+      {text && (
+        <div class="toast">
+          <Prose text={text} />
+        </div>
+      )}
+    </div>
+  );
 }

@@ -69,6 +69,15 @@ export function plural(amount: number, noun: string): string {
   return `${count(amount)} ${noun}${amount === 1 ? "" : "s"}`;
 }
 
+export function capitalize(text: string): string {
+  return text.charAt(0).toUpperCase() + text.slice(1);
+}
+
+/** Turns a clause of the node into a sentence. */
+export function sentence(clause: string): string {
+  return `${capitalize(clause)}.`;
+}
+
 /** Turns `level_shift` into `Level shift`. */
 export function words(name: string): string {
   return name.charAt(0).toUpperCase() + name.slice(1).replaceAll("_", " ");

@@ -111,8 +111,13 @@ function PublishForm({ initialTopic }: { initialTopic: string }) {
         <Field name="content_type" label="Content type" placeholder="None" />
         {!partition && (
           <>
-            <Field name="ttl" label="Time to live" placeholder="The topic's default" />
-            <Field name="delay" label="Delay" placeholder="None" />
+            <Field
+              name="ttl"
+              label="Time to live"
+              unit="seconds"
+              placeholder="The topic's default"
+            />
+            <Field name="delay" label="Delay" unit="seconds" placeholder="None" />
             <Field name="deliver_at" label="Deliver at" isTime />
           </>
         )}

@@ -5,7 +5,8 @@ import { Card } from "../components/Card";
 import { Links } from "../components/Links";
 import { Page } from "../components/Page";
 import { Empty, Loaded } from "../components/States";
-import { numberColumn, Table } from "../components/Table";
+import { numberColumn, Table, withActionsIf } from "../components/Table";
+import { useActions } from "../lib/actions";
 import { count, plural, UNKNOWN } from "../lib/format";
 import { usePoll } from "../lib/poll";
 import { href } from "../lib/route";
@@ -24,6 +25,7 @@ interface Senders {
 export function DeadLetterTopic({ name }: { name: string }) {
   const polled = usePoll<Topic>(path`topics/${name}`, 3000);
   const selection = useSelection(name);
+  const may = useActions({ topic: name });
   const { chosen } = selection;
   const total = polled.data?.message_count;
   return (
@@ -35,7 +37,8 @@ export function DeadLetterTopic({ name }: { name: string }) {
         `${plural(total, "dead letter")}. The headers of each one give its origin and the reason.`
       }
       actions={
-        polled.data && (
+        polled.data &&
+        may.manage && (
           <>
             <button class="danger" disabled={total === 0} onClick={() => openPurge(name)}>
               Purge
@@ -80,6 +83,7 @@ function sendersOf(topics: TopicSummary[], connectors: Connector[]): Map<string,
 }
 
 export function DeadLetters() {
+  const may = useActions();
   const list = usePoll<TopicList>("topics", 10_000);
   const connectors = usePoll<{ connectors: Connector[] }>("connectors", 10_000).data?.connectors;
   const senders = sendersOf(list.data?.topics ?? [], connectors ?? []);
@@ -102,7 +106,7 @@ export function DeadLetters() {
                   A topic gets a dead-letter topic when its first message fails.
                 </Empty>
               }
-              columns={[
+              columns={withActionsIf(may.manage, [
                 {
                   title: "Dead-letter topic",
                   value: ({ name }) => name,
@@ -138,7 +142,7 @@ export function DeadLetters() {
                     </button>
                   ),
                 },
-              ]}
+              ])}
             />
           )}
         </Loaded>

@@ -4,6 +4,7 @@ import { Card } from "../components/Card";
 import { Page } from "../components/Page";
 import { Empty, Loaded } from "../components/States";
 import { TopicPicker } from "../components/TopicPicker";
+import { useActions } from "../lib/actions";
 import { usePoll } from "../lib/poll";
 import { href, navigate } from "../lib/route";
 import { Browser } from "../messages/Browser";
@@ -18,6 +19,7 @@ function TopicMessages({ name }: { name: string }) {
 }
 
 export function Messages({ name }: { name: string }) {
+  const may = useActions({ topic: name });
   return (
     <Page
       title="Messages"
@@ -29,9 +31,11 @@ export function Messages({ name }: { name: string }) {
             submit="Browse"
             onPick={(topic) => navigate(href("messages", topic))}
           />
-          <button class="primary" onClick={() => openPublish(name)}>
-            Publish
-          </button>
+          {may.publish && (
+            <button class="primary" onClick={() => openPublish(name)}>
+              Publish
+            </button>
+          )}
         </>
       }
     >

@@ -1,3 +1,4 @@
+import { useEffect } from "preact/hooks";
 import type { BackupAddress, BackupEntry } from "../../api/backups";
 import { query } from "../../api/client";
 import { Badge } from "../../components/Badge";
@@ -79,8 +80,15 @@ const ACTIONS: Column<Row> = {
   ),
 };
 
+interface ListProps {
+  location: string;
+  /** The locations of the latest operations, newest first. */
+  recent: string[];
+  mayChange: boolean;
+}
+
 /** Only an administrator may read another location, but a link can lead anyone to one. */
-function LocationPicker({ location }: { location: string }) {
+function LocationPicker({ location, recent }: Omit<ListProps, "mayChange">) {
   return (
     <form
       class="row"
@@ -97,9 +105,15 @@ function LocationPicker({ location }: { location: string }) {
             aria-label="Location to list"
             placeholder={LOCATION_EXAMPLE}
             defaultValue={location}
+            list="recent-locations"
             size={32}
             spellcheck={false}
           />
+          <datalist id="recent-locations">
+            {recent.map((one) => (
+              <option key={one} value={one} />
+            ))}
+          </datalist>
           <button type="submit">List</button>
         </>
       )}
@@ -107,16 +121,22 @@ function LocationPicker({ location }: { location: string }) {
   );
 }
 
-function List({ location, mayChange }: { location: string; mayChange: boolean }) {
+function List({ location, recent, mayChange }: ListProps) {
   const url = `backups${query({ location })}`;
   const polled = usePoll<{ backups: BackupEntry[] }>(url, LIST_INTERVAL_MS);
+  const lacksStore = !location && polled.error?.status === 409;
+  // Without an object store, the backups are where the latest operation has put them.
+  const fallback = lacksStore && mayChange ? recent[0] : undefined;
+  useEffect(() => {
+    if (fallback) setParams({ location: fallback });
+  }, [fallback]);
   return (
     <Card
       title={`Backups in ${location || "the object store"}`}
-      actions={<LocationPicker key={location} location={location} />}
+      actions={<LocationPicker key={location} location={location} recent={recent} />}
     >
-      {!location && polled.error?.status === 409 ? (
-        <Empty title="No object store">{polled.error.message}</Empty>
+      {lacksStore ? (
+        <Empty title="No object store">{polled.error?.message}</Empty>
       ) : (
         <Loaded from={polled} what="the backups">
           {({ backups }) => (
@@ -139,6 +159,8 @@ export function Backups() {
   const { location = "" } = route.use().params;
   const operations = useOperations();
   const mayChange = hasAccess("admin");
+  const completed = operations.data?.operations.filter(({ status }) => status === "complete") ?? [];
+  const recent = [...new Set(completed.flatMap((one) => one.location ?? []).reverse())];
   return (
     <Page
       title="Backups"
@@ -152,7 +174,7 @@ export function Backups() {
       }
     >
       <CurrentOperation from={operations} />
-      <List location={location} mayChange={mayChange} />
+      <List location={location} recent={recent} mayChange={mayChange} />
       <Schedules location={location} mayChange={mayChange} />
       <RecentOperations from={operations} />
     </Page>

@@ -34,13 +34,7 @@ function Settings({ every, keep, location }: Pick<Schedule, "every" | "keep" | "
   return (
     <>
       <div class="fields">
-        <Field
-          name="every"
-          label="Interval"
-          initial={duration(every)}
-          hint="Such as 6h or 1d."
-          isRequired
-        />
+        <Field name="every" label="Interval" initial={duration(every)} unit="seconds" isRequired />
         <Field
           name="keep"
           label="Backups to keep"

@@ -6,7 +6,7 @@ import { openDialog } from "../../components/Dialog";
 import { Field } from "../../components/Field";
 import { Form, type Read } from "../../components/Form";
 import { Notice } from "../../components/States";
-import { scalar } from "../../lib/fields";
+import { givenLimit } from "../../lib/fields";
 import { href, navigate, route, setParams } from "../../lib/route";
 import { LocationField } from "./parts";
 
@@ -73,7 +73,7 @@ export function openDelete(address: BackupAddress, isOwn: boolean): void {
 export function openRestoreTopic(address: BackupAddress, topic: string): void {
   const action = async (read: Read) => {
     const target = read("as").trim();
-    const body = { topics: [{ topic, as: target }], retention: retention(read) };
+    const body = { topics: [{ topic, as: target }], retention: givenLimit(read("retention")) };
     await send("POST", backupUrl(address, "restore"), body);
     return `Started to restore ${topic} as ${target}.`;
   };
@@ -95,7 +95,7 @@ export function openRestoreTopic(address: BackupAddress, topic: string): void {
 
 export function openRestoreCluster(address: BackupAddress): void {
   const action = async (read: Read) => {
-    const body = { retention: retention(read), access: read("access") === "true" };
+    const body = { retention: givenLimit(read("retention")), access: read("access") === "true" };
     await send("POST", backupUrl(address, "restore"), body);
     return `Started to restore the cluster from ${address.name}.`;
   };
@@ -125,10 +125,4 @@ function RetentionField() {
       hint="For no limit, type forever. Retention counts from the restore."
     />
   );
-}
-
-/** The API retains forever for `null`, and keeps the backup's setting if the field is absent. */
-function retention(read: Read) {
-  const given = scalar(read("retention"));
-  return given === "forever" ? null : (given ?? undefined);
 }

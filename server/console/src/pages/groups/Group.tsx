@@ -9,6 +9,8 @@ import { Page } from "../../components/Page";
 import { RangePicker } from "../../components/RangePicker";
 import { Empty, Loaded, PartialNotice } from "../../components/States";
 import { Stats } from "../../components/Stats";
+import { SubscriptionWarnings } from "../../components/Warning";
+import { useActions } from "../../lib/actions";
 import { age, count, duration, UNKNOWN } from "../../lib/format";
 import { useHistory } from "../../lib/metrics";
 import { totals, useOffsets } from "../../lib/offsets";
@@ -38,6 +40,7 @@ function Details({ group }: { group: GroupDetails }) {
   const metadata = Object.entries(group.metadata);
   return (
     <>
+      <SubscriptionWarnings id={subscription.id} />
       <PartialNotice of={metrics.data} />
       <Stats
         items={[
@@ -99,6 +102,7 @@ function Details({ group }: { group: GroupDetails }) {
 export function Group({ id }: { id: string }) {
   const polled = usePoll<GroupDetails>(path`consumer-groups/${id}`, 2000);
   const group = polled.data;
+  const may = useActions({ group: id });
   return (
     <Page
       title={id}
@@ -108,15 +112,19 @@ export function Group({ id }: { id: string }) {
         group && (
           <>
             <RangePicker />
-            {!group.share_subscriptions && (
-              <button onClick={() => openSeek({ subscription: group, verb: "Reset" })}>
-                Reset offsets
-              </button>
+            {may.manage && (
+              <>
+                {!group.share_subscriptions && (
+                  <button onClick={() => openSeek({ subscription: group, verb: "Reset" })}>
+                    Reset offsets
+                  </button>
+                )}
+                <button onClick={() => openEditGroup(group)}>Configure</button>
+                <button class="danger" onClick={() => openDeleteGroup(group)}>
+                  Delete
+                </button>
+              </>
             )}
-            <button onClick={() => openEditGroup(group)}>Configure</button>
-            <button class="danger" onClick={() => openDeleteGroup(group)}>
-              Delete
-            </button>
           </>
         )
       }

@@ -4,6 +4,7 @@ import { Meter } from "../../components/Meter";
 import { Page } from "../../components/Page";
 import { Empty, Loaded } from "../../components/States";
 import { numberColumn, Table } from "../../components/Table";
+import { useActions } from "../../lib/actions";
 import { count } from "../../lib/format";
 import { usePoll } from "../../lib/poll";
 import { href } from "../../lib/route";
@@ -11,6 +12,7 @@ import { openCreateGroup } from "./actions";
 import { GroupState, memberCount, protocolName } from "./GroupState";
 
 export function Groups() {
+  const may = useActions();
   const list = usePoll<GroupList>("consumer-groups", 5000);
   const lagMax = list.data?.groups.reduce((max, { lag }) => Math.max(max, lag ?? 0), 0);
   return (
@@ -18,9 +20,11 @@ export function Groups() {
       title="Consumer groups"
       about="A group assigns each partition to one member, so the messages of a key stay in order."
       actions={
-        <button class="primary" onClick={openCreateGroup}>
-          Create group
-        </button>
+        may.consume && (
+          <button class="primary" onClick={openCreateGroup}>
+            Create group
+          </button>
+        )
       }
     >
       <Card>

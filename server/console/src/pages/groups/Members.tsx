@@ -2,7 +2,8 @@ import type { Group, Member } from "../../api/groups";
 import { Badge } from "../../components/Badge";
 import { Card } from "../../components/Card";
 import { Empty } from "../../components/States";
-import { numberColumn, Table } from "../../components/Table";
+import { numberColumn, Table, withActionsIf } from "../../components/Table";
+import { useActions } from "../../lib/actions";
 import { age, count, UNKNOWN } from "../../lib/format";
 import { memberName } from "../../lib/offsets";
 import { openRemoveMember } from "./actions";
@@ -25,6 +26,7 @@ function Assignment({ member: { partitions } }: { member: Member }) {
 }
 
 export function Members({ group }: { group: Group }) {
+  const may = useActions({ group: group.id });
   return (
     <Card title="Members">
       <Table<Member>
@@ -38,7 +40,7 @@ export function Members({ group }: { group: Group }) {
             <Empty title="No members">The group keeps its offsets until a consumer joins.</Empty>
           )
         }
-        columns={[
+        columns={withActionsIf(may.consume || may.manage, [
           {
             title: "Member",
             value: (member) => member.member_id,
@@ -70,7 +72,7 @@ export function Members({ group }: { group: Group }) {
               </button>
             ),
           },
-        ]}
+        ])}
       />
     </Card>
   );

@@ -12,6 +12,7 @@ import {
   DeliveryFields,
   editedDelivery,
   readCreation,
+  UnreadNotice,
 } from "../subscriptions/settings";
 
 function SessionTimeout({ initial }: { initial?: string }) {
@@ -21,6 +22,7 @@ function SessionTimeout({ initial }: { initial?: string }) {
       label="Session timeout"
       initial={initial}
       placeholder="30s"
+      unit="seconds"
       hint="A member that is idle for this long is removed, unless it sets its own timeout."
     />
   );
@@ -32,6 +34,15 @@ function parseMetadata(text: string): unknown {
   } catch {
     throw new Error('Metadata must be a JSON object, such as {"team": "billing"}.');
   }
+}
+
+/** `*` matches one level of a name, and a final `>` matches the rest. */
+function matches(pattern: string, topic: string): boolean {
+  const wanted = pattern.split(".");
+  const levels = topic.split(".");
+  const hasRest = wanted.at(-1) === ">";
+  if (hasRest ? levels.length < wanted.length : levels.length !== wanted.length) return false;
+  return wanted.every((level, index) => level === "*" || level === ">" || level === levels[index]);
 }
 
 export function openCreateGroup(): void {
@@ -70,9 +81,16 @@ export function openEditGroup(group: Group): void {
     await send("PUT", path`consumer-groups/${id}`, changes);
     return `Saved the settings of ${id}.`;
   };
+  const losses = (read: Read) => {
+    if (!("topics" in edited(initial, read))) return [];
+    const patterns = list(read("topics"));
+    return group.matched
+      .filter((topic) => !patterns.some((pattern) => matches(pattern, topic)))
+      .map((topic) => `The group stops reading ${topic}, and loses its offsets there.`);
+  };
   openDialog(
     `Configure ${id}`,
-    <Form submit="Save" action={action}>
+    <Form submit="Save" action={action} review={{ name: id, losses }}>
       <Field
         name="topics"
         label="Topics"
@@ -96,7 +114,7 @@ export function openEditGroup(group: Group): void {
   );
 }
 
-export function openDeleteGroup({ id, protocol }: Group): void {
+export function openDeleteGroup({ id, protocol, lag }: Group): void {
   const action = async () => {
     await send("DELETE", path`consumer-groups/${id}`);
     navigate(href("consumer-groups"));
@@ -111,6 +129,7 @@ export function openDeleteGroup({ id, protocol }: Group): void {
           : "Deletes the group and its offsets, and removes its members."}{" "}
         A consumer that joins again creates a new group.
       </p>
+      <UnreadNotice count={lag} />
     </Form>,
   );
 }

@@ -8,6 +8,7 @@ import { Empty, Loaded } from "../../components/States";
 import { numberColumn, Table } from "../../components/Table";
 import { count, duration, plural, resourceName, share, words } from "../../lib/format";
 import { usePoll } from "../../lib/poll";
+import { hasAccess } from "../../lib/session";
 
 const MEMBERS_SHOWN_MAX = 3;
 
@@ -32,9 +33,11 @@ export function Models() {
     <Card
       title="Models"
       actions={
-        <button class="small" onClick={openRetrain}>
-          Retrain
-        </button>
+        hasAccess("admin") && (
+          <button class="small" onClick={openRetrain}>
+            Retrain
+          </button>
+        )
       }
     >
       <Loaded from={usePoll<ModelStatus>("ai/status", 10_000)} what="the models">

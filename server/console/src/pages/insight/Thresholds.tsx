@@ -7,10 +7,11 @@ import { Field } from "../../components/Field";
 import { Form, type Read } from "../../components/Form";
 import { Page } from "../../components/Page";
 import { Loaded } from "../../components/States";
-import { Table } from "../../components/Table";
+import { Table, withActionsIf } from "../../components/Table";
 import { scalar } from "../../lib/fields";
 import { UNKNOWN, words } from "../../lib/format";
 import { usePoll } from "../../lib/poll";
+import { hasAccess } from "../../lib/session";
 
 const LABELS: Record<string, string> = {
   cpu_scale_up_threshold: "Scale up above this CPU use (%)",
@@ -35,7 +36,9 @@ function show(value: unknown): string {
 
 function openEdit(name: string, value: unknown): void {
   const action = async (read: Read) => {
-    await send("PUT", "ai/thresholds", { [name]: scalar(read("value")) });
+    const isPercentage = LABELS[name]?.endsWith("(%)");
+    const text = isPercentage ? read("value").replace(/(\d) *% *$/, "$1") : read("value");
+    await send("PUT", "ai/thresholds", { [name]: scalar(text) });
     return `Saved ${name}.`;
   };
   const options: [string, string][] = [
@@ -80,7 +83,7 @@ export function Thresholds() {
     <Page
       title="Thresholds"
       about="The limits behind advice. The effective value includes automatic adaptation."
-      actions={<button onClick={openReload}>Reload from file</button>}
+      actions={hasAccess("admin") && <button onClick={openReload}>Reload from file</button>}
     >
       <Card>
         <Loaded from={usePoll<ThresholdValues>("ai/thresholds", 10_000)} what="thresholds">
@@ -92,7 +95,7 @@ export function Thresholds() {
               rows={[...new Set([...Object.keys(LABELS), ...Object.keys(values.sources)])].filter(
                 (name) => name in values,
               )}
-              columns={[
+              columns={withActionsIf(hasAccess("admin"), [
                 {
                   title: "Threshold",
                   cell: (name) => (
@@ -129,7 +132,7 @@ export function Thresholds() {
                     </button>
                   ),
                 },
-              ]}
+              ])}
             />
           )}
         </Loaded>

@@ -1,24 +1,13 @@
+import type { Warning, WarningList } from "../../api/warnings";
 import { Badge } from "../../components/Badge";
 import { Card } from "../../components/Card";
 import { Page } from "../../components/Page";
 import { Empty, Loaded, PartialNotice } from "../../components/States";
 import { Table } from "../../components/Table";
+import { WarningText } from "../../components/Warning";
 import { dateTime, words } from "../../lib/format";
 import { usePoll } from "../../lib/poll";
 import { href } from "../../lib/route";
-
-interface Warning {
-  kind: string;
-  topic: string | null;
-  subscription: string | null;
-  reader: string | null;
-  node: string | null;
-  since: string;
-  seconds_left: number | null;
-  summary: string;
-  cause: string;
-  remedy: string;
-}
 
 function Subject({ warning: { topic, subscription, node } }: { warning: Warning }) {
   return (
@@ -30,20 +19,8 @@ function Subject({ warning: { topic, subscription, node } }: { warning: Warning 
   );
 }
 
-function Explanation({ warning: { summary, cause, remedy } }: { warning: Warning }) {
-  return (
-    <>
-      <p class="wrap">
-        <strong>{summary.charAt(0).toUpperCase() + summary.slice(1)}</strong>
-      </p>
-      <p class="wrap">Cause: {cause}.</p>
-      <p class="wrap">Remedy: {remedy}.</p>
-    </>
-  );
-}
-
 export function Warnings() {
-  const polled = usePoll<{ warnings: Warning[]; partial: boolean }>("warnings", 5000);
+  const polled = usePoll<WarningList>("warnings", 5000);
   return (
     <Page title="Warnings" about="What will cause harm unless you act, the most urgent first.">
       <PartialNotice of={polled.data} />
@@ -68,7 +45,7 @@ export function Warnings() {
                     <Badge tone={seconds_left === null ? "warn" : "bad"}>{words(kind)}</Badge>
                   ),
                 },
-                { title: "Problem", cell: (warning) => <Explanation warning={warning} /> },
+                { title: "Problem", cell: (warning) => <WarningText of={warning} /> },
                 { title: "Where", cell: (warning) => <Subject warning={warning} /> },
                 {
                   title: "Since",

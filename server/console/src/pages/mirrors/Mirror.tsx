@@ -111,6 +111,11 @@ function Details({ mirror }: { mirror: Mirror }) {
   );
 }
 
+function failuresOf({ status, error, mirrored }: Mirror): string[] {
+  const ofTopics = mirrored.flatMap((one) => (one.error ? `${one.topic}: ${one.error}` : []));
+  return ofTopics.length === 0 && status === "failed" && error ? [error] : ofTopics;
+}
+
 export function MirrorPage({ name }: { name: string }) {
   const polled = usePoll<Mirror>(path`mirrors/${name}`, 2000);
   const { data } = polled;
@@ -118,7 +123,7 @@ export function MirrorPage({ name }: { name: string }) {
     <>
       {data.status !== "promoted" && (
         <>
-          <PauseButton section="mirrors" of={data} />
+          <PauseButton section="mirrors" of={data} failures={failuresOf(data)} />
           <button class="danger" onClick={() => openPromote(name)}>
             Promote
           </button>

@@ -2,11 +2,13 @@ import { Card } from "../../components/Card";
 import { Page } from "../../components/Page";
 import { Empty, Loaded } from "../../components/States";
 import { Table } from "../../components/Table";
+import { useActions } from "../../lib/actions";
 import { usePoll } from "../../lib/poll";
 import { href } from "../../lib/route";
 import { CompatibilityButton, openRegister } from "./actions";
 
 export function Schemas() {
+  const may = useActions();
   return (
     <Page
       title="Schemas"
@@ -14,9 +16,11 @@ export function Schemas() {
       actions={
         <>
           <CompatibilityButton />
-          <button class="primary" onClick={() => openRegister()}>
-            Register schema
-          </button>
+          {(may.publish || may.manage) && (
+            <button class="primary" onClick={() => openRegister()}>
+              Register schema
+            </button>
+          )}
         </>
       }
     >

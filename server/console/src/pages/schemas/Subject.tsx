@@ -4,6 +4,7 @@ import { Card } from "../../components/Card";
 import { type Fact, Facts } from "../../components/Facts";
 import { Page } from "../../components/Page";
 import { Loaded } from "../../components/States";
+import { useActions } from "../../lib/actions";
 import { usePoll } from "../../lib/poll";
 import { href, route, setParams } from "../../lib/route";
 import { indentJson } from "../../messages/payload";
@@ -47,16 +48,21 @@ function VersionPicker({ subject, shown }: { subject: string; shown: string }) {
 }
 
 export function Subject({ name }: { name: string }) {
+  const may = useActions();
   const wanted = route.use().params.version ?? "";
   const shown = /^\d+$/.test(wanted) ? wanted : "latest";
   const polled = usePoll<SchemaVersion>(path`registry/subjects/${name}/versions/${shown}`, 5000);
   const actions = (
     <>
       <CompatibilityButton subject={name} />
-      <button onClick={() => openRegister(name, polled.data)}>Add version</button>
-      <button class="danger" onClick={() => openDeleteSubject(name)}>
-        Delete
-      </button>
+      {(may.publish || may.manage) && (
+        <button onClick={() => openRegister(name, polled.data)}>Add version</button>
+      )}
+      {may.manage && (
+        <button class="danger" onClick={() => openDeleteSubject(name)}>
+          Delete
+        </button>
+      )}
     </>
   );
   return (

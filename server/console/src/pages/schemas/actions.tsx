@@ -3,9 +3,11 @@ import type { RegistryConfig, SchemaVersion } from "../../api/registry";
 import { openDialog } from "../../components/Dialog";
 import { Field } from "../../components/Field";
 import { Form, type Read } from "../../components/Form";
+import { useActions } from "../../lib/actions";
 import { words } from "../../lib/format";
 import { usePoll } from "../../lib/poll";
 import { href, navigate } from "../../lib/route";
+import { hasAccess } from "../../lib/session";
 import { indentJson } from "../../messages/payload";
 
 export const FORMATS: Record<string, string> = {
@@ -66,7 +68,13 @@ export function openDeleteSubject(subject: string): void {
   };
   openDialog(
     `Delete ${subject}`,
-    <Form submit="Delete" action={action} confirm={subject} isDangerous>
+    <Form
+      submit="Delete"
+      action={action}
+      confirm={subject}
+      consequences={path`registry/subjects/${subject}/consequences`}
+      isDangerous
+    >
       <p>Marks all its versions as deleted. Stored messages can still be decoded.</p>
     </Form>,
   );
@@ -74,6 +82,7 @@ export function openDeleteSubject(subject: string): void {
 
 /** Shows and changes the compatibility level of a subject, or the default level. */
 export function CompatibilityButton({ subject }: { subject?: string }) {
+  const may = useActions();
   const url = subject ? path`registry/config/${subject}` : "registry/config";
   const { data } = usePoll<RegistryConfig>(subject ? `${url}?defaultToGlobal=true` : url, 10_000);
   if (!data) return null;
@@ -93,9 +102,7 @@ export function CompatibilityButton({ subject }: { subject?: string }) {
       />
     </Form>
   );
-  return (
-    <button onClick={() => openDialog(title, form)}>
-      {title}: {levelName(data.compatibilityLevel)}
-    </button>
-  );
+  const label = `${title}: ${levelName(data.compatibilityLevel)}`;
+  if (!(subject ? may.manage : hasAccess("admin"))) return <span class="muted">{label}</span>;
+  return <button onClick={() => openDialog(title, form)}>{label}</button>;
 }

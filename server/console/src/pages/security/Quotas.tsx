@@ -5,7 +5,7 @@ import { Field } from "../../components/Field";
 import { Form, type Read } from "../../components/Form";
 import { Page } from "../../components/Page";
 import { type Column, numberColumn } from "../../components/Table";
-import { differing, list, scalar } from "../../lib/fields";
+import { differing, limitOrNone, list } from "../../lib/fields";
 import { byteRate, bytes, count, type Format, rate } from "../../lib/format";
 import { hasAccess } from "../../lib/session";
 import { RecordList, RowActions, textColumn } from "./parts";
@@ -29,7 +29,7 @@ function openQuota(quota?: Quota): void {
       principal: read("principal").trim(),
       topics: list(read("topics")),
       shared: read("shared") === "true",
-      ...Object.fromEntries(LIMITS.map(([limit]) => [limit, scalar(read(limit))])),
+      ...Object.fromEntries(LIMITS.map(([limit]) => [limit, limitOrNone(read(limit))])),
     };
     if (quota) await send("PUT", path`quotas/${name}`, differing(body, quota));
     else await send("POST", "quotas", body);

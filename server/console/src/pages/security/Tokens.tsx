@@ -4,7 +4,7 @@ import { Badge } from "../../components/Badge";
 import { closeDialog, openDialog } from "../../components/Dialog";
 import { Field } from "../../components/Field";
 import { Form, type Read } from "../../components/Form";
-import { list, scalar } from "../../lib/fields";
+import { givenLimit, limitOrNone, list, scalar } from "../../lib/fields";
 import { dateTime } from "../../lib/format";
 import { editedRoles, RecordList, RolesField, RowActions, textColumn } from "./parts";
 
@@ -14,7 +14,7 @@ export function openCreateToken(): void {
       name: read("name").trim(),
       roles: list(read("roles")),
       description: read("description"),
-      expires_in: scalar(read("expires_in")) ?? undefined,
+      expires_in: limitOrNone(read("expires_in")) ?? undefined,
     });
     return { report: `Created token ${name}.`, next: () => showSecret(name, token) };
   };
@@ -23,7 +23,7 @@ export function openCreateToken(): void {
     <Form submit="Create token" action={create}>
       <Field name="name" label="Name" isRequired />
       <RolesField />
-      <Field name="expires_in" label="Expires in" initial="90d" hint="Empty for no expiry" />
+      <Field name="expires_in" label="Expires in" initial="90d" unit="seconds" hint="Or never." />
       <Field name="description" label="Description" />
     </Form>,
   );
@@ -49,11 +49,10 @@ function showSecret(name: string, token: string): void {
 
 function openEditToken({ id, name, roles, version }: Token): void {
   const save = async (read: Read) => {
-    const expiry = scalar(read("expires_in")) ?? undefined;
     await send("PATCH", path`auth/tokens/${id}`, {
       ...editedRoles({ roles, version }, read),
       version,
-      expires_in: expiry === "never" ? null : expiry,
+      expires_in: givenLimit(read("expires_in")),
     });
     return `Saved token ${name}.`;
   };
@@ -61,17 +60,16 @@ function openEditToken({ id, name, roles, version }: Token): void {
     `Edit ${name}`,
     <Form submit="Save" action={save}>
       <RolesField initial={roles} />
-      <Field name="expires_in" label="Expires in" hint="A duration, or never. Empty keeps it" />
+      <Field name="expires_in" label="Expires in" unit="seconds" hint="Or never. Empty keeps it." />
     </Form>,
   );
 }
 
 function openRotateToken({ id, name, rotations }: Token): void {
   const rotate = async (read: Read) => {
-    const expiry = scalar(read("expires_in")) ?? undefined;
     const { token } = await send<{ token: string }>("POST", path`auth/tokens/${id}/rotate`, {
       overlap: scalar(read("overlap")),
-      expires_in: expiry === "never" ? null : expiry,
+      expires_in: givenLimit(read("expires_in")),
       if_rotations: rotations,
     });
     return { report: `Rotated token ${name}.`, next: () => showSecret(name, token) };
@@ -80,8 +78,8 @@ function openRotateToken({ id, name, rotations }: Token): void {
   openDialog(
     `Rotate ${name}`,
     <Form submit="Rotate" action={rotate}>
-      <Field name="overlap" label="Overlap" initial="24h" hint={hint} isRequired />
-      <Field name="expires_in" label="Expires in" hint="A duration, or never. Empty keeps it" />
+      <Field name="overlap" label="Overlap" initial="24h" unit="seconds" hint={hint} isRequired />
+      <Field name="expires_in" label="Expires in" unit="seconds" hint="Or never. Empty keeps it." />
     </Form>,
   );
 }
@@ -146,6 +144,7 @@ export function Tokens() {
               name={token.name}
               url={path`auth/tokens/${token.id}`}
               verb="Revoke"
+              hasReport
               onEdit={token.kind === "api" ? () => openEditToken(token) : undefined}
             >
               Clients with this token lose access, and their open streams end.

@@ -51,6 +51,7 @@ export function Users() {
               name={user.name}
               url={path`auth/users/${user.name}`}
               onEdit={() => openUser(user)}
+              hasReport
             >
               The user's sessions and open streams end.
             </RowActions>

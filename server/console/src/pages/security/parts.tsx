@@ -49,11 +49,20 @@ interface ActionProps {
   onEdit?: () => void;
   /** The label of the button that deletes the record. */
   verb?: "Delete" | "Revoke";
+  /** Whether the node reports what else the deletion stops. */
+  hasReport?: boolean;
   /** The consequence of the deletion. */
   children: ComponentChildren;
 }
 
-export function RowActions({ name, url, onEdit, verb = "Delete", children }: ActionProps) {
+export function RowActions({
+  name,
+  url,
+  onEdit,
+  verb = "Delete",
+  hasReport,
+  children,
+}: ActionProps) {
   const remove = async () => {
     await send("DELETE", url);
     return `${verb}d ${name}.`;
@@ -61,7 +70,13 @@ export function RowActions({ name, url, onEdit, verb = "Delete", children }: Act
   const confirm = () =>
     openDialog(
       `${verb} ${name}`,
-      <Form submit={verb} action={remove} confirm={name} isDangerous>
+      <Form
+        submit={verb}
+        action={remove}
+        confirm={name}
+        consequences={hasReport ? `${url}/consequences` : undefined}
+        isDangerous
+      >
         <p>{children}</p>
       </Form>,
     );

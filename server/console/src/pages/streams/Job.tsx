@@ -4,15 +4,17 @@ import { Card } from "../../components/Card";
 import { openDialog } from "../../components/Dialog";
 import { Facts } from "../../components/Facts";
 import { Field } from "../../components/Field";
-import { Form, type Read } from "../../components/Form";
+import { Form, Losses, type Read } from "../../components/Form";
 import { Links } from "../../components/Links";
 import { Page } from "../../components/Page";
 import { Empty, Loaded, Notice } from "../../components/States";
 import { Stats } from "../../components/Stats";
 import { type Column, numberColumn, Table } from "../../components/Table";
+import { useActions } from "../../lib/actions";
 import { bytes, count, dateTime, plural, words } from "../../lib/format";
 import { usePoll } from "../../lib/poll";
 import { href, navigate } from "../../lib/route";
+import { identity } from "../../lib/session";
 import { textColumn } from "../security/parts";
 import { total } from "./Jobs";
 import { LastError, ownerFacts, PauseButton, Status } from "./status";
@@ -25,7 +27,7 @@ const INPUT_COLUMNS: Column<JobInput>[] = [
   numberColumn("Lag", ({ lag }) => lag),
 ];
 
-function openResume({ name, state_limit }: Job): void {
+function openResume({ name, state_limit, error }: Job): void {
   const action = async (read: Read) => {
     await send("POST", path`jobs/${name}/resume`, { state_limit: read("limit") || undefined });
     return `Resumed ${name}.`;
@@ -34,6 +36,7 @@ function openResume({ name, state_limit }: Job): void {
   openDialog(
     `Resume ${name}`,
     <Form submit="Resume" action={action}>
+      <Losses sentences={error ? [error] : []} />
       <Field name="limit" label="State limit" placeholder="Unchanged" hint={hint} />
     </Form>,
   );
@@ -60,19 +63,23 @@ function editStatement({ sql }: Job): void {
 }
 
 function Actions({ job }: { job: Job }) {
+  const may = useActions({ topic: job.name });
+  const mayStop = may.manage || job.owner === identity.get()?.principal;
   const lookUp = () => navigate(href("sql", "", { tab: "lookup", table: job.name }));
   return (
     <>
-      {job.kind === "table" && <button onClick={lookUp}>Look up rows</button>}
-      <button onClick={() => editStatement(job)}>Replace</button>
-      {job.status === "failed" ? (
-        <button onClick={() => openResume(job)}>Resume</button>
-      ) : (
-        <PauseButton section="jobs" of={job} />
+      {job.kind === "table" && may.consume && <button onClick={lookUp}>Look up rows</button>}
+      {may.manage && <button onClick={() => editStatement(job)}>Replace</button>}
+      {job.status === "failed"
+        ? may.manage && <button onClick={() => openResume(job)}>Resume</button>
+        : (job.status === "paused" ? may.manage : mayStop) && (
+            <PauseButton section="jobs" of={job} />
+          )}
+      {mayStop && (
+        <button class="danger" onClick={() => openDrop(job)}>
+          Drop
+        </button>
       )}
-      <button class="danger" onClick={() => openDrop(job)}>
-        Drop
-      </button>
     </>
   );
 }

@@ -2,6 +2,7 @@ import type { Job } from "../../api/streams";
 import { Links } from "../../components/Links";
 import { Page } from "../../components/Page";
 import { type Column, numberColumn } from "../../components/Table";
+import { useActions } from "../../lib/actions";
 import { bytes, words } from "../../lib/format";
 import { href, navigate } from "../../lib/route";
 import { RecordList, textColumn } from "../security/parts";
@@ -29,14 +30,17 @@ const COLUMNS: Column<Job>[] = [
 ];
 
 export function Jobs() {
+  const may = useActions();
   return (
     <Page
       title="Jobs"
       about="The streams and tables that SQL statements keep up to date."
       actions={
-        <button class="primary" onClick={() => navigate(href("sql", "", { q: TEMPLATE }))}>
-          Create job
-        </button>
+        may.manage && (
+          <button class="primary" onClick={() => navigate(href("sql", "", { q: TEMPLATE }))}>
+            Create job
+          </button>
+        )
       }
     >
       <RecordList<Job>

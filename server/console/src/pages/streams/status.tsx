@@ -5,7 +5,8 @@ import type { Owned } from "../../api/owners";
 import { Badge, type Tone } from "../../components/Badge";
 import { openDialog } from "../../components/Dialog";
 import type { Fact } from "../../components/Facts";
-import { Form } from "../../components/Form";
+import { Form, Losses } from "../../components/Form";
+import { Prose } from "../../components/Prose";
 import { Notice } from "../../components/States";
 import type { Column } from "../../components/Table";
 import { toast } from "../../components/Toast";
@@ -36,7 +37,11 @@ export function Status({ of: { status } }: { of: Pick<Process, "status"> }) {
 }
 
 export function LastError({ of: { status, error } }: { of: Process }) {
-  return error ? <Notice tone={status === "failed" ? "bad" : "warn"}>{error}</Notice> : null;
+  return error ? (
+    <Notice tone={status === "failed" ? "bad" : "warn"}>
+      <Prose text={error} />
+    </Notice>
+  ) : null;
 }
 
 /** The first two columns of a list: the name as a link, and the status. */
@@ -51,16 +56,35 @@ export function statusColumns<T extends Process>(section: Section): Column<T>[] 
   ];
 }
 
-export function PauseButton({ section, of: { name, status } }: { section: Section; of: Process }) {
+interface PauseProps {
+  section: Section;
+  of: Process;
+  /** The failures that a resume accepts, if they are not just the error of the whole. */
+  failures?: string[];
+}
+
+export function PauseButton({ section, of: { name, status, error }, failures }: PauseProps) {
   const verb = status === "paused" || status === "failed" ? "Resume" : "Pause";
+  const action = async () => {
+    await send("POST", path`${section}/${name}/${verb.toLowerCase()}`);
+    return `${verb}d ${name}.`;
+  };
   const change = () =>
-    send("POST", path`${section}/${name}/${verb.toLowerCase()}`)
-      .then(
-        () => toast(`${verb}d ${name}.`),
-        (thrown: unknown) => toast(`${verb} failed: ${toError(thrown).message}`),
-      )
+    void action()
+      .then(toast, (thrown: unknown) => toast(`${verb} failed: ${toError(thrown).message}`))
       .finally(refreshAll);
-  return <button onClick={() => void change()}>{verb}</button>;
+  const accepted = failures ?? (status === "failed" && error ? [error] : []);
+  const confirm = () =>
+    openDialog(
+      `Resume ${name}`,
+      <Form submit="Resume" action={action} confirm={name} isDangerous>
+        <p>It has stopped for a decision. If messages were lost, it continues without them.</p>
+        <Losses sentences={accepted} />
+      </Form>,
+    );
+  return (
+    <button onClick={verb === "Resume" && accepted.length > 0 ? confirm : change}>{verb}</button>
+  );
 }
 
 function openTakeOver(section: Section, name: string): void {

@@ -4,7 +4,8 @@ import { Badge } from "../../components/Badge";
 import { Card } from "../../components/Card";
 import { Meter } from "../../components/Meter";
 import { Empty, Loaded, Notice } from "../../components/States";
-import { type Column, numberColumn, Table } from "../../components/Table";
+import { type Column, numberColumn, Table, withActionsIf } from "../../components/Table";
+import { useActions } from "../../lib/actions";
 import { age, count, UNKNOWN } from "../../lib/format";
 import { memberName } from "../../lib/offsets";
 import type { Polled } from "../../lib/poll";
@@ -63,6 +64,7 @@ function PartitionLink({ row: { topic, partition, offset, error } }: { row: Part
 
 /** The committed offset and the lag of a subscription or group in each partition. */
 export function Offsets({ subscription, from, members }: Props) {
+  const may = useActions({ group: subscription.id });
   const verb = members ? "Reset" : "Seek";
   const instances = new Map(members?.map((one) => [one.member_id, one.instance_id]));
   const owner = ({ member_id }: PartitionOffset) =>
@@ -93,7 +95,7 @@ export function Offsets({ subscription, from, members }: Props) {
               sortBy="Partition"
               filter={(row) => `${name(row)} ${owner(row)}`}
               empty={<Empty title="No partitions">No existing topic matches.</Empty>}
-              columns={[
+              columns={withActionsIf(may.manage, [
                 { title: "Partition", value: name, cell: (row) => <PartitionLink row={row} /> },
                 ...(members ? [ownerColumn] : []),
                 numberColumn("Committed", (row) => row.offset),
@@ -117,7 +119,7 @@ export function Offsets({ subscription, from, members }: Props) {
                     </button>
                   ),
                 },
-              ]}
+              ])}
             />
           </>
         )}

@@ -8,6 +8,8 @@ import { Page } from "../../components/Page";
 import { RangePicker } from "../../components/RangePicker";
 import { Loaded, PartialNotice } from "../../components/States";
 import { Stats } from "../../components/Stats";
+import { SubscriptionWarnings } from "../../components/Warning";
+import { useActions } from "../../lib/actions";
 import { count, rate } from "../../lib/format";
 import { RATES_MAX, unlistedRate, useHistory } from "../../lib/metrics";
 import { useOffsets } from "../../lib/offsets";
@@ -26,6 +28,7 @@ function Details({ subscription }: { subscription: SubscriptionDetails }) {
   const now = metrics.data?.subscriptions.find((one) => one.subscription === id);
   return (
     <>
+      <SubscriptionWarnings id={id} />
       <PartialNotice of={metrics.data} />
       <Stats
         items={[
@@ -54,6 +57,7 @@ function Details({ subscription }: { subscription: SubscriptionDetails }) {
 export function Subscription({ id }: { id: string }) {
   const polled = usePoll<SubscriptionDetails>(path`subscriptions/${id}`, 2000);
   const subscription = polled.data;
+  const may = useActions({ group: id });
   // A topic lists groups among its subscriptions. They and their members have the group's page.
   const group = subscription?.group === true ? id : subscription?.group;
   useEffect(() => {
@@ -68,11 +72,15 @@ export function Subscription({ id }: { id: string }) {
         subscription && (
           <>
             <RangePicker />
-            <button onClick={() => openSeek({ subscription, verb: "Seek" })}>Seek</button>
-            <button onClick={() => openEditSubscription(subscription)}>Configure</button>
-            <button class="danger" onClick={() => openDeleteSubscription(id)}>
-              Delete
-            </button>
+            {may.manage && (
+              <>
+                <button onClick={() => openSeek({ subscription, verb: "Seek" })}>Seek</button>
+                <button onClick={() => openEditSubscription(subscription)}>Configure</button>
+                <button class="danger" onClick={() => openDeleteSubscription(subscription)}>
+                  Delete
+                </button>
+              </>
+            )}
           </>
         )
       }

@@ -5,6 +5,7 @@ import { Meter } from "../../components/Meter";
 import { Page } from "../../components/Page";
 import { Empty, Loaded, PartialNotice } from "../../components/States";
 import { numberColumn, Table } from "../../components/Table";
+import { useActions } from "../../lib/actions";
 import { count, rate } from "../../lib/format";
 import { unlistedRate, useRates } from "../../lib/metrics";
 import { usePoll } from "../../lib/poll";
@@ -12,6 +13,7 @@ import { href } from "../../lib/route";
 import { openCreateSubscription } from "./actions";
 
 export function Subscriptions() {
+  const may = useActions();
   const list = usePoll<SubscriptionList>("subscriptions", 5000);
   const metrics = useRates().data;
   const rates = new Map(metrics?.subscriptions.map((one) => [one.subscription, one]));
@@ -25,9 +27,11 @@ export function Subscriptions() {
       title="Subscriptions"
       about="Lag is the number of messages that a subscription has not acknowledged."
       actions={
-        <button class="primary" onClick={openCreateSubscription}>
-          Create subscription
-        </button>
+        may.consume && (
+          <button class="primary" onClick={openCreateSubscription}>
+            Create subscription
+          </button>
+        )
       }
     >
       <PartialNotice of={metrics} />

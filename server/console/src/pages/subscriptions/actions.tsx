@@ -1,15 +1,21 @@
 import type { Subscription } from "../../api/broker";
-import { path, send } from "../../api/client";
+import { create, path, send } from "../../api/client";
 import { openDialog } from "../../components/Dialog";
 import { Form, type Read } from "../../components/Form";
 import { href, navigate } from "../../lib/route";
-import { CreationFields, DeliveryFields, editedDelivery, readCreation } from "./settings";
+import {
+  CreationFields,
+  DeliveryFields,
+  editedDelivery,
+  readCreation,
+  UnreadNotice,
+} from "./settings";
 
 export function openCreateSubscription(): void {
   const action = async (read: Read) => {
-    const { id } = await send<{ id: string }>("POST", "subscribe", readCreation(read));
+    const { id } = await create<{ id: string }>("POST", "subscribe", readCreation(read));
     navigate(href("subscriptions", id));
-    return `Subscription ${id} is ready.`;
+    return `Created subscription ${id}.`;
   };
   openDialog(
     "Create a subscription",
@@ -35,7 +41,7 @@ export function openEditSubscription(subscription: Subscription): void {
   );
 }
 
-export function openDeleteSubscription(id: string): void {
+export function openDeleteSubscription({ id, pending }: Subscription): void {
   const action = async () => {
     await send("DELETE", path`subscriptions/${id}`);
     navigate(href("subscriptions"));
@@ -45,6 +51,7 @@ export function openDeleteSubscription(id: string): void {
     `Delete ${id}`,
     <Form submit="Delete" action={action} confirm={id} isDangerous>
       <p>Deletes the subscription and its position. Its consumers stop receiving messages.</p>
+      <UnreadNotice count={pending} />
     </Form>,
   );
 }

@@ -5,8 +5,9 @@ import type { Fact } from "../../components/Facts";
 import { Field } from "../../components/Field";
 import type { Read } from "../../components/Form";
 import { Links } from "../../components/Links";
+import { Notice } from "../../components/States";
 import { edited, list, scalar } from "../../lib/fields";
-import { duration } from "../../lib/format";
+import { duration, plural } from "../../lib/format";
 
 const TOPICS_LISTED_MAX = 50;
 
@@ -22,6 +23,18 @@ export function settingFacts(settings: SubscriptionSettings): Fact[] {
     ["Redelivery delays", backoff.map(duration).join(", ") || "None"],
     ["Expires when idle for", expires === null ? "Never" : duration(expires)],
   ];
+}
+
+/** Says how much work the deletion of a subscription or group abandons. */
+export function UnreadNotice({ count }: { count: number | null }) {
+  if (count === 0) return null;
+  return (
+    <Notice tone="bad">
+      {count === null
+        ? "It may have unread messages, which cannot be counted now."
+        : `It has ${plural(count, "unread message")}.`}
+    </Notice>
+  );
 }
 
 /** The fields that create a subscription or group. `readCreation` reads them. */
@@ -67,7 +80,12 @@ export function DeliveryFields({ settings }: { settings: SubscriptionSettings })
   const initial = deliveryTexts(settings);
   return (
     <>
-      <Field name="ack_wait" label="Acknowledgement deadline" initial={initial.ack_wait} />
+      <Field
+        name="ack_wait"
+        label="Acknowledgement deadline"
+        initial={initial.ack_wait}
+        unit="seconds"
+      />
       <Field name="max_deliver" label="Maximum deliveries" initial={initial.max_deliver} />
       <Field
         name="backoff"
@@ -88,7 +106,7 @@ export function DeliveryFields({ settings }: { settings: SubscriptionSettings })
 }
 
 export function editedDelivery(settings: SubscriptionSettings, read: Read): object {
-  const changes = edited(deliveryTexts(settings), read);
+  const changes = edited(deliveryTexts(settings), read, ["expires"]);
   return {
     ...changes,
     ...("backoff" in changes && { backoff: list(read("backoff")).map(scalar) }),

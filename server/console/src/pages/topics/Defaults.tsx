@@ -60,6 +60,8 @@ const SETTINGS: Setting[] = [
   },
 ];
 
+const LIMITS = SETTINGS.filter(({ unit }) => unit).map(({ name }) => name);
+
 export function Defaults() {
   const defaults = usePoll<ClusterDefaults>("cluster/defaults", 10_000).data;
   if (!defaults) return null;
@@ -98,10 +100,10 @@ function openEdit(defaults: ClusterDefaults): void {
     initial[name] = value !== null && unit === "seconds" ? duration(value) : String(value ?? "");
   }
   const action = async (read: Read) => {
-    await send("PATCH", "cluster/defaults", edited(initial, read));
+    await send("PATCH", "cluster/defaults", edited(initial, read, LIMITS));
     return "Saved the cluster defaults.";
   };
-  const losses = (read: Read) => describeLowered(defaults, edited(initial, read));
+  const losses = (read: Read) => describeLowered(defaults, edited(initial, read, LIMITS));
   openDialog(
     "Change the cluster defaults",
     <Form submit="Save" action={action} review={{ name: "defaults", losses }}>

@@ -1,7 +1,8 @@
 import type { KeyRange, Partition, Topic } from "../../api/broker";
 import { Card } from "../../components/Card";
 import { Empty, Notice } from "../../components/States";
-import { numberColumn, Table } from "../../components/Table";
+import { numberColumn, Table, withActionsIf } from "../../components/Table";
+import { useActions } from "../../lib/actions";
 import { byteRate, percent, plural, UNKNOWN } from "../../lib/format";
 import { KeyBadges, usePartitionRates } from "./Partitions";
 import { extent } from "./ranges";
@@ -81,7 +82,7 @@ function Actions({ topic, row: { partition, key_range } }: { topic: Topic; row: 
   );
 }
 
-function RangeTable({ topic }: { topic: Topic }) {
+function RangeTable({ topic, mayManage }: { topic: Topic; mayManage: boolean }) {
   const rateOf = usePartitionRates(topic.name);
   return (
     <Table<Partition>
@@ -90,7 +91,7 @@ function RangeTable({ topic }: { topic: Topic }) {
       id={(row) => row.id}
       empty={null}
       sortBy="Partition"
-      columns={[
+      columns={withActionsIf(mayManage, [
         {
           title: "Partition",
           value: (row) => row.partition,
@@ -113,14 +114,15 @@ function RangeTable({ topic }: { topic: Topic }) {
         numberColumn("Share", ({ key_range }) => (key_range ? extent(key_range).size : 0), percent),
         numberColumn("Published", rateOf, byteRate),
         { title: "Actions", isNumeric: true, cell: (row) => <Actions topic={topic} row={row} /> },
-      ]}
+      ])}
     />
   );
 }
 
 export function KeyRanges({ topic }: { topic: Topic }) {
   const { routing, auto_split } = topic.config;
-  const actions = (
+  const may = useActions({ topic: topic.name });
+  const actions = may.manage && (
     <div class="row">
       {routing === "range" && (
         <button onClick={() => openAutoSplit(topic)}>
@@ -141,7 +143,7 @@ export function KeyRanges({ topic }: { topic: Topic }) {
         <>
           <KeyBar topic={topic} />
           <Moves topic={topic} />
-          <RangeTable topic={topic} />
+          <RangeTable topic={topic} mayManage={may.manage} />
         </>
       )}
     </Card>

@@ -2,6 +2,7 @@ import type { Partition, Topic } from "../../api/broker";
 import { Badge } from "../../components/Badge";
 import { Card } from "../../components/Card";
 import { numberColumn, Table } from "../../components/Table";
+import { useActions } from "../../lib/actions";
 import { useUnwritable } from "../../lib/cluster";
 import { byteRate, bytes, UNKNOWN } from "../../lib/format";
 import { unlistedRate, useRates } from "../../lib/metrics";
@@ -50,11 +51,12 @@ export function usePartitionRates(topic: string): (partition: Partition) => numb
 }
 
 export function Partitions({ topic }: { topic: Topic }) {
+  const may = useActions({ topic: topic.name });
   const rateOf = usePartitionRates(topic.name);
   return (
     <Card
       title="Partitions"
-      actions={<button onClick={() => openGrow(topic)}>Add partitions</button>}
+      actions={may.manage && <button onClick={() => openGrow(topic)}>Add partitions</button>}
     >
       <Table<Partition>
         label="partitions"

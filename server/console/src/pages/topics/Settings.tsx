@@ -2,6 +2,7 @@ import type { AutoSplit, Topic } from "../../api/broker";
 import { Card } from "../../components/Card";
 import { Facts } from "../../components/Facts";
 import { Links } from "../../components/Links";
+import { useActions } from "../../lib/actions";
 import { byteRate, bytes, duration, rate } from "../../lib/format";
 import { openDeleteTopic, openPurge } from "./actions";
 
@@ -12,6 +13,7 @@ function describe(limits: AutoSplit): string {
 
 export function Settings({ topic }: { topic: Topic }) {
   const { name, config } = topic;
+  const may = useActions({ topic: name });
   const compression = config.compression ?? "producer";
   return (
     <div class="grid">
@@ -46,22 +48,24 @@ export function Settings({ topic }: { topic: Topic }) {
           ]}
         />
       </Card>
-      <Card title="Delete data">
-        <ul class="feed">
-          <li class="row between">
-            <span>Delete all messages, and keep the topic.</span>
-            <button class="danger" onClick={() => openPurge(name)}>
-              Purge messages
-            </button>
-          </li>
-          <li class="row between">
-            <span>Delete the topic and all its messages.</span>
-            <button class="danger" onClick={() => openDeleteTopic(topic)}>
-              Delete topic
-            </button>
-          </li>
-        </ul>
-      </Card>
+      {may.manage && (
+        <Card title="Delete data">
+          <ul class="feed">
+            <li class="row between">
+              <span>Delete all messages, and keep the topic.</span>
+              <button class="danger" onClick={() => openPurge(name)}>
+                Purge messages
+              </button>
+            </li>
+            <li class="row between">
+              <span>Delete the topic and all its messages.</span>
+              <button class="danger" onClick={() => openDeleteTopic(topic)}>
+                Delete topic
+              </button>
+            </li>
+          </ul>
+        </Card>
+      )}
     </div>
   );
 }

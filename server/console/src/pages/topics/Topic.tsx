@@ -5,8 +5,9 @@ import { Links } from "../../components/Links";
 import { Page } from "../../components/Page";
 import { RangePicker } from "../../components/RangePicker";
 import { Segments } from "../../components/Segments";
-import { Loaded, PartialNotice } from "../../components/States";
+import { Loaded, Notice, PartialNotice } from "../../components/States";
 import { Stats } from "../../components/Stats";
+import { useActions } from "../../lib/actions";
 import { bytes, count, duration } from "../../lib/format";
 import { useHistory } from "../../lib/metrics";
 import { usePoll } from "../../lib/poll";
@@ -30,6 +31,11 @@ const TABS: [string, string][] = [
   ["settings", "Settings"],
 ];
 
+const READ_ONLY = {
+  mirrored: "A mirror fills it. Clients can publish once the mirror is promoted.",
+  sealed: "A switchover or failback has closed it. Clients publish to the other cluster.",
+};
+
 function Traffic({ name }: { name: string }) {
   const metrics = useHistory({ topic: name, limit: 1 });
   return (
@@ -50,6 +56,11 @@ function Details({ topic }: { topic: TopicDetails }) {
   const size = partitions.reduce((sum, partition) => sum + (partition.bytes ?? NaN), 0);
   return (
     <>
+      {topic.read_only && (
+        <Notice tone="info">
+          <strong>This topic is read-only.</strong> {READ_ONLY[topic.read_only]}
+        </Notice>
+      )}
       <Stats
         items={[
           [
@@ -93,6 +104,7 @@ function Details({ topic }: { topic: TopicDetails }) {
 export function Topic({ name }: { name: string }) {
   const polled = usePoll<TopicDetails>(path`topics/${name}`, 3000);
   const topic = polled.data;
+  const may = useActions({ topic: name });
   return (
     <Page
       title={name}
@@ -100,10 +112,12 @@ export function Topic({ name }: { name: string }) {
       actions={
         topic && (
           <>
-            <button onClick={() => openEditTopic(topic)}>Configure</button>
-            <button class="primary" onClick={() => openPublish(name)}>
-              Publish
-            </button>
+            {may.manage && <button onClick={() => openEditTopic(topic)}>Configure</button>}
+            {may.publish && !topic.read_only && (
+              <button class="primary" onClick={() => openPublish(name)}>
+                Publish
+              </button>
+            )}
           </>
         )
       }

@@ -5,6 +5,7 @@ import { Card } from "../../components/Card";
 import { Page } from "../../components/Page";
 import { Empty, Loaded, PartialNotice } from "../../components/States";
 import { numberColumn, Table } from "../../components/Table";
+import { useActions } from "../../lib/actions";
 import { topicOf, useUnwritable } from "../../lib/cluster";
 import { byteRate, bytes, plural, rate } from "../../lib/format";
 import { unlistedRate, useRates } from "../../lib/metrics";
@@ -15,6 +16,7 @@ import { openCreateTopic } from "./actions";
 import { Defaults } from "./Defaults";
 
 export function Topics() {
+  const may = useActions();
   const list = usePoll<TopicList>("topics?internal=true", 10_000);
   const metrics = useRates().data;
   const [showsInternal, setShowsInternal] = useState(false);
@@ -28,9 +30,11 @@ export function Topics() {
       title="Topics"
       about={list.data && `${plural(rows.length, "topic")} with ${plural(partitions, "partition")}`}
       actions={
-        <button class="primary" onClick={openCreateTopic}>
-          Create topic
-        </button>
+        may.manage && (
+          <button class="primary" onClick={openCreateTopic}>
+            Create topic
+          </button>
+        )
       }
     >
       <PartialNotice of={metrics} />

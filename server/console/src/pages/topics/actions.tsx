@@ -1,19 +1,33 @@
 import type { Topic, TopicConfig } from "../../api/broker";
-import { get, path, send, toError } from "../../api/client";
+import { get, type Params, path, query, send, toError } from "../../api/client";
+import { describeConsequences } from "../../api/consequences";
 import { openDialog } from "../../components/Dialog";
 import { Field } from "../../components/Field";
 import { Form, type Read } from "../../components/Form";
-import { edited, scalar } from "../../lib/fields";
-import { duration, plural } from "../../lib/format";
+import { edited, givenLimit, type Scalar, scalar } from "../../lib/fields";
+import { duration } from "../../lib/format";
 import { href, navigate } from "../../lib/route";
 import { reloadMessages } from "../../messages/changes";
-import { describeDeletion } from "./deletion";
 
 const DURABILITY: [string, string][] = [
   ["fsync", "Synced on all in-sync replicas"],
   ["replicated", "Received by all in-sync replicas"],
   ["leader", "Received by the leader"],
 ];
+
+const LIMITS = ["retention", "retention_bytes", "ttl", "max_message_bytes"];
+/** The settings whose change may delete messages. */
+const DELETING = ["retention", "retention_bytes", "compaction"];
+
+const consequencesUrl = (name: string, params: Params) =>
+  path`topics/${name}/consequences` + query(params);
+
+async function describeUpdate(name: string, changes: Record<string, Scalar>): Promise<string[]> {
+  const given = DELETING.filter((setting) => setting in changes);
+  if (given.length === 0) return [];
+  const values = Object.fromEntries(given.map((setting) => [setting, String(changes[setting])]));
+  return describeConsequences(consequencesUrl(name, { of: "update", ...values }));
+}
 
 function report(sentence: string, { warnings = [] }: TopicConfig): string {
   return [sentence, ...warnings].join(" ");
@@ -37,10 +51,7 @@ export function openCreateTopic(): void {
     const config = await send<TopicConfig>("PUT", path`topics/${name}`, {
       partitions: scalar(read("partitions")) ?? undefined,
       replication: scalar(read("replication")) ?? undefined,
-      retention:
-        read("retention").trim().toLowerCase() === "forever"
-          ? null
-          : (scalar(read("retention")) ?? undefined),
+      retention: givenLimit(read("retention")),
       durability: read("durability"),
       routing: read("routing") || undefined,
     });
@@ -97,7 +108,7 @@ export function openEditTopic({ name, config }: Topic): void {
   };
   const field = (key: keyof typeof initial) => ({ name: key, initial: initial[key] });
   const action = async (read: Read) => {
-    const changes: Record<string, unknown> = edited(initial, read);
+    const changes: Record<string, unknown> = edited(initial, read, LIMITS);
     // A topic name is text, even if it looks like a number.
     if ("dead_letter_topic" in changes)
       changes.dead_letter_topic = read("dead_letter_topic").trim() || null;
@@ -108,7 +119,7 @@ export function openEditTopic({ name, config }: Topic): void {
       await send("PATCH", path`topics/${name}`, changes),
     );
   };
-  const losses = (read: Read) => describeDeletion(name, edited(initial, read));
+  const losses = (read: Read) => describeUpdate(name, edited(initial, read, LIMITS));
   openDialog(
     `Configure ${name}`,
     <Form submit="Save" action={action} review={{ name, losses }}>
@@ -182,13 +193,19 @@ export function openPurge(name: string): void {
   };
   openDialog(
     `Purge ${name}`,
-    <Form submit="Purge" action={action} confirm={name} isDangerous>
+    <Form
+      submit="Purge"
+      action={action}
+      confirm={name}
+      consequences={consequencesUrl(name, { of: "purge" })}
+      isDangerous
+    >
       <p>Permanently deletes all messages of the topic. Its settings and subscriptions stay.</p>
     </Form>,
   );
 }
 
-export function openDeleteTopic({ name, subscribers }: Topic): void {
+export function openDeleteTopic({ name }: Topic): void {
   const action = async () => {
     await send("DELETE", path`topics/${name}`);
     navigate(href("topics"));
@@ -196,11 +213,14 @@ export function openDeleteTopic({ name, subscribers }: Topic): void {
   };
   openDialog(
     `Delete ${name}`,
-    <Form submit="Delete" action={action} confirm={name} isDangerous>
-      <p>
-        Permanently deletes the topic and all its messages. It has{" "}
-        {plural(subscribers.length, "subscription")}.
-      </p>
+    <Form
+      submit="Delete"
+      action={action}
+      confirm={name}
+      consequences={consequencesUrl(name, { of: "delete" })}
+      isDangerous
+    >
+      <p>Permanently deletes the topic and all its messages.</p>
     </Form>,
   );
 }

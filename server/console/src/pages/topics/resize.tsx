@@ -131,6 +131,7 @@ function AutoSplitForm({ topic: { name, config } }: { topic: Topic }) {
               name={limit.name}
               label={limit.label}
               placeholder={limit.placeholder}
+              unit={"format" in limit && limit.format === duration ? "seconds" : undefined}
               initial={
                 current ? ("format" in limit ? limit.format : String)(current[limit.name]) : ""
               }

@@ -5,9 +5,9 @@ import { byteRate, count, rate, words } from "../../lib/format";
 import type { VisibleMetrics } from "../../lib/metrics";
 import { href } from "../../lib/route";
 
-/** Only the busiest links are drawn, and only a few links have room for labels. */
+/** Only the busiest links are drawn, and fewer are listed below the map. */
 const LINKS_MAX = 60;
-const LABELED_LINKS_MAX = 6;
+const LISTED_LINKS_MAX = 6;
 const NODE = { width: 200, height: 84 };
 const COLUMN = 310;
 const ROW = 100;
@@ -47,27 +47,18 @@ function linksOf(placed: Placed[], metrics: VisibleMetrics | undefined) {
     .slice(0, LINKS_MAX);
 }
 
-/** Returns a link's path and its midpoint. Links go around the nodes between their ends. */
-function curve(from: Placed, to: Placed, floor: number) {
+/** Returns a link's path. Links go around the nodes between their ends. */
+function curve(from: Placed, to: Placed, floor: number): string {
   const [y1, y2] = [from.y + NODE.height / 2, to.y + NODE.height / 2];
   const right = from.x + NODE.width;
   if (from.x === to.x) {
-    return {
-      d: `M${right} ${y1}Q${right + ARC} ${(y1 + y2) / 2} ${right} ${y2}`,
-      x: right + ARC / 2,
-      y: (y1 + y2) / 2,
-    };
+    const bulge = y2 - y1 > ROW ? 2 * ARC : ARC;
+    return `M${right} ${y1}Q${right + bulge} ${(y1 + y2) / 2} ${right} ${y2}`;
   }
   const x = (right + to.x) / 2;
-  if (to.x - from.x === COLUMN) {
-    return { d: `M${right} ${y1}C${x} ${y1} ${x} ${y2} ${to.x} ${y2}`, x, y: (y1 + y2) / 2 };
-  }
+  if (to.x - from.x === COLUMN) return `M${right} ${y1}C${x} ${y1} ${x} ${y2} ${to.x} ${y2}`;
   const [x1, x2] = [from.x + NODE.width / 2, to.x + NODE.width / 2];
-  return {
-    d: `M${x1} ${y1}C${x1} ${floor} ${x1} ${floor} ${x} ${floor}C${x2} ${floor} ${x2} ${floor} ${x2} ${y2}`,
-    x,
-    y: floor,
-  };
+  return `M${x1} ${y1}C${x1} ${floor} ${x1} ${floor} ${x} ${floor}C${x2} ${floor} ${x2} ${floor} ${x2} ${y2}`;
 }
 
 /** Draws a column of nodes for each zone, and links whose width shows their traffic. */
@@ -92,7 +83,7 @@ export function ClusterMap({
   ];
   const links = linksOf(placed, metrics).map((link) => ({
     ...link,
-    ...curve(link.from, link.to, bottom + ARC / 2),
+    d: curve(link.from, link.to, bottom + ARC / 2),
   }));
   const busiest = links[0]?.bytes ?? 1;
   const rates = new Map(metrics?.nodes?.map((node) => [node.node, node]));
@@ -127,12 +118,6 @@ export function ClusterMap({
               <title>{byteRate(bytes)}</title>
             </path>
           ))}
-          {links.length <= LABELED_LINKS_MAX &&
-            links.map(({ d, x, y, bytes }) => (
-              <text key={d} class="link-rate" x={x} y={y - 8}>
-                {byteRate(bytes)}
-              </text>
-            ))}
           {placed.map(({ node, x, y }) => (
             <a key={node.disk_id} href={href("topology", node.node_id)}>
               <g class={`node ${nodeState(node).tone}`} transform={`translate(${x} ${y})`}>
@@ -155,6 +140,13 @@ export function ClusterMap({
           ))}
         </svg>
       </div>
+      <ul class="legend link-rates" aria-label="Busiest links">
+        {links.slice(0, LISTED_LINKS_MAX).map(({ d, from, to, bytes }) => (
+          <li key={d}>
+            {clip(from.node.node_id)} ↔ {clip(to.node.node_id)} <strong>{byteRate(bytes)}</strong>
+          </li>
+        ))}
+      </ul>
     </Card>
   );
 }

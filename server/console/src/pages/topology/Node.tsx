@@ -24,6 +24,7 @@ import {
 } from "../../lib/format";
 import { useHistory } from "../../lib/metrics";
 import { href } from "../../lib/route";
+import { hasAccess } from "../../lib/session";
 import { openDecommission } from "./actions";
 
 function Host({ host }: { host: NodeMetrics }) {
@@ -186,9 +187,11 @@ export function NodePage({ name }: { name: string }) {
         node && (
           <>
             <RangePicker />
-            <button class="danger" onClick={() => openDecommission(node)}>
-              Decommission
-            </button>
+            {hasAccess("admin") && (
+              <button class="danger" onClick={() => openDecommission(node)}>
+                Decommission
+              </button>
+            )}
           </>
         )
       }

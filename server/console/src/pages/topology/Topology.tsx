@@ -5,7 +5,7 @@ import { type Fact, Facts } from "../../components/Facts";
 import { Meter } from "../../components/Meter";
 import { Page } from "../../components/Page";
 import { Empty, Loaded, Notice, PartialNotice } from "../../components/States";
-import { type Column, numberColumn, Table } from "../../components/Table";
+import { type Column, numberColumn, Table, withActionsIf } from "../../components/Table";
 import {
   cluster,
   leadCount,
@@ -17,6 +17,7 @@ import {
 import { byteRate, plural, UNKNOWN } from "../../lib/format";
 import { useRates, type VisibleMetrics } from "../../lib/metrics";
 import { href } from "../../lib/route";
+import { hasAccess } from "../../lib/session";
 import { openDecommission, openRebalance } from "./actions";
 import { ClusterMap } from "./ClusterMap";
 import { Listeners } from "./Listeners";
@@ -67,7 +68,7 @@ function Nodes({ status, metrics }: { status: Cluster; metrics: VisibleMetrics |
       id={(node) => node.disk_id}
       sortBy="Node"
       empty={<Empty title="This node has not joined a cluster yet" />}
-      columns={[
+      columns={withActionsIf(hasAccess("admin"), [
         {
           title: "Node",
           value: (node) => node.node_id,
@@ -98,7 +99,7 @@ function Nodes({ status, metrics }: { status: Cluster; metrics: VisibleMetrics |
             </button>
           ),
         },
-      ]}
+      ])}
     />
   );
 }
@@ -111,9 +112,11 @@ export function Topology() {
       title="Topology"
       about="Nodes by zone, the partitions that they lead, and the traffic between them."
       actions={
-        <button class="primary" onClick={openRebalance}>
-          Rebalance
-        </button>
+        hasAccess("admin") && (
+          <button class="primary" onClick={openRebalance}>
+            Rebalance
+          </button>
+        )
       }
     >
       {!reportsNodesDown(health) && <PartialNotice of={metrics.data} />}
