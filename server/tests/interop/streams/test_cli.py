@@ -150,6 +150,8 @@ def test_script_is_split_outside_quotes_and_comments(cli, orders, tmp_path):
     expected = [{"id": 1}, {"n;": 2}]
     assert cli.json("sql", stdin=script) == expected
     assert cli.json("sql", "--file", tmp_path / "script.sql") == expected
+    (tmp_path / "script.sql").write_text(script, encoding="utf-16-le")
+    assert cli.json("sql", "--file", tmp_path / "script.sql") == expected
 
 
 def test_script_stops_at_an_error_and_points_at_it(cli, orders):
@@ -164,7 +166,7 @@ def test_script_stops_at_an_error_and_points_at_it(cli, orders):
 
 
 def test_bad_input_is_explained(cli, tmp_path):
-    assert "UTF-16" in cli.error("sql", stdin="SHOW JOBS;".encode("utf-16"))
+    assert "--encoding" in cli.error("sql", stdin="SHOW JOBS;".encode("utf-16-le"))
     assert "longer than 1 MiB" in cli.error("sql", stdin="SELECT '" + ("x" * 999 + "\n") * 1100)
     assert "inside a comment" in cli.error("sql", "/* SHOW JOBS;")
     assert "is empty" in cli.error("sql", " ")
