@@ -8,6 +8,8 @@ use super::*;
 use crate::broker::log::ExtendedMessage;
 use crate::cluster::metadata::View;
 use crate::ids::Offset;
+use crate::level::SAFE_DEFAULTS_LEVEL;
+use crate::streams::JSON_NULLS_HEADER;
 use crate::streams::expression::{Comparison, Operator};
 use crate::streams::memory_rows::MemoryRows;
 use crate::streams::{
@@ -343,4 +345,29 @@ fn open_window_is_explained() {
     assert_eq!(hold(&[(0, NOW, NOW / 1000)]), Some(WatermarkHold::TimeInSeconds));
     assert_eq!(hold(&[timely(0, NOW), timely(0, NOW + 5000)]), Some(held(None)));
     assert_eq!(hold(&[timely(1, NOW), timely(0, NOW + 5000)]), Some(held(Some(5000))));
+}
+
+#[test]
+fn json_null_survives_a_join_and_a_failover() {
+    let result = |level: u32| {
+        let view = View { level, ..View::default() };
+        let env = Environment::new(&view, &NoExtensions);
+        let mut plan = plan(Some(false), [false; 3]);
+        let named = |name: &str, index| Selected::Named(name.to_owned(), Expr::Column(index));
+        plan.select = vec![named("absent", 0), named("document", 3)];
+        plan.distinct = None;
+        let mut task = Task::new(plan);
+        let mut right = message(false, 0, Some((Some(1), None)));
+        let names = Some(Bytes::from_static(br#"["v"]"#));
+        right.message.headers.push((JSON_NULLS_HEADER.to_owned(), names));
+        task.push(&right, &env);
+        task.commit(usize::MAX, &env);
+        task.fail_over();
+        task.push(&message(true, 0, Some((None, Some(1)))), &env);
+        let row = task.pipeline.take_output().results.pop().expect("a result");
+        assert_eq!(row.json.expect("a row"), r#"{"absent":null,"document":null}"#);
+        row.json_nulls
+    };
+    assert_eq!(result(SAFE_DEFAULTS_LEVEL).expect("a header"), r#"["document"]"#);
+    assert_eq!(result(SAFE_DEFAULTS_LEVEL - 1), None);
 }

@@ -260,3 +260,19 @@ fn full_registry_keeps_a_reserve_for_other_teams() {
     assert_eq!(add("red", 10_000..10_001), Err(RegistryError::Full("10000 subjects".into())));
     assert_eq!(add("blue", 0..1), Ok(()));
 }
+
+#[test]
+fn order_of_versions_decides_whether_a_field_was_dropped() {
+    let mut fixture = Fixture::default();
+    // The later version has the lower id.
+    let narrow = fixture.register("other-value", &record(&[ID])).expect("a version");
+    let wide = fixture.register("a-value", &record(&[ID, NOTE])).expect("a version");
+    assert_eq!(fixture.register("a-value", &record(&[ID])), Ok(narrow));
+    let payload = [&[0][..], &wide.to_be_bytes(), b"\x02\x02x"].concat();
+    let read = |topic: &str| {
+        let topic = topic.parse().expect("a valid name");
+        fixture.cache.to_resolved_json(&fixture.view, &topic, narrow, &|_| false, &payload)
+    };
+    assert_eq!(read("a").as_deref(), Ok(r#"{"id":1}"#));
+    assert_eq!(read("other").as_deref(), Ok(r#"{"id":1,"note":"x"}"#));
+}

@@ -7,12 +7,16 @@ use sprawl_sql::{SqlError, Statement, compile};
 use super::fixture::Fixture;
 
 fn select(expression: &str) -> Result<String, SqlError> {
+    select_from(expression, r#"{"j":{"s":"a"}}"#)
+}
+
+fn select_from(expression: &str, row: &str) -> Result<String, SqlError> {
     let sql = format!("SELECT {expression} AS v FROM t (j JSONB, absent JSONB)");
     let Statement::Select(query) = compile(&sql, &Fixture)? else { panic!("not a query") };
     let view = View::default();
     let env = Environment::new(&view, &Fixture);
     let mut run = QueryRun::once(query.plan, Vec::new(), 1);
-    run.push_row(r#"{"j":{"s":"a"}}"#.to_owned().into(), &env).expect("a small state");
+    run.push_row(row.to_owned().into(), &env).expect("a small state");
     let rows = run.finish(&env).rows;
     assert_eq!(run.first_error(), None, "{sql}");
     Ok(String::from_utf8_lossy(&rows[0]).into_owned())
@@ -51,6 +55,24 @@ fn json_is_merged_and_searched() {
         ("'[1, 2]'::jsonb @> '2'", "true"),
     ] {
         let row = select(expression).expect(expression);
+        assert_eq!(row, format!(r#"{{"v":{value}}}"#), "{expression}");
+    }
+}
+
+#[test]
+fn named_branch_is_passed_on_but_computed_with_as_its_value() {
+    const LONG: &str = r#"{"@branch":"long","@value":5}"#;
+    let nested = format!(r#"{{"j":{{"n":{LONG},"list":[{LONG}]}}}}"#);
+    let plain = format!(r#"{{"j":{LONG}}}"#);
+    for (expression, row, value) in [
+        ("j", &plain, LONG),
+        ("j::int + 1", &plain, "6"),
+        ("j -> 'n'", &nested, LONG),
+        ("j ->> 'n'", &nested, r#""5""#),
+        ("(j -> 'n') + 1", &nested, "6"),
+        ("5 = ANY(j -> 'list')", &nested, "true"),
+    ] {
+        let row = select_from(expression, row).expect(expression);
         assert_eq!(row, format!(r#"{{"v":{value}}}"#), "{expression}");
     }
 }

@@ -187,3 +187,19 @@ fn rebuilt_table_starts_at_the_offsets_that_were_checked() {
     let rebuild = Rebuild { old: job, new: job, progress: None, now: WallTime(0) };
     assert_eq!(rebuild.starts(&[trimmed("orders", 0)]), [(ID, Offset(10))]);
 }
+
+#[test]
+fn newer_schema_rebuilds_only_a_job_that_reads_nested_values() {
+    let with_reader = |columns: &str, id: Option<u32>| {
+        let mut job = define(&TOTALS.replace("orders", &format!("orders ({columns})")));
+        job.plan.reader_schemas.extend(id.map(|id| (job.plan.source.topic.clone(), id)));
+        job
+    };
+    let change = |columns: &str, old: Option<u32>| {
+        Succession::between(&with_reader(columns, old), &with_reader(columns, Some(2)))
+    };
+    assert_eq!(change("shop TEXT, v INT", Some(1)), KeepsState);
+    assert_eq!(change("shop JSONB, v INT", Some(1)), Rebuilds);
+    assert_eq!(change("shop JSONB, v INT", Some(2)), Unchanged);
+    assert_eq!(change("shop JSONB, v INT", None), KeepsState);
+}

@@ -112,28 +112,33 @@ def test_json_null_and_sql_null_stay_distinct_in_a_sink(node: Node, shop: Shop) 
     wait_for("the partial row", lambda: shop.sql("TABLE b") == "1|||null")
 
 
-@pytest.mark.parametrize("columns", ["*", "id, j", "id"])
-def test_job_that_passes_json_to_a_sink_is_reported(node: Node, shop: Shop, columns: str) -> None:
-    def has_advice() -> bool:
-        return "JSON null" in (node.get(f"/jobs/{job}").get("advice") or "")
+@pytest.mark.parametrize(("kind", "columns"), [("STREAM", "*"), ("TABLE", "id, j")])
+def test_json_null_and_sql_null_stay_distinct_through_jobs(
+    node: Node, shop: Shop, kind: str, columns: str
+) -> None:
+    def is_copied() -> bool:
+        query = "SELECT id, j IS NULL, j FROM {} ORDER BY id"
+        return shop.sql(query.format("b")) == shop.sql(query.format("a"))
 
-    def reports() -> list[bool]:
-        error = node.get(f"{shop.path}-sink").get("error") or ""
-        health = node.request("GET", "/health")[1]
-        return [has_advice(), "JSON null" in error, f"SQL NULL: {shop.name}-sink" in health]
-
-    job = f"{shop.name}_copy"
-    shop.sql("ALTER TABLE a ADD j jsonb; ALTER TABLE b ADD j jsonb")
+    shop.sql("""DROP TABLE a, b; CREATE TABLE a (id int PRIMARY KEY, j jsonb);
+        CREATE TABLE b (LIKE a INCLUDING ALL); INSERT INTO a VALUES (1, 'null'), (2, NULL)""")
     shop.start("a")
-    shop.expect("a", "snapshot 1")
-    query = f'SELECT {columns} FROM "{shop.name}.a"'
-    node.call("POST", "/sql", {"sql": f"CREATE TABLE {job} AS {query}"})
-    assert not has_advice()
-    shop.start_sink(job)
-    wait_until(node, f"{shop.name}-sink", status="running", messages=1)
-    assert reports() == [columns != "id"] * 3
+    shop.expect("a", "snapshot 1", "snapshot 2")
+    first, second = f"{shop.name}_first", f"{shop.name}_second"
+    for job, source in ((first, f"{shop.name}.a"), (second, first)):
+        statement = f'CREATE {kind} {job} AS SELECT {columns} FROM "{source}"'
+        node.call("POST", "/sql", {"sql": statement})
+    shop.start_sink(second)
+    wait_for("the snapshot", is_copied)
+    # Stored sinks can have this option.
     node.call("PATCH", f"{shop.path}-sink", {"config": {"accept_json_null_loss": True}})
-    wait_for("the reports to end", lambda: not any(reports()))
+    shop.sql("UPDATE a SET j = CASE WHEN j IS NULL THEN 'null'::jsonb END")
+    wait_for("the changes", is_copied)
+    query = f"SELECT id, j, j IS NULL AS is_null FROM {second} ORDER BY id"
+    rows = node.call("POST", "/sql", {"sql": query})["rows"]
+    assert rows == [{"id": 1, "j": None, "is_null": True}, {"id": 2, "j": None, "is_null": False}]
+    if kind == "TABLE":
+        assert [row["j"] for row in node.get(f"/tables/{second}/rows")["rows"]] == [None, None]
 
 
 def test_added_table_gets_a_snapshot_that_includes_older_transactions(shop):

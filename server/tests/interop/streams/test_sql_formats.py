@@ -1,5 +1,6 @@
 """Jobs read and write Avro and Protobuf, checked with Confluent's serializers."""
 
+import base64
 import json
 from datetime import UTC, date, datetime
 from decimal import Decimal
@@ -10,7 +11,7 @@ from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerialize
 from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 from nodes import wait_for
-from sql_jobs import publish, results, run, settle
+from sql_jobs import messages, publish, results, run, settle
 from test_registry import Order, client, context, json_object, produce, record
 
 ROW = '{"id": -7, "price": -12.3, "day": "1969-12-31", "at": "1969-12-31T23:59:59.999999Z"}'
@@ -125,11 +126,62 @@ def test_nested_avro_records_follow_the_newest_schema(node, name):
     newer = version(code, {"name": "day", "type": DATE, "default": 1})
     client(node).register_schema(f"{name}-value", newer)
     a, b = ({"code": text, "day": "1970-01-02"} for text in "ab")
-    expected = {"one": a, "many": {"k": [None, b, {"sku": "c", "n": 1}]}}
+    many = [None, b | {"@branch": "Item"}, {"@branch": "Other", "sku": "c", "n": 1}]
+    expected = {"one": a, "many": {"k": many}}
     assert run(node, f"SELECT * FROM {name}")["rows"] == [expected]
     run(node, f"CREATE STREAM {name}_out AS SELECT one.code, one.day FROM {name}")
     settle(node, f"{name}_out")
     assert results(node, f"{name}_out") == [a]
+
+
+def send(node, topic, schema_id, body):
+    payload = base64.b64encode(b"\0" + schema_id.to_bytes(4, "big") + body).decode()
+    node.call("POST", "/publish", {"topic": topic, "payload_base64": payload})
+
+
+def test_job_keeps_the_branches_of_unions(node, name):
+    events = [json.loads(record(kind, ("id", "long")).schema_str) for kind in ("New", "Gone")]
+    schema = record("Envelope", ("event", events), ("n", ["int", "long"]))
+    for topic in (name, f"{name}_out"):
+        schema_id = client(node).register_schema(f"{topic}-value", schema)
+        node.call("PUT", f"/topics/{topic}", {"schema": {"subject": f"{topic}-value"}})
+    for branch in (0, 2):
+        send(node, name, schema_id, bytes([branch, 2, branch, 10]))
+    run(node, f"CREATE STREAM {name}_out AS SELECT event, n FROM {name} WHERE event.id = 1")
+    settle(node, f"{name}_out")
+    sent, copied = (
+        [one.get("payload_base64") or one["payload"] for one in messages(node, topic)]
+        for topic in (name, f"{name}_out")
+    )
+    assert copied == sent
+    found = run(node, f"SELECT event ->> '@branch' AS kind, n::int + 1 AS next FROM {name}_out")
+    assert found["rows"] == [{"kind": "New", "next": 6}, {"kind": "Gone", "next": 6}]
+    shown = node.get(f"/topics/{name}/messages?decode=true")["messages"][1]["decoded"]
+    assert shown == {"event": {"@branch": "Gone", "id": 1}, "n": {"@branch": "long", "@value": 5}}
+
+
+def test_running_job_reads_protobuf_by_field_number(node, name):
+    def send_version(amount, more=""):
+        text = f"""syntax = "proto3"; message Order {{ int64 {amount} = 1; Tax tax = 2; }}
+            message Tax {{ int64 {amount} = 1; }} {more}"""
+        schema_id = client(node).register_schema(f"{name}-value", Schema(text, "PROTOBUF"))
+        send(node, name, schema_id, b"\0\x08\x0a\x12\x02\x08\x01")
+
+    send_version("amount")
+    sums = "SUM({0}) AS net, SUM(tax.{0}) AS tax FROM " + name
+    run(node, f"CREATE TABLE {name}_sums AS SELECT {sums.format('amount')}")
+    send_version("cents", "message Batch { repeated Order orders = 1; }")
+    wait_for("both orders", lambda: node.get(f"/jobs/{name}_sums")["rows_in"] == 2)
+    settle(node, f"{name}_sums")
+    assert run(node, f"SELECT * FROM {name}_sums")["rows"] == [{"net": 20, "tax": 2}]
+    assert run(node, f"SELECT {sums.format('cents')}")["rows"] == [{"net": 20, "tax": 2}]
+
+
+def test_schema_of_another_topic_does_not_apply(node, name):
+    schema_id = client(node).register_schema(f"{name}_other-value", record(name, ("id", "long")))
+    send(node, name, schema_id, b"\2")
+    found = run(node, f"SELECT id FROM {name}")
+    assert (found["rows"], found["skipped"]) == ([], 1)
 
 
 def test_property_that_a_json_schema_allows_is_a_column(node, name):
