@@ -124,9 +124,10 @@ scenario("a typed table keeps its decimals, is replaced, and says when it is sta
 
   const job = await cluster.call("GET", "/jobs/fees");
   const notices = { advice: "the job ignores deletes", waiting_for: "disk space for its state" };
-  await visitWith("jobs/old", { "/jobs/old": { ...job, ...notices } });
+  await visitWith("jobs/old", { "/jobs/old": { ...job, ...notices, stalled: true } });
   await ui.see(notices.advice);
   await ui.see(notices.waiting_for);
+  await ui.see("Stalled");
   await ui.inspect("job-advice");
 });
 

@@ -19,6 +19,8 @@ export interface Job extends Owned {
   error: string | null;
   /** The reason why a running job reads nothing, or closes no window. */
   waiting_for: string | null;
+  /** Whether that wait probably lasts until someone corrects the job or its input. */
+  stalled: boolean;
   /** Set if creating the job again would correct its results. */
   advice: string | null;
   /** The number of times that the job was replaced. */

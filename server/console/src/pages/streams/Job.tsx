@@ -88,7 +88,9 @@ function Details({ job }: { job: Job }) {
   return (
     <>
       <LastError of={job} />
-      {job.waiting_for && <Notice tone="info">Waiting for {job.waiting_for}.</Notice>}
+      {job.waiting_for && (
+        <Notice tone={job.stalled ? "warn" : "info"}>Waiting for {job.waiting_for}.</Notice>
+      )}
       {job.advice && <Notice tone="warn">Check the results: {job.advice}.</Notice>}
       <Stats
         items={[

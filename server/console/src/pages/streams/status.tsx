@@ -21,6 +21,7 @@ interface Process {
   name: string;
   status: string;
   error: string | null;
+  stalled?: boolean;
 }
 
 const TONES: Record<string, Tone> = {
@@ -32,7 +33,13 @@ const TONES: Record<string, Tone> = {
   failed: "bad",
 };
 
-export function Status({ of: { status } }: { of: Pick<Process, "status"> }) {
+/** A job that is stalled also runs, but must not look healthy. */
+function shownStatus({ status, stalled }: Pick<Process, "status" | "stalled">): string {
+  return stalled ? "stalled" : status;
+}
+
+export function Status({ of }: { of: Pick<Process, "status" | "stalled"> }) {
+  const status = shownStatus(of);
   return <Badge tone={TONES[status] ?? "warn"}>{words(status)}</Badge>;
 }
 
@@ -52,7 +59,7 @@ export function statusColumns<T extends Process>(section: Section): Column<T>[] 
       value: ({ name }) => name,
       cell: ({ name }) => <a href={href(section, name)}>{name}</a>,
     },
-    { title: "Status", value: ({ status }) => status, cell: (one) => <Status of={one} /> },
+    { title: "Status", value: shownStatus, cell: (one) => <Status of={one} /> },
   ];
 }
 

@@ -28,6 +28,9 @@ pub(super) async fn findings(state: &ApiState) -> Vec<HealthFinding> {
     let names =
         jobs.iter().filter(|it| it.orders_outdated_enum(&view)).map(|it| it.job.name.clone());
     let outdated = HealthFinding::listing(HealthCode::JobsIncomplete, "jobs", text, names);
+    let text = ("jobs make no progress", "their `waiting_for` says why");
+    let names = jobs.iter().filter(|it| it.is_stalled()).map(|it| it.job.name.clone());
+    let stalled = HealthFinding::listing(HealthCode::JobsStalled, "jobs", text, names);
     let jobs = jobs.iter().filter(|it| it.state == JobState::Failed);
     let text = ("jobs have failed", "`sprawlctl jobs` shows their errors");
     let jobs = HealthFinding::listing(
@@ -52,7 +55,7 @@ pub(super) async fn findings(state: &ApiState) -> Vec<HealthFinding> {
     let failing = state.backups.failing_schedules().into_iter().map(|name| name.to_string());
     let backups = HealthFinding::listing(HealthCode::BackupsFailing, "backups", text, failing);
     let found = jobs.into_iter().chain(incomplete).chain(mirrors).chain(stuck).chain(backups);
-    found.chain(outdated).chain(connectors).collect()
+    found.chain(outdated).chain(stalled).chain(connectors).collect()
 }
 
 fn check_connectors(state: &ApiState) -> Option<HealthFinding> {
