@@ -1,5 +1,7 @@
 //! Reads the JSON of a field as the value of a typed column.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use sprawl_core::streams::{DataType, Value};
 
 /// The days from 1970 to the year 10000. As milliseconds they are less than an hour, so no
@@ -14,6 +16,11 @@ pub(crate) fn read(json: &str, data_type: DataType) -> Option<Value> {
         }
         Ok(_) | Err(_) => Value::read(json, data_type).ok(),
     }
+}
+
+/// Decodes a JSON string of base64.
+pub(crate) fn bytes(json: &str) -> Option<Vec<u8>> {
+    STANDARD.decode(serde_json::from_str::<String>(json).ok()?).ok()
 }
 
 /// Returns the content of a JSON string, and any other JSON as it is.

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use sprawl_core::streams::RowType;
 use sprawl_core::tasks::connectors::{Gap, SourceTable};
+use sprawl_schemas::Notations;
 
 use crate::batch::{Rejection, SinkBatch, SinkMessage};
 use crate::changes::Changes;
@@ -77,6 +78,9 @@ pub trait Connector: Send {
 
     /// Tells a sink the typed columns that its topic has now. The node calls it before `write`.
     fn set_columns(&mut self, _columns: Option<RowType>) {}
+
+    /// Tells a sink the notations that the topic's newest schema has for those columns.
+    fn set_notations(&mut self, _notations: Notations) {}
 
     /// Tells a sink whether its rows come from a job or a source, whose tombstones may stand for
     /// changed keys.

@@ -28,8 +28,10 @@ pub struct Column {
     pub is_required: bool,
     /// The number of a Protobuf field.
     pub number: u32,
-    /// The type of its values, or of its items, where their JSON and `sql_type` do not show it.
+    /// The meaning of its JSON, or of its items, where the JSON does not show it.
     pub notation: Option<Notation>,
+    /// Whether `notation` is that of its items.
+    pub is_array: bool,
 }
 
 pub(crate) const JSON: &str = "json";

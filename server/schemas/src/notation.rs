@@ -27,6 +27,8 @@ pub enum Notation {
     TimeOfDay(TimeUnit),
     /// A count since the start of 1970, in no zone.
     LocalTimestamp(TimeUnit),
+    /// Milliseconds since the Unix epoch, which the decoder has converted from this unit.
+    Timestamp(TimeUnit),
     /// A length of time.
     Duration(TimeUnit),
     /// RFC 3339 text.
@@ -93,6 +95,14 @@ impl Notation {
         )
     }
 
+    /// Returns the notation of a plain integer, if a reader's schema has this one for its field.
+    pub fn of_plain_integer(self) -> Option<Self> {
+        match self {
+            Self::Timestamp(unit) => Some(Self::LocalTimestamp(unit)),
+            other => other.is_count().then_some(other),
+        }
+    }
+
     /// Returns PostgreSQL's name for the type.
     pub fn sql_type(self) -> &'static str {
         match self {
@@ -100,7 +110,7 @@ impl Notation {
             Self::TimeOfDay(_) => "time without time zone",
             Self::LocalTimestamp(_) => "timestamp without time zone",
             Self::Duration(_) => "interval",
-            Self::ZonedTimestamp => "timestamp with time zone",
+            Self::Timestamp(_) | Self::ZonedTimestamp => "timestamp with time zone",
             Self::VariableScaleDecimal => "numeric",
             Self::JsonText => "json",
             Self::Bytes => "bytea",
@@ -136,7 +146,9 @@ impl Notation {
                 let document = value.string().ok()?;
                 return Some(Input::parse(document.as_bytes()).ok()?.json().to_owned());
             }
-            Self::ZonedTimestamp | Self::Bytes | Self::Unsigned => return Some(json.to_owned()),
+            Self::Timestamp(_) | Self::ZonedTimestamp | Self::Bytes | Self::Unsigned => {
+                return Some(json.to_owned());
+            }
         };
         Some(format!("\"{text}\""))
     }
@@ -161,7 +173,8 @@ impl Notation {
             Self::LocalTimestamp(_) if text == "infinity" => Some(DEBEZIUM_INFINITY),
             Self::LocalTimestamp(_) if text == "-infinity" => Some(DEBEZIUM_MINUS_INFINITY),
             Self::LocalTimestamp(unit) => exact(since_epoch()?, unit.nanos()),
-            Self::ZonedTimestamp
+            Self::Timestamp(_)
+            | Self::ZonedTimestamp
             | Self::VariableScaleDecimal
             | Self::JsonText
             | Self::Bytes

@@ -9,6 +9,7 @@ mod counted;
 mod cursor;
 mod enum_labels;
 mod enum_types;
+mod field_value;
 mod fingerprint;
 mod gap;
 mod key_evidence;

@@ -4,6 +4,7 @@
 //! environment.
 
 mod parquet_column;
+mod parquet_field;
 mod parquet_file;
 mod time_path;
 
@@ -25,6 +26,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use sprawl_core::streams::RowType;
 use sprawl_io::archive::s3::direct_client;
 use sprawl_io::archive::s3_layout::check_virtual_host;
+use sprawl_schemas::Notations;
 use tracing::Dispatch;
 use tracing::instrument::WithSubscriber as _;
 
@@ -217,6 +219,7 @@ pub(crate) struct S3Sink {
     /// The client, and the keys that it was created with.
     client: Option<(Client, [Secret; 2])>,
     fields: Option<RowType>,
+    notations: Notations,
     key_fields: Option<KeyFields>,
 }
 
@@ -241,6 +244,7 @@ impl S3Sink {
             environment,
             client: None,
             fields: None,
+            notations: Notations::new(),
             key_fields: None,
         }
     }
@@ -275,9 +279,13 @@ impl S3Sink {
         let batch = batch.clone();
         let config = self.config.clone();
         let fields = self.fields.clone();
+        let notations = self.notations.clone();
         let key = self.key_fields.clone();
         let encoded = tokio::task::spawn_blocking(move || {
-            encode(&batch, &config, fields.as_ref(), key.as_ref())
+            let layout = config
+                .is_parquet()
+                .then(|| ParquetLayout::new(&config, fields.as_ref(), &notations, key.as_ref()));
+            encode(&batch, &config, layout.as_ref())
         });
         let encoded =
             encoded.await.map_err(|error| ConnectorError::retryable(error.to_string()))?;
@@ -308,6 +316,10 @@ impl Connector for S3Sink {
         self.fields = columns;
     }
 
+    fn set_notations(&mut self, notations: Notations) {
+        self.notations = notations;
+    }
+
     fn set_key_fields(&mut self, key: KeyFields) {
         self.key_fields = Some(key);
     }
@@ -317,17 +329,15 @@ impl Connector for S3Sink {
 fn encode(
     batch: &SinkBatch,
     config: &S3SinkConfig,
-    fields: Option<&RowType>,
-    key: Option<&KeyFields>,
+    layout: Option<&ParquetLayout<'_>>,
 ) -> Result<Vec<Object>, ConnectorError> {
     let mut periods = BTreeMap::<String, Vec<&SinkMessage>>::new();
     for message in &batch.messages {
         let period = config.time_path.as_ref().map(|path| path.folder(message.timestamp_ms));
         periods.entry(period.unwrap_or_default()).or_default().push(message);
     }
-    let layout = config.is_parquet().then(|| ParquetLayout::new(config, fields, key));
     let objects = periods.into_iter().map(|(period, messages)| {
-        let body = match &layout {
+        let body = match layout {
             Some(layout) => layout.encode(batch.partition, &messages).map_err(|error| {
                 ConnectorError::fatal(format!("cannot encode a Parquet file: {error}"))
             })?,

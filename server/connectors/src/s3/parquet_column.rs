@@ -1,13 +1,14 @@
 //! One column of a Parquet file: its type, and the conversion and buffering of its values.
 
 use bytes::Bytes;
-use parquet::basic::{LogicalType, Repetition, TimeUnit, Type as Physical};
+use parquet::basic::{LogicalType, Repetition, TimeUnit as Unit, Type as Physical};
 use parquet::column::writer::ColumnWriter;
 use parquet::data_type::{ByteArray, FixedLenByteArray};
 use parquet::errors::Result;
 use parquet::schema::types::Type;
 use serde::{Deserialize, Serialize};
 use sprawl_core::streams::{DataType, Value};
+use sprawl_schemas::{Notation, TimeUnit};
 
 use crate::column_value;
 use crate::error::ConfigError;
@@ -15,6 +16,7 @@ use crate::error::ConfigError;
 /// The digits that fit 16 bytes, which is also the limit of most readers.
 const DECIMAL_DIGITS_MAX: u16 = 38;
 const DECIMAL_BYTES: i32 = 16;
+const NANOS_PER_DAY: i64 = 86_400_000_000_000;
 
 /// A type in the option `columns`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +55,7 @@ impl From<DeclaredType> for String {
 
 /// Returns the type in which a field is stored. Text keeps all digits of a decimal without a fixed
 /// scale.
-fn stored_type(data_type: DataType) -> DataType {
+pub(super) fn stored_type(data_type: DataType) -> DataType {
     use DataType as T;
     match data_type {
         T::Decimal(Some((digits @ 1..=DECIMAL_DIGITS_MAX, scale))) if scale <= digits => data_type,
@@ -75,13 +77,17 @@ pub(super) enum Cell {
 }
 
 impl Cell {
-    /// Converts the JSON of a field. Returns `None` if the column cannot hold the value.
+    /// Converts the JSON of a field to a stored type. Returns `None` if that cannot hold the value.
     pub(super) fn read(json: &str, data_type: DataType) -> Option<Self> {
         use DataType as T;
-        let data_type = stored_type(data_type);
         let value = match data_type {
             T::Json => return Some(Self::Bytes(json.to_owned().into())),
             T::Text => return Some(Self::Bytes(column_value::text(json).into())),
+            T::Time => {
+                let nanos = Notation::TimeOfDay(TimeUnit::Nanos).count_of(&column_value::text(json))?;
+                // Readers refuse 24:00:00.
+                return (nanos < NANOS_PER_DAY).then_some(Self::Long(nanos / 1_000));
+            }
             _ => column_value::read(json, data_type.unconstrained())?,
         };
         Some(match (data_type, value) {
@@ -119,7 +125,7 @@ fn unscaled(text: &str, digits: u16, scale: u16) -> Option<i128> {
 #[derive(Default)]
 pub(super) struct ColumnBuffer<'a> {
     name: &'a str,
-    /// `None` is binary.
+    /// The stored type. `None` is binary.
     data_type: Option<DataType>,
     /// For each row, 1 if it has a value.
     levels: Vec<i16>,
@@ -133,7 +139,7 @@ pub(super) struct ColumnBuffer<'a> {
 
 impl<'a> ColumnBuffer<'a> {
     pub(super) fn new(name: &'a str, data_type: Option<DataType>) -> Self {
-        Self { name, data_type: data_type.map(stored_type), ..Self::default() }
+        Self { name, data_type, ..Self::default() }
     }
 
     pub(super) fn push(&mut self, cell: Option<Cell>) {
@@ -154,7 +160,7 @@ impl<'a> ColumnBuffer<'a> {
         let plain = |physical| Type::primitive_type_builder(self.name, physical);
         let logical = |physical, logical| plain(physical).with_logical_type(Some(logical));
         let time =
-            |is_utc| logical(Physical::INT64, LogicalType::timestamp(is_utc, TimeUnit::MICROS));
+            |is_utc| logical(Physical::INT64, LogicalType::timestamp(is_utc, Unit::MICROS));
         let builder = match self.data_type {
             None => plain(Physical::BYTE_ARRAY),
             Some(T::Bool) => plain(Physical::BOOLEAN),
@@ -163,6 +169,7 @@ impl<'a> ColumnBuffer<'a> {
             Some(T::Real) => plain(Physical::FLOAT),
             Some(T::Double) => plain(Physical::DOUBLE),
             Some(T::Date) => logical(Physical::INT32, LogicalType::Date),
+            Some(T::Time) => logical(Physical::INT64, LogicalType::time(false, Unit::MICROS)),
             Some(T::Timestamp) => time(false),
             Some(T::TimestampTz) => time(true),
             Some(T::Decimal(Some((digits, scale)))) => {

@@ -12,10 +12,12 @@ use parquet::file::properties::WriterProperties;
 use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::types::Type;
 use serde_json::value::RawValue;
-use sprawl_core::streams::{DataType, RowType};
+use sprawl_core::streams::{DataType, Field, RowType};
+use sprawl_schemas::Notations;
 
 use super::S3SinkConfig;
 use super::parquet_column::{Cell, ColumnBuffer};
+use super::parquet_field::ParquetField;
 use super::time_path::TimePath;
 use crate::batch::SinkMessage;
 use crate::envelope;
@@ -39,7 +41,7 @@ const COLUMN_PREFIX_BYTES_MAX: usize = 32;
 /// The columns of a file.
 pub(super) struct ParquetLayout<'a> {
     /// The fields that have columns of their own.
-    fields: Vec<(String, DataType)>,
+    fields: Vec<ParquetField>,
     /// The names of [`MESSAGE_COLUMNS`], with their prefix.
     message_columns: Vec<String>,
     /// The columns that the folders define.
@@ -75,8 +77,8 @@ pub(super) fn check_folders(
     config: &S3SinkConfig,
     topic: Option<&RowType>,
 ) -> Result<(), ConfigError> {
-    let layout = ParquetLayout::new(config, topic, None);
-    let mut names = layout.fields.iter().map(|(name, _)| name).chain(&layout.message_columns);
+    let layout = ParquetLayout::new(config, topic, &Notations::new(), None);
+    let mut names = layout.fields.iter().map(|field| &field.name).chain(&layout.message_columns);
     match names.find(|name| layout.is_hidden(name)) {
         Some(name) => Err(ConfigError::invalid(format!(
             "time_path has a folder with the name of column {name:?}, whose values it would hide; \
@@ -91,25 +93,28 @@ impl<'a> ParquetLayout<'a> {
     pub(super) fn new(
         config: &S3SinkConfig,
         topic: Option<&RowType>,
+        notations: &Notations,
         key: Option<&'a KeyFields>,
     ) -> Self {
         let declared = &config.columns;
         let known = topic.into_iter().flat_map(|row| &row.fields).map(|field| {
-            let declared = declared.get(field.name.as_str());
-            (field.name.clone(), declared.map_or(field.data_type, |one| one.data_type))
+            let declared = declared.get(field.name.as_str()).map(|one| one.data_type);
+            ParquetField::new(field, notations.get(&field.name).copied(), declared)
         });
-        let all = known.chain(declared.iter().map(|(name, one)| (name.clone(), one.data_type)));
+        let added = declared.iter().map(|(name, one)| {
+            ParquetField::new(&Field::new(name, one.data_type), None, Some(one.data_type))
+        });
         let message_columns = message_columns(config);
         // Most readers ignore the case of names.
         let mut taken: BTreeSet<String> = message_columns.iter().cloned().collect();
-        let fields = all.filter(|(name, _)| !name.is_empty() && taken.insert(name.to_lowercase()));
+        let fields = known.chain(added).filter(|one| !one.name.is_empty() && taken.insert(one.name.to_lowercase()));
         let folders = config.time_path.as_ref().map(TimePath::columns).unwrap_or_default();
         Self { fields: fields.collect(), message_columns, folders, key }
     }
 
     /// Returns a file with one row group.
     pub(super) fn encode(&self, partition: u32, messages: &[&SinkMessage]) -> Result<Vec<u8>> {
-        let typed = self.fields.iter().map(|(name, data_type)| (name.as_str(), Some(*data_type)));
+        let typed = self.fields.iter().map(|field| (field.name.as_str(), field.stored));
         let types = MESSAGE_COLUMNS.map(|(_, data_type)| data_type);
         let fixed = self.message_columns.iter().map(String::as_str).zip(types);
         let mut columns: Vec<_> = typed
@@ -140,9 +145,10 @@ impl<'a> ParquetLayout<'a> {
     }
 
     /// Returns the value that a message key has for a field.
-    fn key_cell(&self, key: &[u8], field: &str, data_type: DataType) -> Option<Cell> {
-        let key = str::from_utf8(key).ok()?;
-        let read = |json: &str| if json == "null" { None } else { Cell::read(json, data_type) };
+    fn key_cell(&self, message: &SinkMessage, column: &ParquetField) -> Option<Cell> {
+        let key = str::from_utf8(message.key.as_ref()?).ok()?;
+        let field = column.name.as_str();
+        let read = |json: &str| column.cell(json, field, message.key_notations.as_deref());
         let Some(known) = self.key else {
             let record: BTreeMap<String, &RawValue> = serde_json::from_str(key).ok()?;
             return read(record.get(field)?.get());
@@ -160,7 +166,7 @@ impl<'a> ParquetLayout<'a> {
             return read(values.get(position)?.get());
         }
         // A single value is written as its text, so a string has no quotes.
-        let is_text = data_type == DataType::Text && key != "null";
+        let is_text = column.stored == Some(DataType::Text) && key != "null";
         if is_text || serde_json::from_str::<&RawValue>(key).is_err() {
             return read(&envelope::json_string(key));
         }
@@ -173,15 +179,21 @@ impl<'a> ParquetLayout<'a> {
         let raw = if object.is_none() { message.payload.clone() } else { None };
         let mut extra = object.unwrap_or_default();
         let mut cells = Vec::new();
-        for (name, data_type) in &self.fields {
-            if let (None, Some(key)) = (&message.payload, &message.key) {
-                cells.push(self.key_cell(key, name, *data_type));
+        let notations = message.notations.as_deref();
+        for field in &self.fields {
+            if message.payload.is_none() {
+                cells.push(self.key_cell(message, field));
                 continue;
             }
-            let json = extra.get(name).map(|json| json.get()).filter(|json| *json != "null");
-            let cell = json.and_then(|json| Cell::read(json, *data_type));
+            let written = field.names().find_map(|name| Some((name, extra.get(name)?.get())));
+            let Some((name, json)) = written else {
+                // Only a message with a schema is known to predate the field.
+                cells.push(notations.and_then(|_| field.default_cell()));
+                continue;
+            };
+            let cell = field.cell(json, name, notations);
             // A topic can gain a field that a folder hides. Its value stays readable as an extra.
-            if (cell.is_some() && !self.is_hidden(name)) || json.is_none() {
+            if (cell.is_some() && !self.is_hidden(&field.name)) || json == "null" {
                 extra.remove(name);
             }
             cells.push(cell);

@@ -460,6 +460,8 @@ impl<'a> Sink<'a> {
             let service = &connectors.service;
             let columns = topic_columns(service, &service.view(), self.topic());
             self.connector.set_columns(columns);
+            let notations = service.schemas().cache().topic_notations(&service.view(), self.topic());
+            self.connector.set_notations(notations.of_scalars());
             self.describe_keys(&service.view());
             if input.batch.messages.iter().any(|message| message.payload.is_none()) {
                 self.connector.set_derived(is_derived(&service.view(), &definition.settings.topic));

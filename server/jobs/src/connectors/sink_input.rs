@@ -19,7 +19,7 @@ use sprawl_core::tasks::connectors::{Deferral, Release};
 use sprawl_core::zoo::is_planted;
 use sprawl_server_service::groups::commands::CONCURRENT_COMMANDS_MAX;
 use sprawl_server_service::memory::{CONNECTORS, Charge};
-use sprawl_server_service::schemas::{DecodeError, MessagePart};
+use sprawl_server_service::schemas::{DecodeError, MessagePart, TopicNotations};
 use sprawl_server_service::{MESSAGES_MAX, Page, ServiceError, response};
 use tokio::time::{Instant, sleep};
 
@@ -36,6 +36,8 @@ pub(super) const DEFERRED_MAX: usize = 10_000;
 pub(super) struct InputBatch {
     pub(super) batch: SinkBatch,
     topic: TopicName,
+    /// The notations of the topic, once a message has needed them.
+    notations: Option<TopicNotations>,
     /// The offset after the batch.
     pub(super) end: Offset,
     /// The stored messages by offset, including the rejected ones.
@@ -250,7 +252,7 @@ impl Connectors {
                 input.grow(json.len().saturating_sub(encoded_bytes));
                 message.payload = Some(Bytes::from(json));
                 message.content_type = Some("application/json".to_owned());
-                message.notations = notations;
+                message.notations = notations.map(|own| self.complete_notations(input, own));
             }
             // Other binary data can start like the wire format.
             Ok(None) | Err(DecodeError::UnknownId(_) | DecodeError::OtherTopic(_)) => {}
@@ -262,6 +264,12 @@ impl Connectors {
         }
         input.batch.messages.push(message);
         Ok(())
+    }
+
+    /// Adds the units that the topic's newest schema gives to the plain integers of an older one.
+    fn complete_notations(&self, input: &mut InputBatch, own: Arc<Notations>) -> Arc<Notations> {
+        let read = || self.service.schemas().cache().topic_notations(&self.service.view(), &input.topic);
+        input.notations.get_or_insert_with(read).of_message(own)
     }
 
     /// Decodes a part of a message, if it names a schema.
@@ -326,6 +334,7 @@ impl InputBatch {
     pub(super) fn new(topic: &TopicName, partition: u32, is_exact: bool) -> Self {
         Self {
             topic: topic.clone(),
+            notations: None,
             batch: SinkBatch {
                 topic: topic.to_string(),
                 partition,

@@ -19,6 +19,7 @@ impl AvroSchema {
             is_required: field.default.is_none(),
             number: 0,
             notation: self.notation(field.node),
+            is_array: self.is_array(field.node),
         });
         Some(Columns { columns: columns.collect(), is_open: false })
     }
@@ -38,6 +39,13 @@ impl AvroSchema {
             branches.iter().filter(|one| !matches!(self.nodes[**one].kind, Kind::Null));
         let first = others.next()?;
         others.next().is_none().then_some(*first)
+    }
+
+    fn is_array(&self, node: usize) -> bool {
+        match &self.nodes[node].kind {
+            Kind::Union(branches) => self.only_branch(branches).is_some_and(|one| self.is_array(one)),
+            other => matches!(other, Kind::Array(_)),
+        }
     }
 
     fn notation(&self, node: usize) -> Option<Notation> {

@@ -282,9 +282,18 @@ fn logical(attributes: &Attributes) -> Option<Logical> {
 fn notation(kind: &Kind, attributes: &Attributes) -> Option<Notation> {
     let text = |key: &str| attributes.get(key).and_then(Value::as_str);
     let named = || text("connect.name").and_then(Notation::of_connect_name);
+    let is_timestamp =
+        matches!(logical(attributes), Some(Logical::Timestamp | Logical::LocalTimestamp));
     match (kind, text("logicalType")) {
         (Kind::Int, Some("time-millis")) => Some(Notation::TimeOfDay(TimeUnit::Millis)),
         (Kind::Long { .. }, Some("time-micros")) => Some(Notation::TimeOfDay(TimeUnit::Micros)),
+        (Kind::Long { divisor }, Some(_)) if is_timestamp => {
+            Some(Notation::Timestamp(match divisor {
+                1 => TimeUnit::Millis,
+                1_000 => TimeUnit::Micros,
+                _ => TimeUnit::Nanos,
+            }))
+        }
         (Kind::Bytes { scale: None } | Kind::Fixed { scale: None, .. }, _) => Some(Notation::Bytes),
         (Kind::Int | Kind::Long { .. }, None) => named().filter(|found| found.is_count()),
         (Kind::String, None) => {

@@ -10,35 +10,21 @@ use jsonschema::Validator;
 use serde_json::Value;
 
 use super::graph::{Children, Graph, IN_PLACE, Subschema};
-use super::keywords::{self, ARRAY, EVERY_TYPE, OBJECT, TypeSet, require};
+use super::keywords::{self, ARRAY, EVERY_TYPE, OBJECT, STRING, TypeSet, require};
 use super::pattern;
 use crate::error::Violation;
 use crate::limits::COMPARISONS_MAX;
 
 /// The depth of the recursion over pairs of subschemas.
 const DEPTH_MAX: usize = 200;
-/// The keywords that the writer must have exactly as the reader has them, by the types that they
-/// constrain. The keywords of one group only have a meaning together.
-const OPAQUE: [(TypeSet, &[&str]); 6] = [
-    (EVERY_TYPE, &["not"]),
-    (EVERY_TYPE, &["if", "then", "else"]),
-    (ARRAY, &["contains", "minContains", "maxContains"]),
-    (OBJECT, &["propertyNames"]),
-    (OBJECT, &["dependencies"]),
-    (OBJECT, &["dependentSchemas"]),
-];
+/// The keywords that the writer must have exactly as the reader has them.
+const CONDITIONAL: [&str; 3] = ["if", "then", "else"];
+/// The keywords with a subschema for each property whose presence makes it apply.
+const DEPENDENCIES: [&str; 2] = ["dependencies", "dependentSchemas"];
 
 /// Returns the first incompatibility.
 pub(super) fn check(reader: &Graph, writer: &Graph) -> Result<(), Violation> {
-    let mut check = Check {
-        reader: &reader.nodes,
-        writer: &writer.nodes,
-        assumed: HashSet::new(),
-        trail: Vec::new(),
-        matchers: HashMap::new(),
-        steps: 0,
-        depth: 0,
-    };
+    let mut check = Check::new(&reader.nodes, &writer.nodes);
     if check.same(Graph::ROOT, Graph::ROOT) {
         return Ok(());
     }
@@ -62,6 +48,18 @@ struct Check<'a> {
 }
 
 impl<'a> Check<'a> {
+    fn new(reader: &'a [Subschema], writer: &'a [Subschema]) -> Self {
+        Self {
+            reader,
+            writer,
+            assumed: HashSet::new(),
+            trail: Vec::new(),
+            matchers: HashMap::new(),
+            steps: 0,
+            depth: 0,
+        }
+    }
+
     fn accepts(&mut self, reader: usize, writer: usize, types: TypeSet) -> Result<(), Violation> {
         let claim = (reader, writer, types);
         self.steps += 1;
@@ -168,17 +166,18 @@ impl<'a> Check<'a> {
         let promises = &self.writer[writer];
         self.steps += keywords::weight(demands);
         keywords::compare(demands, promises, types)?;
-        for (_, group) in OPAQUE.into_iter().filter(|(kind, _)| types & kind != 0) {
-            if group.iter().any(|keyword| demands.children.contains_key(keyword)) {
-                let is_met = group.iter().all(|keyword| {
-                    let ours = demands.all(keyword);
-                    let theirs = promises.all(keyword);
-                    demands.assertions.get(*keyword) == promises.assertions.get(*keyword)
-                        && ours.keys().eq(theirs.keys())
-                        && ours.values().zip(theirs.values()).all(|(a, b)| self.same(*a, *b))
-                });
-                require(is_met, group[0])?;
-            }
+        if let Some(excluded) = demands.child("not") {
+            let is_met = promises.child("not").is_some_and(|own| self.excludes(excluded, own, types));
+            require(is_met, "not")?;
+        }
+        if CONDITIONAL.iter().any(|keyword| demands.child(keyword).is_some()) {
+            let is_met = CONDITIONAL.iter().all(|keyword| {
+                match (demands.child(keyword), promises.child(keyword)) {
+                    (Some(demand), Some(promise)) => self.same(demand, promise),
+                    (demand, promise) => demand.is_none() && promise.is_none(),
+                }
+            });
+            require(is_met, "if")?;
         }
         for (kind, keyword) in [(OBJECT, "unevaluatedProperties"), (ARRAY, "unevaluatedItems")] {
             if types & kind != 0 && demands.child(keyword).is_some() && !stands_alone(demands) {
@@ -188,11 +187,69 @@ impl<'a> Check<'a> {
         if types & OBJECT != 0 {
             self.required(demands, promises)?;
             self.properties(demands, promises)?;
+            self.property_names(demands, promises)?;
+            self.dependencies(demands, promises)?;
         }
         if types & ARRAY != 0 {
             self.items(demands, promises)?;
+            require(self.contains(demands, promises), "contains")?;
         }
         Ok(())
+    }
+
+    /// Checks that the writer's `not` covers every value of these types that the reader's does.
+    fn excludes(&mut self, reader: usize, writer: usize, types: TypeSet) -> bool {
+        if self.same(reader, writer) {
+            return true;
+        }
+        let mut reverse =
+            Check { steps: self.steps, depth: self.depth, ..Check::new(self.writer, self.reader) };
+        let result = reverse.descend(|check| check.accepts(writer, reader, types));
+        self.steps = reverse.steps;
+        result.is_ok()
+    }
+
+    /// Checks that the reader's subschema for a keyword accepts the values of the writer's.
+    fn widens(&mut self, reader: usize, writer: usize, types: TypeSet) -> bool {
+        self.same(reader, writer) || self.accepts(reader, writer, types).is_ok()
+    }
+
+    fn property_names(&mut self, reader: &Subschema, writer: &Subschema) -> Result<(), Violation> {
+        let Some(demand) = reader.child("propertyNames") else { return Ok(()) };
+        let promise = writer.child("propertyNames").unwrap_or(Graph::ANYTHING);
+        require(self.widens(demand, promise, STRING), "propertyNames")
+    }
+
+    fn dependencies(&mut self, reader: &Subschema, writer: &Subschema) -> Result<(), Violation> {
+        for keyword in DEPENDENCIES {
+            for (name, demand) in reader.all(keyword) {
+                let promise = DEPENDENCIES.iter().find_map(|own| writer.all(own).get(name));
+                let promise = promise.copied().unwrap_or(Graph::ANYTHING);
+                require(self.widens(*demand, promise, OBJECT), keyword)
+                    .map_err(|error| error.in_field(name))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A wider subschema matches more items, which can only help to reach a minimum.
+    fn contains(&mut self, reader: &Subschema, writer: &Subschema) -> bool {
+        let Some(demand) = reader.child("contains") else { return true };
+        let count = |schema: &Subschema, keyword: &str| schema.assertions.get(keyword)?.as_f64();
+        let least = |schema: &Subschema| count(schema, "minContains").unwrap_or(1.0);
+        let most = count(reader, "maxContains");
+        if least(reader) <= 0.0 && most.is_none() {
+            return true;
+        }
+        let Some(promise) = writer.child("contains") else { return false };
+        least(reader) <= least(writer)
+            && match most {
+                Some(most) => {
+                    count(writer, "maxContains").is_some_and(|own| own <= most)
+                        && self.same(demand, promise)
+                }
+                None => self.widens(demand, promise, EVERY_TYPE),
+            }
     }
 
     fn required(&self, reader: &Subschema, writer: &Subschema) -> Result<(), Violation> {

@@ -69,6 +69,7 @@ fn google_type(file: &str) -> Option<&'static str> {
                 FRIDAY = 5; SATURDAY = 6; SUNDAY = 7;
             }"
         }
+        "decimal" => "message Decimal { string value = 1; }",
         "expr" => {
             "message Expr {
                 string expression = 1; string title = 2; string description = 3;
@@ -76,6 +77,12 @@ fn google_type(file: &str) -> Option<&'static str> {
             }"
         }
         "fraction" => "message Fraction { int64 numerator = 1; int64 denominator = 2; }",
+        "interval" => {
+            "import 'google/protobuf/timestamp.proto';
+            message Interval {
+                google.protobuf.Timestamp start_time = 1; google.protobuf.Timestamp end_time = 2;
+            }"
+        }
         "latlng" => "message LatLng { double latitude = 1; double longitude = 2; }",
         "money" => "message Money { string currency_code = 1; int64 units = 2; int32 nanos = 3; }",
         "month" => {
@@ -83,6 +90,13 @@ fn google_type(file: &str) -> Option<&'static str> {
                 MONTH_UNSPECIFIED = 0; JANUARY = 1; FEBRUARY = 2; MARCH = 3; APRIL = 4; MAY = 5;
                 JUNE = 6; JULY = 7; AUGUST = 8; SEPTEMBER = 9; OCTOBER = 10; NOVEMBER = 11;
                 DECEMBER = 12;
+            }"
+        }
+        "phone_number" => {
+            "message PhoneNumber {
+                message ShortCode { string region_code = 1; string number = 2; }
+                oneof kind { string e164_number = 1; ShortCode short_code = 2; }
+                string extension = 3;
             }"
         }
         "postal_address" => {

@@ -19,6 +19,7 @@ impl ProtobufSchema {
             is_required: field.label == Label::Required,
             number: field.number,
             notation: self.notation(field),
+            is_array: field.label == Label::Repeated,
         });
         Some(Columns { columns: columns.collect(), is_open: self.top_level.len() > 1 })
     }
@@ -35,7 +36,8 @@ impl ProtobufSchema {
         }
         let mut types = BTreeMap::new();
         for field in rows.iter().flat_map(|message| &message.fields) {
-            let own = (self.sql_type(field), self.notation(field));
+            let notation = self.notation(field).filter(|_| field.label != Label::Repeated);
+            let own = (self.sql_type(field), notation);
             let known = types.entry(field.name.clone()).or_insert(own);
             if known.0 != own.0 {
                 known.0 = JSON;

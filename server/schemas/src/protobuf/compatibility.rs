@@ -133,11 +133,19 @@ fn compare_oneofs(
             }
         }
     }
-    let oneofs: HashSet<_> = reader.fields.iter().flat_map(|field| &field.oneof).collect();
+    // A oneof lives on under its name, or in the oneof that has one of its members. If that lacks
+    // another member, the reader cannot tell it from no value. One that has only moved is readable.
+    let names: HashSet<_> = reader.fields.iter().flat_map(|field| &field.oneof).collect();
+    let mut successors = HashMap::new();
     for written in &writer.fields {
-        if let Some(oneof) = written.oneof.as_ref().filter(|oneof| oneofs.contains(oneof))
-            && reader.field(written.number).is_none_or(|field| field.oneof != written.oneof)
-        {
+        let Some(oneof) = &written.oneof else { continue };
+        let moved_to = reader.field(written.number).and_then(|field| field.oneof.as_ref());
+        if let Some(successor) = names.get(oneof).copied().or(moved_to) {
+            successors.entry(oneof).or_insert(successor);
+        }
+    }
+    for written in writer.fields.iter().filter(|field| reader.field(field.number).is_none()) {
+        if let Some(oneof) = written.oneof.as_ref().and_then(|oneof| successors.get(oneof)) {
             report(written, format!("the reader's oneof {oneof} lacks it"));
         }
     }

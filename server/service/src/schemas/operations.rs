@@ -5,6 +5,7 @@ use sprawl_schemas::{Format, Metadata};
 use super::cache::SchemaCache;
 use super::error::RegistryError;
 use super::guid::Guid;
+use super::policy::Config;
 use super::registration::{self, Candidate, NewSchema};
 use super::runner::Lane;
 use super::store::{Registry, SchemaReference};
@@ -279,33 +280,48 @@ impl Schemas<'_> {
         .await
     }
 
-    /// Returns the compatibility level of a subject or of the registry. With `inherit`, a subject
-    /// without one has that of the registry.
-    pub async fn compatibility(
+    /// Returns the configuration of a subject or of the registry. With `inherit`, a subject without
+    /// one has that of the registry.
+    pub async fn registry_config(
         self,
         caller: &Caller,
         name: Option<SubjectName>,
         inherit: bool,
-    ) -> Outcome<Compatibility> {
+    ) -> Outcome<Config> {
         self.authorize_subject_read(caller, name.as_ref())?;
         self.read_registry(move |registry, _| {
-            let level = policy::read(registry, name.as_ref(), inherit)?.compatibility;
-            level.ok_or_else(|| RegistryError::NoCompatibility(label(name.as_ref())))
+            let config = policy::config(registry, name.as_ref(), inherit)?;
+            config.ok_or_else(|| RegistryError::NoCompatibility(label(name.as_ref())))
         })
         .await
     }
 
-    /// Sets or removes the compatibility level of a subject or of the registry, and returns the
-    /// previous one.
-    pub async fn set_compatibility(
+    /// Changes the given parts of the configuration of a subject or of the registry, and returns
+    /// the compatibility level that then applies.
+    pub async fn set_registry_config(
         self,
         caller: &Caller,
         name: Option<SubjectName>,
         level: Option<Compatibility>,
-    ) -> Outcome<Option<Compatibility>> {
+        normalize: Option<bool>,
+    ) -> Outcome<Compatibility> {
         self.authorize_subject_change(caller, name.as_ref())?;
         self.edit_registry(caller, move |edit, _| {
-            policy::set_compatibility(edit, name.as_ref(), level)
+            policy::set_config(edit, name.as_ref(), level, normalize)
+        })
+        .await
+    }
+
+    /// Removes the configuration of a subject or of the registry, and returns it.
+    pub async fn remove_registry_config(
+        self,
+        caller: &Caller,
+        name: Option<SubjectName>,
+    ) -> Outcome<Config> {
+        self.authorize_subject_change(caller, name.as_ref())?;
+        self.edit_registry(caller, move |edit, _| {
+            let removed = policy::remove_config(edit, name.as_ref())?;
+            removed.ok_or_else(|| RegistryError::NoCompatibility(label(name.as_ref())))
         })
         .await
     }

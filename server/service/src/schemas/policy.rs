@@ -1,8 +1,21 @@
-//! The compatibility level and the mode of a subject or, without one, of the whole registry.
+//! The configuration and the mode of a subject or, without one, of the whole registry.
+
+use sprawl_core::error::Refused;
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 
 use super::error::RegistryError;
 use super::store::{Edit, Registry};
 use super::subject::{Compatibility, Mode, Policy, SubjectName};
+use crate::ServiceError;
+
+/// The configuration of a subject or of the registry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Config {
+    /// The compatibility level that applies.
+    pub compatibility: Compatibility,
+    /// Whether every request normalizes its schema, if that is set.
+    pub normalize: Option<bool>,
+}
 
 /// Returns the settings of a subject. With `inherit`, a missing one is that of the registry, or
 /// else the default. The registry's own settings are never missing.
@@ -11,28 +24,67 @@ pub(super) fn read(
     name: Option<&SubjectName>,
     inherit: bool,
 ) -> Result<Policy, RegistryError> {
-    let Policy { compatibility, mode } = match name {
+    let Policy { compatibility, mode, normalize } = match name {
         Some(name) if !inherit => return Ok(registry.subject(name)?.policy),
         Some(name) => registry.policy(&registry.subject(name)?)?,
         None => registry.state()?.policy,
     };
     let compatibility = compatibility.unwrap_or_default();
     let mode = mode.unwrap_or_default();
-    Ok(Policy { compatibility: Some(compatibility), mode: Some(mode) })
+    Ok(Policy { compatibility: Some(compatibility), mode: Some(mode), normalize })
 }
 
-/// Sets or removes a compatibility level, and returns the previous one.
-pub(super) fn set_compatibility(
+/// Returns the configuration that applies. Without `inherit`, a subject that sets none has none.
+pub(super) fn config(
+    registry: Registry<'_>,
+    name: Option<&SubjectName>,
+    inherit: bool,
+) -> Result<Option<Config>, RegistryError> {
+    let Policy { compatibility, normalize, .. } = read(registry, name, inherit)?;
+    if compatibility.is_none() && normalize.is_none() {
+        return Ok(None);
+    }
+    let compatibility = read(registry, name, true)?.compatibility.unwrap_or_default();
+    Ok(Some(Config { compatibility, normalize }))
+}
+
+/// Changes the parts of a configuration that are given, and returns the level that then applies.
+pub(super) fn set_config(
     edit: &mut Edit<'_>,
     name: Option<&SubjectName>,
     level: Option<Compatibility>,
-) -> Result<Option<Compatibility>, RegistryError> {
-    if read(edit.registry, name, true)?.mode == Some(Mode::ReadOnly) {
+    normalize: Option<bool>,
+) -> Result<Compatibility, RegistryError> {
+    check_writable(edit.registry, name)?;
+    let current = edit.registry.0.level;
+    if normalize.is_some() && current < SAFE_DEFAULTS_LEVEL {
+        let refused = Refused::FeatureLevel { needed: SAFE_DEFAULTS_LEVEL, current };
+        return Err(ServiceError::from(refused).into());
+    }
+    change(edit, name, |policy| {
+        policy.compatibility = level.or(policy.compatibility);
+        policy.normalize = normalize.or(policy.normalize);
+    })?;
+    Ok(level.or(read(edit.registry, name, true)?.compatibility).unwrap_or_default())
+}
+
+/// Removes a configuration, and returns it.
+pub(super) fn remove_config(
+    edit: &mut Edit<'_>,
+    name: Option<&SubjectName>,
+) -> Result<Option<Config>, RegistryError> {
+    check_writable(edit.registry, name)?;
+    change(edit, name, |policy| *policy = Policy { mode: policy.mode, ..Policy::default() })?;
+    config(edit.registry, name, false)
+}
+
+fn check_writable(registry: Registry<'_>, name: Option<&SubjectName>) -> Result<(), RegistryError> {
+    if read(registry, name, true)?.mode == Some(Mode::ReadOnly) {
         let owner =
             name.map_or_else(|| "the registry".to_owned(), |one| format!("subject '{one}'"));
         return Err(RegistryError::NotPermitted(format!("{owner} is in read-only mode")));
     }
-    Ok(change(edit, name, |policy| policy.compatibility = level)?.compatibility)
+    Ok(())
 }
 
 /// Sets or removes a mode, and returns the previous one. Unless it is forced, an import can start

@@ -94,7 +94,8 @@ impl Candidate {
                 return Ok(Some(*version));
             }
         }
-        let normalizes = new.normalize && new.schema_type == Format::Protobuf;
+        let normalizes = new.schema_type == Format::Protobuf
+            && (new.normalize || registry.policy(subject)?.normalize == Some(true));
         let identify = |schema: &Schema, stored: &StoredSchema| {
             let text = if normalizes { schema.normalized() } else { schema.canonical().into() };
             digest(stored.schema_type, &text, &stored.references)

@@ -110,7 +110,8 @@ impl<'a> Registry<'a> {
         let own = subject.policy;
         let global = self.state()?.policy;
         let compatibility = own.compatibility.or(global.compatibility);
-        Ok(Policy { compatibility, mode: own.mode.or(global.mode) })
+        let normalize = own.normalize.or(global.normalize);
+        Ok(Policy { compatibility, mode: own.mode.or(global.mode), normalize })
     }
 
     /// Returns the encoded [`StoredSchema`] of an id.

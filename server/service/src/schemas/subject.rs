@@ -173,6 +173,9 @@ impl FromStr for Mode {
 pub(super) struct Policy {
     pub(super) compatibility: Option<Compatibility>,
     pub(super) mode: Option<Mode>,
+    /// Whether every request normalizes its schema. A value needs feature level 11.
+    #[serde(default, with = "sprawl_core::wire::tagged::only")]
+    pub(super) normalize: Option<bool>,
 }
 
 /// One version of a subject. This is a stored form.

@@ -51,7 +51,7 @@ impl Fixture {
 
     fn set_level(&mut self, subject: Option<&str>, level: Compatibility) {
         let subject = subject.map(name);
-        self.edit(|edit| policy::set_compatibility(edit, subject.as_ref(), Some(level)))
+        self.edit(|edit| policy::set_config(edit, subject.as_ref(), Some(level), None))
             .expect("the level is set");
     }
 

@@ -2,7 +2,7 @@
 
 use axum::extract::{Request, State};
 use serde::{Deserialize, Serialize};
-use sprawl_server_service::schemas::{Compatibility, Mode, RegistryError, SubjectName};
+use sprawl_server_service::schemas::{Config, Mode, RegistryError, SubjectName};
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
@@ -11,21 +11,29 @@ use super::response::{Reply, reply};
 use crate::api::codec::query::Query;
 use crate::api::codec::{body, decode};
 
-/// A compatibility level.
+/// The configuration of a subject or of the registry.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 struct RegistryConfig {
     /// `NONE`, `BACKWARD`, `FORWARD` or `FULL`; the last three may end in `_TRANSITIVE`.
     compatibility_level: &'static str,
+    /// Whether every request normalizes its schema. It is absent unless it was set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    normalize: Option<bool>,
 }
 
-/// A new compatibility level.
+/// A change of the configuration.
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct RegistryConfigChange {
-    /// `NONE`, `BACKWARD`, `FORWARD` or `FULL`; the last three may end in `_TRANSITIVE`.
-    #[serde(alias = "compatibilityLevel")]
-    compatibility: String,
+    /// `NONE`, `BACKWARD`, `FORWARD` or `FULL`; the last three may end in `_TRANSITIVE`. A request
+    /// that sets `normalize` may leave it out.
+    #[serde(default, alias = "compatibilityLevel")]
+    #[schema(value_type = String, required = true)]
+    compatibility: Option<String>,
+    /// Whether every request normalizes its schema, as with the query parameter of that name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    normalize: Option<bool>,
 }
 
 /// A mode.
@@ -44,7 +52,7 @@ pub(in crate::api) async fn get_registry_config(
     State(service): State<Service>,
     caller: Caller,
 ) -> Reply {
-    config_reply(service.schemas().compatibility(&caller, None, true).await?)
+    config_reply(service.schemas().registry_config(&caller, None, true).await?)
 }
 
 /// Sets the compatibility level of the subjects that have none of their own.
@@ -70,9 +78,7 @@ pub(in crate::api) async fn delete_registry_config(
     State(service): State<Service>,
     caller: Caller,
 ) -> Reply {
-    config_reply(
-        service.schemas().set_compatibility(&caller, None, None).await?.unwrap_or_default(),
-    )
+    config_reply(service.schemas().remove_registry_config(&caller, None).await?)
 }
 
 /// Returns the compatibility level of a subject.
@@ -88,7 +94,7 @@ pub(in crate::api) async fn get_subject_config(
     mut query: Query,
 ) -> Reply {
     let inherit = query.boolean("defaultToGlobal")?;
-    config_reply(service.schemas().compatibility(&caller, Some(subject), inherit).await?)
+    config_reply(service.schemas().registry_config(&caller, Some(subject), inherit).await?)
 }
 
 /// Sets the compatibility level of a subject.
@@ -116,10 +122,7 @@ pub(in crate::api) async fn delete_subject_config(
     caller: Caller,
     SubjectPath(subject): SubjectPath,
 ) -> Reply {
-    let missing = RegistryError::NoCompatibility(subject.to_string());
-    config_reply(
-        service.schemas().set_compatibility(&caller, Some(subject), None).await?.ok_or(missing)?,
-    )
+    config_reply(service.schemas().remove_registry_config(&caller, Some(subject)).await?)
 }
 
 /// Returns the mode of the subjects that have none of their own.
@@ -210,9 +213,13 @@ async fn put_config(
     request: Request,
 ) -> Reply {
     let change: RegistryConfigChange = decode::parse(&body::read(service, request).await?.bytes)?;
-    let level: Compatibility = change.compatibility.parse()?;
-    service.schemas().set_compatibility(caller, subject, Some(level)).await?;
-    reply(&RegistryConfigChange { compatibility: level.name().to_owned() })
+    let RegistryConfigChange { compatibility, normalize } = change;
+    let level = match compatibility {
+        None if normalize.is_some() => None,
+        name => Some(name.unwrap_or_default().parse()?),
+    };
+    let level = service.schemas().set_registry_config(caller, subject, level, normalize).await?;
+    reply(&RegistryConfigChange { compatibility: Some(level.name().to_owned()), normalize })
 }
 
 async fn put_mode(
@@ -228,8 +235,9 @@ async fn put_mode(
     mode_reply(mode)
 }
 
-fn config_reply(level: Compatibility) -> Reply {
-    reply(&RegistryConfig { compatibility_level: level.name() })
+fn config_reply(config: Config) -> Reply {
+    let Config { compatibility, normalize } = config;
+    reply(&RegistryConfig { compatibility_level: compatibility.name(), normalize })
 }
 
 fn mode_reply(mode: Mode) -> Reply {
