@@ -75,7 +75,7 @@ pub struct SinkMessage {
     pub content_type: Option<String>,
     /// The message's headers.
     pub headers: Vec<(String, Bytes)>,
-    /// The notations in the schema with which the payload was written, for a sink with columns.
+    /// The notations of the payload's fields, for a sink with columns.
     pub notations: Option<Arc<Notations>>,
     /// The same for the key.
     pub key_notations: Option<Arc<Notations>>,

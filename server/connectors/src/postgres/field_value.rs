@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
-use sprawl_core::streams::{DataType, Value, unmarked};
+use sprawl_core::streams::{DataType, Value};
 use sprawl_schemas::{Notation, Notations, TimeUnit};
 
 use super::table::{Column, Table, ValueKind};
@@ -53,19 +53,16 @@ fn field(
         // With the space, a document that is only `null` does not count as SQL `NULL`.
         return Ok(document.map(|one| if one == "null" { " null".to_owned() } else { one }));
     }
-    let inside = unmarked(json);
-    if notation.is_some() || is_time_of_day(column) {
-        return value(column, inside, notation).map(Some);
+    if notation.is_none() && !is_time_of_day(column) {
+        return Ok(None);
     }
-    Ok((inside.len() < json.len()).then(|| inside.to_owned()))
+    value(column, json, notation).map(Some)
 }
 
 /// Rewrites a value, or the items of an array.
 fn value(column: &Column, json: &str, notation: Option<Notation>) -> Result<String, FieldError> {
     let is_array = column.sql_type.ends_with("[]");
-    if is_array
-        && let Ok(items) = serde_json::from_str::<Vec<&RawValue>>(json)
-    {
+    if is_array && let Ok(items) = serde_json::from_str::<Vec<&RawValue>>(json) {
         let items = items.iter().map(|item| value(column, item.get(), notation));
         return Ok(format!("[{}]", items.collect::<Result<Vec<_>, _>>()?.join(",")));
     }
@@ -75,14 +72,20 @@ fn value(column: &Column, json: &str, notation: Option<Notation>) -> Result<Stri
         data_type.is_number() || matches!(column.kind, ValueKind::Integer | ValueKind::Decimal);
     let keeps_count = holds_numbers || matches!(data_type, DataType::Text | DataType::Char);
     let is_number = json.starts_with(|c: char| c.is_ascii_digit() || c == '-');
-    let typed = |notation: Notation| {
+    // A message key has a count as text.
+    let digits = json.trim_matches('"');
+    let typed = |notation: Notation, json: &str| {
         let invalid = || FieldError::Invalid(column.quoted.clone(), notation.sql_type());
         notation.typed_json(json).ok_or_else(invalid)
     };
     Ok(match notation {
-        Some(count) if count.is_count() && is_number && !keeps_count => typed(count)?,
-        Some(decimal @ Notation::VariableScaleDecimal) if holds_numbers && json != "null" => {
-            typed(decimal)?
+        Some(count) if count.is_count() && !keeps_count && digits.parse::<i64>().is_ok() => {
+            typed(count, digits)?
+        }
+        Some(decimal @ Notation::VariableScaleDecimal)
+            if holds_numbers && json.starts_with('{') =>
+        {
+            typed(decimal, json)?
         }
         Some(Notation::Timestamp(_)) if is_array && data_type.is_time() && is_number => {
             timestamp_text(json).unwrap_or_else(|| json.to_owned())
@@ -152,8 +155,12 @@ mod tests {
     fn count_is_a_time_only_in_a_column_of_times() {
         let time = Some(Notation::TimeOfDay(Millis));
         assert_eq!(rewritten("time without time zone", "120000", time), r#""00:02:00""#);
-        assert_eq!(rewritten("time(3) without time zone[]", "[1,null]", time), r#"["00:00:00.001",null]"#);
+        assert_eq!(
+            rewritten("time(3) without time zone[]", "[1,null]", time),
+            r#"["00:00:00.001",null]"#
+        );
         assert_eq!(rewritten("interval", "-90000000", time), r#""-25:00:00""#);
+        assert_eq!(rewritten("time without time zone", r#""1000""#, time), r#""00:00:01""#);
         for sql_type in ["bigint", "text", "jsonb"] {
             assert_eq!(rewritten(sql_type, "120000", time), "120000");
         }
@@ -169,10 +176,8 @@ mod tests {
     }
 
     #[test]
-    fn documents_and_marked_values_are_unwrapped() {
+    fn text_is_a_document_only_if_its_schema_says_so() {
         assert_eq!(rewritten("jsonb", r#""{\"a\":1}""#, Some(Notation::JsonText)), r#"{"a":1}"#);
-        let marked = r#"{"@branch":"long","@value":5}"#;
-        assert_eq!(rewritten("bigint", marked, None), "5");
-        assert_eq!(rewritten("jsonb", marked, None), marked);
+        assert_eq!(rewritten("jsonb", r#""{}""#, None), r#""{}""#);
     }
 }

@@ -11,6 +11,7 @@ use time::{OffsetDateTime, UtcOffset};
 
 use super::cascade::{KEY_CHANGED_HEADER, lock_sql};
 use super::change::LSN_HEADER;
+use super::field_value::{self, FieldError, bytea_text};
 use super::key_evidence::KeyEvidence;
 use super::spelling::{names_row, record_columns, record_field};
 use super::table::{Column, Table, ValueKind, list};
@@ -67,6 +68,8 @@ pub(super) enum RowError {
     KeyNotAnArray { count: usize },
     #[error("column {column} needs base64, or hex after \\x")]
     InvalidBytes { column: String },
+    #[error(transparent)]
+    Field(#[from] FieldError),
 }
 
 /// The conversion of messages for one table. Without a key, each message is a plain insert.
@@ -287,8 +290,12 @@ impl RowMapping<'_> {
         let key = message.key.as_deref();
         let values = match &message.payload {
             Some(payload) => {
+                let mut fields = payload_values(table, payload, ignores_unknown_fields)?;
+                field_value::rewrite(table, &mut fields, message.notations.as_deref())?;
                 let mut values = record_key(table, key).unwrap_or_default();
-                values.extend(payload_values(table, payload, ignores_unknown_fields)?);
+                values.retain(|index, _| !fields.contains_key(index));
+                field_value::rewrite(table, &mut values, message.key_notations.as_deref())?;
+                values.extend(fields);
                 values
             }
             None if table.key.is_empty() => {
@@ -296,7 +303,11 @@ impl RowMapping<'_> {
             }
             None => match &self.key_mismatch {
                 Some(reason) => return Err(RowError::OtherKey(reason.clone())),
-                None => self.tombstone_values(key)?,
+                None => {
+                    let mut values = self.tombstone_values(key)?;
+                    field_value::rewrite(table, &mut values, message.key_notations.as_deref())?;
+                    values
+                }
             },
         };
         let is_missing = |index: &&usize| {
@@ -438,9 +449,4 @@ fn date_of_number(json: &str) -> Option<String> {
     let Value::Date(days) = column_value::read(json, DataType::Date)? else { return None };
     let days = time::Duration::days(days.into());
     Some(OffsetDateTime::UNIX_EPOCH.date().checked_add(days)?.to_string())
-}
-
-fn bytea_text(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xF]);
-    r"\x".chars().chain(digits.filter_map(|digit| char::from_digit(digit.into(), 16))).collect()
 }

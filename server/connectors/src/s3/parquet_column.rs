@@ -84,7 +84,8 @@ impl Cell {
             T::Json => return Some(Self::Bytes(json.to_owned().into())),
             T::Text => return Some(Self::Bytes(column_value::text(json).into())),
             T::Time => {
-                let nanos = Notation::TimeOfDay(TimeUnit::Nanos).count_of(&column_value::text(json))?;
+                let nanos =
+                    Notation::TimeOfDay(TimeUnit::Nanos).count_of(&column_value::text(json))?;
                 // Readers refuse 24:00:00.
                 return (nanos < NANOS_PER_DAY).then_some(Self::Long(nanos / 1_000));
             }
@@ -159,8 +160,7 @@ impl<'a> ColumnBuffer<'a> {
         use DataType as T;
         let plain = |physical| Type::primitive_type_builder(self.name, physical);
         let logical = |physical, logical| plain(physical).with_logical_type(Some(logical));
-        let time =
-            |is_utc| logical(Physical::INT64, LogicalType::timestamp(is_utc, Unit::MICROS));
+        let time = |is_utc| logical(Physical::INT64, LogicalType::timestamp(is_utc, Unit::MICROS));
         let builder = match self.data_type {
             None => plain(Physical::BYTE_ARRAY),
             Some(T::Bool) => plain(Physical::BOOLEAN),

@@ -60,21 +60,17 @@ impl ParquetField {
         std::iter::once(&self.name).chain(&self.aliases).map(String::as_str)
     }
 
-    /// Converts the JSON that a message has under `name`. `notations` are those of its schema, if
-    /// it has one. Returns `None` for null, and if the column cannot hold the value.
+    /// Converts the JSON that a message has under `name`. Returns `None` for null, and if the column cannot hold the value.
     pub(super) fn cell(
         &self,
         json: &str,
         name: &str,
         notations: Option<&Notations>,
     ) -> Option<Cell> {
-        match notations {
-            Some(notations) => self.read(json, notations.get(name).copied()),
-            None => self.read(json, self.notation),
-        }
+        self.read(json, notations.and_then(|all| all.get(name)).copied())
     }
 
-    /// Returns the value for a message whose schema lacks the field.
+    /// Returns the value for a message that lacks the field.
     pub(super) fn default_cell(&self) -> Option<Cell> {
         self.read(self.default.as_ref()?, self.notation)
     }

@@ -107,7 +107,9 @@ impl<'a> ParquetLayout<'a> {
         let message_columns = message_columns(config);
         // Most readers ignore the case of names.
         let mut taken: BTreeSet<String> = message_columns.iter().cloned().collect();
-        let fields = known.chain(added).filter(|one| !one.name.is_empty() && taken.insert(one.name.to_lowercase()));
+        let fields = known
+            .chain(added)
+            .filter(|one| !one.name.is_empty() && taken.insert(one.name.to_lowercase()));
         let folders = config.time_path.as_ref().map(TimePath::columns).unwrap_or_default();
         Self { fields: fields.collect(), message_columns, folders, key }
     }
@@ -187,8 +189,7 @@ impl<'a> ParquetLayout<'a> {
             }
             let written = field.names().find_map(|name| Some((name, extra.get(name)?.get())));
             let Some((name, json)) = written else {
-                // Only a message with a schema is known to predate the field.
-                cells.push(notations.and_then(|_| field.default_cell()));
+                cells.push(if raw.is_none() { field.default_cell() } else { None });
                 continue;
             };
             let cell = field.cell(json, name, notations);

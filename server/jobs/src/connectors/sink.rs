@@ -50,7 +50,7 @@ use super::sink_input::{InputBatch, ReadFailure, ReadScope};
 use super::write_history::WriteHistory;
 use crate::Connectors;
 use crate::streams::former_writers::is_derived;
-use crate::streams::{has_changes, key_fields, topic_columns};
+use crate::streams::{has_changes, key_fields, topic_columns, topic_notations};
 
 /// The time for which a read waits for a message.
 const FETCH_WAIT: Duration = Duration::from_secs(10);
@@ -460,7 +460,8 @@ impl<'a> Sink<'a> {
             let service = &connectors.service;
             let columns = topic_columns(service, &service.view(), self.topic());
             self.connector.set_columns(columns);
-            let notations = service.schemas().cache().topic_notations(&service.view(), self.topic());
+            let notations =
+                topic_notations(service.schemas().cache(), &service.view(), self.topic());
             self.connector.set_notations(notations.of_scalars());
             self.describe_keys(&service.view());
             if input.batch.messages.iter().any(|message| message.payload.is_none()) {

@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use super::positions::{InputLoss, Position, SinkPositions};
 use crate::Connectors;
+use crate::streams::topic_notations;
 
 /// The interval at which a sink that lingers checks whether its batch is full, and at which it
 /// reads a partition that fails.
@@ -37,7 +38,7 @@ pub(super) struct InputBatch {
     pub(super) batch: SinkBatch,
     topic: TopicName,
     /// The notations of the topic, once a message has needed them.
-    notations: Option<TopicNotations>,
+    notations: Option<BatchNotations>,
     /// The offset after the batch.
     pub(super) end: Offset,
     /// The stored messages by offset, including the rejected ones.
@@ -58,6 +59,13 @@ pub(super) struct InputBatch {
     charge: Charge,
     /// Whether the view is known to have the schemas of all messages that were read so far.
     pub(super) has_schemas: bool,
+}
+
+/// The notations of the topic of a batch.
+struct BatchNotations {
+    topic: TopicNotations,
+    /// Those of the messages that name no schema.
+    plain: Option<Arc<Notations>>,
 }
 
 /// A key or a payload as JSON.
@@ -220,6 +228,7 @@ impl Connectors {
         let time = record.header().time;
         let is_tombstone = record.key()?.is_some_and(|key| key.is_tombstone);
         let headers = original.headers.iter().cloned();
+        let plain = if input.is_exact { self.batch_notations(input).plain.clone() } else { None };
         let mut message = SinkMessage {
             offset,
             timestamp_ms: original.created.unwrap_or(time).0.try_into().unwrap_or(i64::MAX),
@@ -227,8 +236,8 @@ impl Connectors {
             payload: if is_tombstone { None } else { original.payload.clone() },
             content_type: original.content_type.clone(),
             headers: headers.map(|(name, value)| (name, value.unwrap_or_default())).collect(),
-            notations: None,
-            key_notations: None,
+            notations: plain.clone(),
+            key_notations: plain,
         };
         input.grow(original.bytes());
         let payload = match message.payload {
@@ -252,7 +261,8 @@ impl Connectors {
                 input.grow(json.len().saturating_sub(encoded_bytes));
                 message.payload = Some(Bytes::from(json));
                 message.content_type = Some("application/json".to_owned());
-                message.notations = notations.map(|own| self.complete_notations(input, own));
+                message.notations =
+                    notations.map(|own| self.batch_notations(input).topic.of_message(own));
             }
             // Other binary data can start like the wire format.
             Ok(None) | Err(DecodeError::UnknownId(_) | DecodeError::OtherTopic(_)) => {}
@@ -266,10 +276,13 @@ impl Connectors {
         Ok(())
     }
 
-    /// Adds the units that the topic's newest schema gives to the plain integers of an older one.
-    fn complete_notations(&self, input: &mut InputBatch, own: Arc<Notations>) -> Arc<Notations> {
-        let read = || self.service.schemas().cache().topic_notations(&self.service.view(), &input.topic);
-        input.notations.get_or_insert_with(read).of_message(own)
+    fn batch_notations<'a>(&self, input: &'a mut InputBatch) -> &'a BatchNotations {
+        input.notations.get_or_insert_with(|| {
+            let view = self.service.view();
+            let topic = topic_notations(self.service.schemas().cache(), &view, &input.topic);
+            let plain = Some(topic.of_plain_message()).filter(|all| !all.is_empty());
+            BatchNotations { topic, plain: plain.map(Arc::new) }
+        })
     }
 
     /// Decodes a part of a message, if it names a schema.
@@ -287,6 +300,7 @@ impl Connectors {
         }
         self.service.sync_catalog().await?;
         input.has_schemas = true;
+        input.notations = None;
         Ok(self.decode_part(input, message, part))
     }
 

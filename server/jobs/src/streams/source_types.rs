@@ -21,8 +21,8 @@ pub(super) fn source_type(view: &View, topic: &TopicName, column: &str) -> Optio
     for item in plan.select.iter().rev() {
         match item {
             Selected::Named(name, expr) if name == column => {
-                let (source, index) = locate(&plan, input_index(&plan, expr)?)?;
-                return source_type(view, &source.topic, source.columns[index].field_name()?);
+                let (source, field) = copied_field(&plan, expr)?;
+                return source_type(view, source, field);
             }
             // After a join, a later `*` may or may not have replaced the column.
             Selected::AllFields(_) if plan.join.is_some() => return None,
@@ -49,6 +49,12 @@ pub(super) fn orders_outdated_enum(view: &View, plan: &Plan) -> bool {
         }
     }
     !outdated.is_empty()
+}
+
+/// Returns the topic and the field that a result is a copy of.
+pub(super) fn copied_field<'a>(plan: &'a Plan, result: &Expr) -> Option<(&'a TopicName, &'a str)> {
+    let (source, index) = locate(plan, input_index(plan, result)?)?;
+    Some((&source.topic, source.columns[index].field_name()?))
 }
 
 /// Returns the index in the input row of the column that a result copies.

@@ -43,7 +43,9 @@ impl AvroSchema {
 
     fn is_array(&self, node: usize) -> bool {
         match &self.nodes[node].kind {
-            Kind::Union(branches) => self.only_branch(branches).is_some_and(|one| self.is_array(one)),
+            Kind::Union(branches) => {
+                self.only_branch(branches).is_some_and(|one| self.is_array(one))
+            }
             other => matches!(other, Kind::Array(_)),
         }
     }

@@ -167,7 +167,8 @@ impl<'a> Check<'a> {
         self.steps += keywords::weight(demands);
         keywords::compare(demands, promises, types)?;
         if let Some(excluded) = demands.child("not") {
-            let is_met = promises.child("not").is_some_and(|own| self.excludes(excluded, own, types));
+            let is_met =
+                promises.child("not").is_some_and(|own| self.excludes(excluded, own, types));
             require(is_met, "not")?;
         }
         if CONDITIONAL.iter().any(|keyword| demands.child(keyword).is_some()) {

@@ -201,3 +201,27 @@ fn formats_cannot_read_each_other() {
     let problems = can_read(&parse(Avro, json!("int")), &parse(Format::Json, true));
     assert_eq!(problems, ["the reader's schema type is AVRO, but the writer's is JSON"]);
 }
+
+#[test]
+fn namespaces_and_comments_follow_java() {
+    let fields = json!([{"name": "next", "type": ["null", "shop-db.2024.R"]}]);
+    let plain = parse(Avro, record("shop-db.2024.R", fields));
+    let commented = r#"// A list.
+        {"type": "record", /* "name": "S", */ "name": "R", "namespace": "shop-db.2024",
+         "fields": [{"name": "next", "type": ["null", "R"]}]} // é"#;
+    assert_eq!(parse(Avro, commented).canonical(), plain.canonical());
+    let quoted = r#"{"type": "string", "doc": "a \" // b /* c */"}"#;
+    assert!(parse(Avro, quoted).canonical().contains("// b /* c */"));
+    assert_refused(Avro, record("a.my-record", json!([])), "not a valid name");
+    assert_refused(Avro, r#""string" /* open"#, "not valid JSON");
+}
+
+#[test]
+fn top_level_bytes_and_decimals_have_no_length() {
+    let decimal = json!({"type": "bytes", "logicalType": "decimal", "precision": 6, "scale": 2});
+    for (schema, json) in [(decimal, "-12.34"), (json!({"type": "bytes"}), "\"+y4=\"")] {
+        let schema = parse(Avro, schema);
+        assert_eq!(schema.to_json(&[0xfb, 0x2e]).as_deref(), Ok(json));
+        assert_eq!(schema.encode(json.as_bytes()), Ok(vec![0xfb, 0x2e]));
+    }
+}

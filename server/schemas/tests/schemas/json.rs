@@ -213,6 +213,43 @@ fn arrays_and_combinators_may_only_widen() {
     ]);
 }
 
+#[test]
+fn negations_and_conditions_on_parts_may_only_widen() {
+    let least =
+        |count| json!({"$schema": DRAFT_2020, "contains": typed("string"), "minContains": count});
+    let most =
+        |count| json!({"$schema": DRAFT_2020, "contains": typed("string"), "maxContains": count});
+    let depends = |schemas| json!({"$schema": DRAFT_2020, "dependentSchemas": schemas});
+    let needs = json!({"required": ["b"]});
+    let names = |length| json!({"propertyNames": {"maxLength": length}});
+    assert_widenings([
+        (json!({"not": typed("integer")}), json!({"not": typed("number")}), "the reader's not"),
+        (least(2), least(3), "contains"),
+        (most(3), most(2), "contains"),
+        (json!({"contains": typed("number")}), json!({"contains": typed("integer")}), "contains"),
+        (depends(json!({"a": needs})), depends(json!({"a": needs, "c": needs})), "field \"c\""),
+        (names(9), names(8), "propertyNames"),
+    ]);
+}
+
+#[test]
+fn optional_property_has_its_type_in_every_spelling() {
+    let none = typed("null");
+    let properties = json!({
+        "a": {"anyOf": [{"type": "string", "format": "date-time"}, none]},
+        "b": {"oneOf": [none, typed("integer")]},
+        "c": {"anyOf": [{"allOf": [{"$ref": "#/definitions/c"}]}, {"const": null}]},
+        "d": {"anyOf": [typed("string"), typed("integer"), none]},
+        "e": {"oneOf": [{"type": "integer", "title": "io.debezium.time.Date"}, none]},
+    });
+    let definitions = json!({"c": typed("boolean")});
+    let schema = parse(Json, json!({"properties": properties, "definitions": definitions}));
+    let columns = schema.columns().expect("columns").columns;
+    let types: Vec<_> = columns.iter().map(|column| column.sql_type.as_str()).collect();
+    assert_eq!(types, ["timestamp with time zone", "bigint", "boolean", "json", "bigint"]);
+    assert_eq!(columns[4].notation, Some(sprawl_schemas::Notation::Date));
+}
+
 /// Every pair of the schemas below that is called compatible must be so for every sample.
 #[test]
 fn compatible_reader_accepts_what_the_writer_accepts() {
@@ -237,6 +274,9 @@ fn compatible_reader_accepts_what_the_writer_accepts() {
             json!({"items": leaf}),
             json!({"items": [leaf], "additionalItems": typed("string")}),
             json!({"not": leaf}),
+            json!({"contains": leaf}),
+            json!({"propertyNames": leaf}),
+            json!({"dependencies": {"a": leaf}}),
             json!({"anyOf": [leaf, typed("null")]}),
             json!({"allOf": [leaf, {"maximum": 1}]}),
         ]);

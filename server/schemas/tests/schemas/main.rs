@@ -5,5 +5,6 @@ mod evolution;
 mod fixtures;
 mod hostile;
 mod json;
+mod notations;
 mod protobuf;
 mod unions;

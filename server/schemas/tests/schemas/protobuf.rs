@@ -203,7 +203,7 @@ fn imports_come_from_references_and_built_in_files() {
     // The tests run in the crate's directory.
     assert_refused(Protobuf, proto3("import 'Cargo.toml';"), "not found");
     let files = "calendar_period color date datetime dayofweek expr fraction latlng money month \
-        postal_address quaternion timeofday";
+        postal_address quaternion timeofday decimal interval phone_number";
     let imports = files.split(' ').map(|file| format!("import 'google/type/{file}.proto';"));
     let confluent =
         "import 'confluent/types/decimal.proto'; import 'confluent/type/variant.proto';";
@@ -242,6 +242,9 @@ fn compatibility_follows_confluent() {
         ("oneof o { int32 a = 1; int32 c = 3; } int32 b = 2;", two, ""),
         ("oneof o { int32 a = 1; int32 b = 2; }", two, "may also set a"),
         ("oneof o { int32 a = 1; }", "oneof o { int32 a = 1; int32 b = 2; }", "oneof o lacks it"),
+        ("oneof p { int32 a = 1; }", "oneof o { int32 a = 1; int32 b = 2; }", "oneof p lacks it"),
+        ("oneof o { int32 a = 1; } int32 b = 2;", "oneof o { int32 a = 1; int32 b = 2; }", ""),
+        ("", "oneof o { int32 a = 1; int32 b = 2; }", ""),
         ("", "message Inner {}", "lacks message M.Inner"),
         ("message Inner {}", "", ""),
     ] {

@@ -1,12 +1,18 @@
 //! Tests of the registry's rules, on a view without a node.
 
-use sprawl_core::cluster::metadata::View;
+use bytes::Bytes;
+use sprawl_core::broker::log::ExtendedMessage;
+use sprawl_core::cluster::metadata::{View, former_name_setting};
+use sprawl_core::ids::TopicName;
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 use sprawl_schemas::Format;
 
 use super::cache::{DecodeError, SchemaCache};
 use super::enforcement::{Rejection, Validator};
 use super::error::RegistryError;
+use super::ownership::MessagePart;
 use super::registration::{self, NewReference, NewSchema, TEXT_BYTES_MAX};
+use super::requirement::requirement_update;
 use super::store::{Edit, Registry};
 use super::subject::VersionSelector::{self, Latest, Number};
 use super::subject::{Compatibility, Mode, Policy, Subject, SubjectName};
@@ -275,4 +281,70 @@ fn order_of_versions_decides_whether_a_field_was_dropped() {
     };
     assert_eq!(read("a").as_deref(), Ok(r#"{"id":1}"#));
     assert_eq!(read("other").as_deref(), Ok(r#"{"id":1,"note":"x"}"#));
+}
+
+#[test]
+fn prefix_counts_only_for_a_schema_of_the_topic() {
+    let mut fixture = Fixture::default();
+    let subjects = ["a-value", "a-key", "a-b-value", "com.acme.Order", "order-events", "m.proto"];
+    for (size, subject) in subjects.into_iter().enumerate() {
+        let text = format!(r#"{{"type":"fixed","name":"F","size":{size}}}"#);
+        fixture.register(subject, &schema(Format::Avro, &text)).expect("a new subject");
+    }
+    let topic = |name: &str| TopicName::parse_any(name).expect("a valid topic");
+    let (key, value) = former_name_setting(&topic("restored"), &topic("a"));
+    fixture.view.settings.put(key, Some(value));
+    let update = requirement_update(&fixture.view, &topic("c"), Some("a-b-value".into()));
+    let (key, value) = update.expect("a change");
+    fixture.view.settings.put(key, value);
+    fixture.view.version.0 += 1;
+    let accepted = |name: &str, part: MessagePart, header: Option<(&str, &'static str)>| {
+        let is_accepted = |id: &u8| {
+            let bytes = Some(Bytes::from(vec![0, 0, 0, 0, *id]));
+            let headers =
+                header.iter().map(|(name, value)| (name.to_string(), Some((*value).into())));
+            let message = ExtendedMessage {
+                key: bytes.clone(),
+                payload: bytes,
+                headers: headers.collect(),
+                ..ExtendedMessage::default()
+            };
+            fixture.cache.wire_format(&fixture.view, &topic(name), &message, part).is_ok()
+        };
+        (1..=6).filter(is_accepted).collect::<Vec<_>>()
+    };
+    for name in ["a", "_dead.a", "restored"] {
+        assert_eq!(accepted(name, MessagePart::Value, None), [1, 4, 5], "{name}");
+        assert_eq!(accepted(name, MessagePart::Key, None), [2, 4, 5], "{name}");
+    }
+    for name in ["a-b", "c"] {
+        assert_eq!(accepted(name, MessagePart::Value, None), [3, 4, 5], "{name}");
+    }
+    assert_eq!(accepted("frames", MessagePart::Value, None), [4, 5]);
+    for origin in ["Sprawl-Dead-Topic", "sprawl-source-topic"] {
+        assert_eq!(accepted("failed", MessagePart::Value, Some((origin, "a"))), [1, 4, 5]);
+    }
+    let named = Some(("__value_schema_id", "\0\0\0\0\x01"));
+    assert_eq!(accepted("frames", MessagePart::Value, named).len(), 6);
+}
+
+#[test]
+fn normalize_is_kept_beside_the_level_and_needs_the_feature_level() {
+    let mut fixture = Fixture::default();
+    let subject = name("a");
+    let normalize =
+        |edit: &mut Edit<'_>| policy::set_config(edit, Some(&subject), None, Some(true));
+    fixture.view.level = SAFE_DEFAULTS_LEVEL - 1;
+    assert!(fixture.edit(normalize).is_err());
+    fixture.view.level = SAFE_DEFAULTS_LEVEL;
+    fixture.set_level(Some("a"), Compatibility::Full);
+    assert_eq!(fixture.edit(normalize), Ok(Compatibility::Full));
+    let message = |fields: &str| {
+        schema(Format::Protobuf, &format!("syntax = 'proto3'; message M {{ {fields} }}"))
+    };
+    assert_eq!(fixture.register("a", &message("int32 a = 1; int32 b = 2;")), Ok(1));
+    assert_eq!(fixture.register("a", &message("int32 b = 2; int32 a = 1;")), Ok(1));
+    let removed = fixture.edit(|edit| policy::remove_config(edit, Some(&subject)));
+    assert_eq!(removed.map(|config| config?.normalize), Ok(Some(true)));
+    assert_eq!(fixture.register("a", &message("int32 b = 2; int32 a = 1;")), Ok(2));
 }

@@ -1,0 +1,55 @@
+//! The types that the JSON of a field does not show.
+
+use serde_json::json;
+use sprawl_schemas::Format::{Avro, Protobuf};
+use sprawl_schemas::Notation;
+use sprawl_schemas::TimeUnit::{Micros, Millis, Nanos};
+
+use crate::fixtures::*;
+
+#[test]
+fn logical_types_and_debezium_names_give_notations() {
+    let logical = |base: &str, name: &str| json!({"type": base, "logicalType": name});
+    let named = |base: &str, name: &str| json!({"type": base, "connect.name": name});
+    let micros = named("long", "io.debezium.time.MicroTimestamp");
+    for (kind, expected) in [
+        (logical("int", "time-millis"), Some(Notation::TimeOfDay(Millis))),
+        (logical("long", "time-millis"), None),
+        (logical("long", "local-timestamp-nanos"), Some(Notation::Timestamp(Nanos))),
+        (json!(["null", micros]), Some(Notation::LocalTimestamp(Micros))),
+        (json!({"type": "array", "items": micros}), Some(Notation::LocalTimestamp(Micros))),
+        (json!(["string", micros]), None),
+        (named("string", "io.debezium.time.Date"), None),
+        (json!("bytes"), Some(Notation::Bytes)),
+    ] {
+        let fields = json!([{"name": "a", "type": kind}]);
+        let schema = parse(Avro, json!({"type": "record", "name": "R", "fields": fields}));
+        assert_eq!(schema.notations().get("a").copied(), expected, "{kind}");
+    }
+    let schema = parse(Protobuf, "syntax = 'proto3'; message M { fixed64 a = 1; bytes b = 2; }");
+    let found: Vec<_> = schema.notations().values().copied().collect();
+    assert_eq!(found, [Notation::Unsigned, Notation::Bytes]);
+}
+
+#[test]
+fn count_becomes_text_and_back() {
+    for (notation, count, text) in [
+        (Notation::Date, -1, "1969-12-31"),
+        (Notation::TimeOfDay(Millis), 120_000, "00:02:00"),
+        (Notation::TimeOfDay(Micros), 86_400_000_000, "24:00:00"),
+        (Notation::TimeOfDay(Nanos), 10, "00:00:00.00000001"),
+        (Notation::LocalTimestamp(Micros), -1, "1969-12-31T23:59:59.999999"),
+        (Notation::LocalTimestamp(Micros), 9_223_372_036_825_200_000, "infinity"),
+    ] {
+        assert_eq!(notation.typed_json(&count.to_string()), Some(format!("\"{text}\"")));
+        assert_eq!(notation.count_of(text), Some(count), "{text}");
+    }
+    assert_eq!(Notation::LocalTimestamp(Millis).typed_json(&i64::MAX.to_string()), None);
+    assert_eq!(Notation::TimeOfDay(Millis).count_of("00:00:00.0001"), None);
+}
+
+#[test]
+fn variable_scale_decimal_becomes_a_number() {
+    let number = Notation::VariableScaleDecimal.typed_json(r#"{"scale":3,"value":"+y4="}"#);
+    assert_eq!(number.as_deref(), Some("-1.234"));
+}
