@@ -9,6 +9,10 @@ SERVER_SETUP = """CREATE SCHEMA extensions; CREATE EXTENSION citext SCHEMA exten
     DO $$ BEGIN CREATE COLLATION public.natural_order (provider = icu, locale = 'en-u-kn');
     EXCEPTION WHEN feature_not_supported THEN CREATE COLLATION public.natural_order FROM "POSIX";
     END $$;
+    DO $$ BEGIN CREATE COLLATION public.any_case
+        (provider = icu, locale = '@colStrength=secondary', deterministic = false);
+    EXCEPTION WHEN feature_not_supported THEN CREATE COLLATION public.any_case FROM "POSIX";
+    END $$;
     CREATE FUNCTION public.attempt(statement text) RETURNS void LANGUAGE plpgsql AS $$
     BEGIN EXECUTE statement; EXCEPTION WHEN integrity_constraint_violation THEN NULL; END $$"""
 SECRET = "personal-data"
@@ -25,6 +29,14 @@ KEY_TYPES = [
     ('text COLLATE "C"', MIXED_CASE),
     ("text COLLATE public.natural_order", MIXED_CASE),
 ]
+ANY_CASE = "(ARRAY['ann', 'Ann', 'ANN'])[{spelling} + 1] || {n}"
+# The types whose equal keys may differ in their text, each with three spellings of key number n.
+SPELLED_KEY_TYPES = [
+    ("extensions.citext", ANY_CASE),
+    ("text COLLATE public.any_case", ANY_CASE),
+    ("numeric", "round({n}::numeric, {spelling})"),
+]
+ACCOUNTS = 8
 # Queries that both systems understand, each with the key and the other columns of its result.
 QUERIES = [
     (
@@ -66,6 +78,7 @@ class Application:
         self.random = random.Random(seed)
         self.serial = itertools.count(1)
         self.key_type, self.key_of_number = self.random.choice(KEY_TYPES)
+        self.account_type, self.account_key = self.random.choice(SPELLED_KEY_TYPES)
         self.layout = self.random.choice(["plain", "partitioned", "inherited"])
         self.query, self.result_key, self.result_values = self.random.choice(QUERIES)
         self.hides_secret = self.chance(0.4) and version >= 15
@@ -80,6 +93,7 @@ class Application:
             "visits": [],
         }
         self.is_spare_attached = False
+        self.has_north = False
         # The ids of the committed events of the outbox.
         self.events: list[int] = []
 
@@ -116,6 +130,9 @@ class Application:
             CREATE TABLE visits (page int, tier tier, detail json);
             ALTER TABLE visits REPLICA IDENTITY FULL;
             CREATE TABLE clicks (page int);
+            CREATE TABLE accounts (id {self.account_type} PRIMARY KEY, n int, balance int);
+            INSERT INTO accounts SELECT {self.account_key.format(n="n", spelling=0)}, n, 0
+                FROM generate_series(1, {ACCOUNTS}) n;
             CREATE TABLE customers_copy (id {self.key_type} PRIMARY KEY, email text {unique},
                 score int, tier text, note text);
             CREATE TABLE orders_copy ({order},
@@ -127,6 +144,11 @@ class Application:
                 FROM generate_series(1, {ORDERS}) n;
             INSERT INTO visits VALUES (1), (1), (2); INSERT INTO clicks VALUES (1), (1);"""
 
+    def remote_schema(self) -> str:
+        """Returns the tables of another server, to which sinks copy two of the application's."""
+        return f"""CREATE TABLE accounts (id {self.account_type} PRIMARY KEY, n int, balance int);
+            CREATE TABLE clicks (sprawl_row_id text, page int);"""
+
     def tables(self) -> list[dict[str, Any]]:
         """Returns the option `tables` of the source."""
         customers: dict[str, Any] = {"table": "customers"}
@@ -135,7 +157,7 @@ class Application:
         orders = {"table": "orders"}
         if self.order_filter:
             orders["where"] = self.order_filter
-        tables = [{"table": "outbox"}, customers, orders]
+        tables = [{"table": "outbox"}, customers, orders, {"table": "accounts"}]
         if self.layout == "inherited":
             tables.append({"table": "archive"})
         if self.has_visits:
@@ -154,6 +176,8 @@ class Application:
         steps = [f"SELECT attempt($${self.write()}$$)" for _ in range(self.random.randint(1, 4))]
         if commits and self.chance(0.25):
             steps += [self.migration(), f"SELECT attempt($${self.write()}$$)"]
+        steps.append(f"SELECT attempt($${self.write_account()}$$)")
+        steps.append(f"INSERT INTO clicks VALUES ({event})")
         steps.append(f"INSERT INTO outbox VALUES ({event})")
         if self.chance(0.7):
             steps.append(f"DELETE FROM outbox WHERE id = {event}")
@@ -161,12 +185,25 @@ class Application:
             self.events.append(event)
         return f"BEGIN; {'; '.join(steps)}; {'COMMIT' if commits else 'ROLLBACK'};"
 
+    def write_account(self) -> str:
+        number = self.random.randrange
+        account = number(ACCOUNTS)
+        new_key = self.account_key.format(n=account, spelling=number(3))
+        respelled = self.account_key.format(n="n", spelling=number(3))
+        writes = [
+            f"INSERT INTO accounts VALUES ({new_key}, {account}, {number(100)})",
+            f"UPDATE accounts SET id = {respelled} WHERE n % 2 = {number(2)}",
+            f"UPDATE accounts SET balance = {number(100)} WHERE n % 3 = {number(3)}",
+            f"DELETE FROM accounts WHERE n = {account}",
+        ]
+        return self.random.choice(writes)
+
     def write(self) -> str:
         number = self.random.randrange
         customer = f"key_of({number(CUSTOMERS + 4)})"
         email = f"'mail{number(CUSTOMERS * 2)}'"
         label = f"'{self.random.choice(self.labels)}'::tier"
-        order = f"({number(ORDERS)}, {number(4)}, {customer}, {number(4)}, {number(100)})"
+        order = f"({number(ORDERS)}, {number(5)}, {customer}, {number(4)}, {number(100)})"
         some_orders = f"WHERE id % 7 = {number(7)}"
         one_visit = f"WHERE ctid = (SELECT min(ctid) FROM visits WHERE page = {number(3)})"
         writes = [
@@ -179,7 +216,7 @@ class Application:
             f"DELETE FROM customers WHERE id = {customer}",
             *[f"INSERT INTO orders VALUES {order}"] * 4,
             f"UPDATE orders SET amount = {number(100)}, product = {number(4)} {some_orders}",
-            f"UPDATE orders SET region = {number(4)} WHERE id = {number(ORDERS // 2)}",
+            f"UPDATE orders SET region = {number(5)} WHERE id = {number(ORDERS // 2)}",
             f"UPDATE orders SET id = id + {number(9)} {some_orders}",
             f"DELETE FROM orders WHERE id = {number(ORDERS // 2)}",
             f"INSERT INTO visits SELECT {number(3)}, {label}, '[ 1]' FROM generate_series(1, 2)",
@@ -215,6 +252,9 @@ class Application:
         return f"ALTER TABLE {table} DROP {column}"
 
     def change_partitions(self) -> str:
+        if not self.has_north and self.chance(0.5):
+            self.has_north = True
+            return "CREATE TABLE north PARTITION OF orders FOR VALUES IN (4)"
         # A detached table gets no new columns, so it can be attached only while there are none.
         if not self.is_spare_attached and not self.added["orders"]:
             self.is_spare_attached = True

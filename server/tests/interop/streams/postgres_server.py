@@ -10,11 +10,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Self
 
-from nodes import reserve_port
+from nodes import reserve_port, wait_for
 
 PASSWORD = "the-password-of-the-tests"
 # The connectors' user has a password and is no superuser. The tests connect through the socket.
 ACCESS_RULES = "local all,replication all trust\nhost all all 127.0.0.1/32 scram-sha-256\n"
+SESSION_TIMEOUTS = "(statement|^lock|transaction|session)_timeout"
 # PostgreSQL refuses to run as root. Another user could not read root's cache, where it is
 # installed, so root gets another id in a user namespace.
 NOT_ROOT = ["unshare", "--map-user=65534", "--map-group=65534"] if os.geteuid() == 0 else []
@@ -27,6 +28,8 @@ class Postgres:
         """Takes the server from `programs`, or else the PATH. With `primary`, it is a standby."""
         self.primary = primary
         self.programs = Path(programs)
+        # The settings of the tests' own sessions, as in PGOPTIONS.
+        self.options = ""
         self.port = port or reserve_port()
         self.address = f"127.0.0.1:{self.port}"
         self.url = f"postgres://app@{self.address}/shop?sslmode=disable"
@@ -51,7 +54,7 @@ class Postgres:
                 f"port = {self.port}\nlisten_addresses = '127.0.0.1'\nssl = on\nfsync = off\n"
                 f"unix_socket_directories = '{self.folder}'\nwal_level = logical\n"
                 "password_encryption = 'scram-sha-256'\n"
-                "max_wal_senders = 30\n"
+                "max_wal_senders = 30\nmax_connections = 150\n"
                 "max_replication_slots = 30\ntimezone = 'Asia/Tokyo'\ndatestyle = 'German'\n"
             )
         self.start()
@@ -79,11 +82,11 @@ class Postgres:
         done = subprocess.run(
             [*NOT_ROOT, *command], cwd=self.folder, capture_output=True, text=True, check=False
         )
-        assert done.returncode == 0, done.stderr
+        assert done.returncode == 0, done.stdout + done.stderr
 
     def _psql(self, user: str = "app", database: str = "shop") -> list[str]:
         options = ["-XqAt", "-v", "ON_ERROR_STOP=1", "-h", str(self.folder), "-p", str(self.port)]
-        return ["psql", *options, "-U", user, "-d", database]
+        return ["psql", *options, "-U", user, "-d", f"dbname={database} options='{self.options}'"]
 
     def start(self) -> None:
         self._run(self.programs / "pg_ctl", "-D", "data", "-l", "log", "start")
@@ -91,6 +94,28 @@ class Postgres:
     def stop(self, mode: str) -> None:
         """Stops the server. The mode `immediate` is a crash."""
         self._run(self.programs / "pg_ctl", "-D", "data", "-m", mode, "stop")
+
+    def upgrade(self) -> None:
+        """Moves to the version on the PATH, once the slots have passed all changes."""
+        end = self.run("SELECT pg_current_wal_flush_lsn()")
+        behind = f"SELECT 1 FROM pg_replication_slots WHERE confirmed_flush_lsn < '{end}'"
+        wait_for("the slots to advance", lambda: not self.run(behind), 90)
+        self.stop("fast")
+        (self.folder / "data").rename(self.folder / "old")
+        options = ["-N", "-E", "UTF8", "--no-locale", "--no-data-checksums", "-U", "postgres"]
+        self._run("initdb", *options, "data")
+        for name in ("postgresql.conf", "pg_hba.conf", "server.key", "server.crt"):
+            shutil.copy(self.folder / "old" / name, self.folder / "data")
+        options = ["-N", "-U", "postgres", "-p", str(self.port), "-P", str(self.port)]
+        self._run("pg_upgrade", *options, "-b", self.programs, "-d", "old", "-D", "data")
+        self.programs = Path()
+        self.start()
+
+    def limit_sessions(self, limit: str) -> None:
+        """Sets every timeout that the server has, for all sessions but those of the tests."""
+        names = self.run(f"SELECT name FROM pg_settings WHERE name ~ '{SESSION_TIMEOUTS}'").split()
+        self.options = " ".join(f"-c {name}=0" for name in names)
+        self.run("".join(f"ALTER DATABASE shop SET {name} = '{limit}';" for name in names))
 
     def run(self, sql: str, **login: str) -> str:
         """Runs statements, each in its own transaction, and returns their output."""

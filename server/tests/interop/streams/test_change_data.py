@@ -1,7 +1,11 @@
 """Seeded pipelines from PostgreSQL through SQL into PostgreSQL, with migrations, pauses and kills.
 
-Several seeds share a node and a server, each in its own schema. A seed fixes the statements and
-the faults, but not their timing. CHANGE_DATA_SEEDS selects seeds, as `FIRST-LAST`.
+Several seeds share a node and a server, each in its own schema. The server has short timeouts,
+and may be upgraded. One sink of each seed writes to a remote server, which fails over to a standby
+that is behind, and whose policies may hide rows for a while.
+
+A seed fixes the statements and the faults, but not their timing. CHANGE_DATA_SEEDS selects seeds,
+as `FIRST-LAST`.
 """
 
 import json
@@ -12,6 +16,7 @@ import time
 import warnings
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -24,13 +29,13 @@ from connector_calls import (
     read,
     table_config,
 )
-from nodes import Node
+from nodes import Node, wait_for
 from postgres_server import ACCESS_RULES, Postgres
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 FIRST, LAST = map(int, os.environ.get("CHANGE_DATA_SEEDS", "0-9").split("-"))
-# A seed has up to five connectors, and a cluster at most 64.
+# A seed has up to six connectors, and a cluster at most 64.
 SEEDS_AT_ONCE = 10
 ROUNDS = 6
 SETTLE_SECONDS = 90
@@ -49,11 +54,35 @@ def difference(found: Iterable[JsonObject], wanted: Iterable[JsonObject]) -> str
     return re.sub(r"(.)\1{20,}", r"\1...", text)
 
 
+class Remote:
+    """A primary and its asynchronous standby."""
+
+    def __init__(self, primary: Postgres, standby: Postgres) -> None:
+        self.current = primary
+        self.standby = standby
+        self.url = primary.url.replace("@", f"@{standby.address},")
+
+    def stop_standby(self) -> None:
+        end = self.current.run("SELECT pg_current_wal_flush_lsn()")
+        replayed = f"SELECT 1 WHERE pg_last_wal_replay_lsn() >= '{end}'"
+        wait_for("the standby", lambda: self.standby.run(replayed))
+        self.standby.stop("fast")
+
+    def fail_over(self) -> None:
+        self.current.stop("immediate")
+        self.standby.start()
+        self.standby.run("SELECT pg_promote()", user="postgres")
+        self.current = self.standby
+
+
 class Pipeline:
     """The connectors and the job of one seed."""
 
-    def __init__(self, node: Node, postgres: Postgres, seed: int, version: int) -> None:
+    def __init__(
+        self, node: Node, postgres: Postgres, remote: Remote, seed: int, version: int
+    ) -> None:
         self.node = node
+        self.remote = remote
         self.postgres = postgres
         self.name = f"seed{seed}"
         self.version = version
@@ -74,6 +103,9 @@ class Pipeline:
         self.postgres.run(f"CREATE SCHEMA {self.name}; {self.enter} {self.history[0]}")
         # This topic is not compacted, and so keeps every event.
         self.node.call("PUT", f"/topics/{self.name}.outbox", {})
+        # The spellings of a key go to different partitions.
+        settings = {"partitions": 4, "compaction": True}
+        self.node.call("PUT", f"/topics/{self.name}.accounts", settings)
         self.connect("", "postgres_source", self.name, None, tables=self.application.tables())
         if self.application.has_clicks:
             topic = f"{self.name}.clicks"
@@ -91,6 +123,24 @@ class Pipeline:
             topic = f"{self.name}.{table}"
             copy = f"{table}_copy"
             self.connect(f"-{table}", "postgres_sink", topic, copy, ignore_unknown_fields=True)
+        schema = self.application.remote_schema()
+        self.remote.current.run(f"CREATE SCHEMA {self.name}; {self.enter} {schema}")
+        table = self.remote_table()
+        mode = "insert" if table == "clicks" else "upsert"
+        topic = f"{self.name}.{table}"
+        self.connect("-remote", "postgres_sink", topic, table, url=self.remote.url, mode=mode)
+
+    def remote_table(self) -> str:
+        return "clicks" if self.application.has_clicks else "accounts"
+
+    def add_policies(self, *commands: str) -> None:
+        """Lets the remote sink apply these commands to all accounts."""
+        statements = "ALTER TABLE accounts ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;"
+        for command in commands:
+            condition = "WITH CHECK" if command == "INSERT" else "USING"
+            policy = f"may_{command} ON accounts FOR {command} {condition} (true)"
+            statements += f"CREATE POLICY {policy};"
+        self.remote.current.run(f"{self.enter} BEGIN; {statements} COMMIT")
 
     def next_round(self) -> str:
         """Pauses or resumes a connector, and returns the statements of the round."""
@@ -123,6 +173,8 @@ class Pipeline:
     def check_topics(self) -> Iterator[tuple[str, str]]:
         application = self.application
         tables = [entry["table"] for entry in application.tables()]
+        # The remote copy shows whether the topic of the accounts is right.
+        tables.remove("accounts")
         tables += ["clicks"] * application.has_clicks
         queries = {table: application.rows_of(table) for table in tables}
         # A column list does not grow with the table.
@@ -156,6 +208,11 @@ class Pipeline:
         rows = self.select(wanted | {f"found {table}": f"TABLE {table}" for table in wanted})
         for table in wanted:
             yield table, difference(rows[f"found {table}"], rows[table])
+        table = self.remote_table()
+        columns = "page" if table == "clicks" else "id::text, n, balance"
+        query = f"SELECT {columns} FROM {self.name}.{table}"
+        found = self.remote.current.rows(query)
+        yield f"remote {table}", difference(found, self.postgres.rows(query))
 
     def problems(self) -> dict[str, str]:
         found = dict(self.check_topics()) | dict(self.check_destinations())
@@ -205,10 +262,29 @@ def settle(pipelines: list[Pipeline]) -> dict[Pipeline, dict[str, str]]:
     return unsettled
 
 
-def run_rounds(node: Node, postgres: Postgres, pipelines: list[Pipeline], seed: int) -> None:
+def upgrade(node: Node, postgres: Postgres, pipelines: list[Pipeline]) -> None:
+    """Runs pg_upgrade, which needs all writers stopped, and all sources running."""
+    for pipeline in pipelines:
+        pipeline.resume()
+        for suffix in ("result", "customers", "orders"):
+            node.call("POST", f"/connectors/{pipeline.name}-{suffix}/pause")
+            pipeline.paused.add(f"{pipeline.name}-{suffix}")
+    sinks = "application_name ~ '-(result|customers|orders)$'"
+    sessions = f"SELECT 1 FROM pg_stat_activity WHERE {sinks}"
+    wait_for("the sinks to stop", lambda: not postgres.run(sessions))
+    postgres.upgrade()
+
+
+def run_rounds(
+    node: Node, postgres: Postgres, pipelines: list[Pipeline], seed: int, is_upgraded: bool
+) -> None:
     faults = random.Random(seed)
+    remote = pipelines[0].remote
     node_crash = faults.randrange(ROUNDS)
     server_stop = faults.randrange(ROUNDS)
+    standby_stop, failover = sorted(faults.sample(range(ROUNDS), 2))
+    row_security = faults.randrange(ROUNDS)
+    server_upgrade = faults.randrange(ROUNDS - 1) if is_upgraded else None
     for number in range(ROUNDS):
         postgres.run("\n".join(pipeline.next_round() for pipeline in pipelines))
         if number == node_crash:
@@ -218,29 +294,52 @@ def run_rounds(node: Node, postgres: Postgres, pipelines: list[Pipeline], seed: 
         if number == server_stop:
             postgres.stop(faults.choice(["fast", "immediate"]))
             postgres.start()
+        if number == server_upgrade:
+            upgrade(node, postgres, pipelines)
+        if number == standby_stop:
+            remote.stop_standby()
+        if number == failover:
+            remote.fail_over()
+        if number == row_security:
+            for pipeline in pipelines[::2]:
+                pipeline.add_policies("SELECT", "INSERT", "UPDATE")
     for pipeline in pipelines:
+        pipeline.add_policies("ALL")
         pipeline.resume()
+
+
+def trust_connectors(postgres: Postgres) -> None:
+    """Connectors reconnect often here, and an unoptimized node is slow at SCRAM."""
+    rules = ACCESS_RULES.replace("scram-sha-256", "trust")
+    (postgres.folder / "data/pg_hba.conf").write_text(rules)
+    postgres.run("SELECT pg_reload_conf()", user="postgres")
 
 
 @pytest.mark.parametrize("first", range(FIRST, LAST + 1, SEEDS_AT_ONCE))
 def test_destinations_equal_the_source(tmp_path: Path, first: int) -> None:
-    with (
-        Postgres(os.environ.get("CHANGE_DATA_POSTGRES_BIN", "")) as postgres,
-        Node(tmp_path, connector_flags(tmp_path, [postgres.address]), kafka=False) as node,
-    ):
-        # Connectors reconnect often here, and an unoptimized node is slow at SCRAM.
-        rules = ACCESS_RULES.replace("scram-sha-256", "trust")
-        (postgres.folder / "data/pg_hba.conf").write_text(rules)
-        postgres.run("SELECT pg_reload_conf()", user="postgres")
-        postgres.run(SERVER_SETUP)
+    programs = os.environ.get("CHANGE_DATA_POSTGRES_BIN", "")
+    is_upgraded = not programs and first // SEEDS_AT_ONCE % 2 == 0
+    with ExitStack() as stack:
+        postgres = Postgres(os.environ["UPGRADABLE_POSTGRES_BIN"] if is_upgraded else programs)
+        primary = Postgres(programs)
+        standby = Postgres(programs, primary)
+        for server in (postgres, primary):
+            stack.enter_context(server)
+            trust_connectors(server)
+            server.run(SERVER_SETUP)
+            server.limit_sessions("300ms")
+        standby.options = primary.options
+        remote = Remote(primary, stack.enter_context(standby))
+        flags = connector_flags(tmp_path, [postgres.address, primary.address, standby.address])
+        node = stack.enter_context(Node(tmp_path, flags, kafka=False))
         version = int(postgres.run("SHOW server_version_num")) // 10_000
         seeds = range(first, min(first + SEEDS_AT_ONCE, LAST + 1))
-        pipelines = [Pipeline(node, postgres, seed, version) for seed in seeds]
+        pipelines = [Pipeline(node, postgres, remote, seed, version) for seed in seeds]
         for pipeline in pipelines:
             pipeline.start_sources()
         for pipeline in pipelines:
             pipeline.start_sinks()
-        run_rounds(node, postgres, pipelines, first)
+        run_rounds(node, postgres, pipelines, first, is_upgraded)
         report = []
         for pipeline, problems in settle(pipelines).items():
             script = tmp_path / f"{pipeline.name}.sql"

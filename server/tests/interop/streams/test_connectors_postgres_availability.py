@@ -5,7 +5,14 @@ import signal
 import subprocess
 
 import pytest
-from connector_calls import connector_flags, create, read, table_config, wait_until
+from connector_calls import (
+    append,
+    connector_flags,
+    create,
+    read,
+    table_config,
+    wait_until,
+)
 from nodes import Node, wait_for
 from postgres_server import PASSWORD, Postgres
 
@@ -90,6 +97,65 @@ def test_follows_a_failover_unless_it_lost_a_published_change(tmp_path, postgres
             assert "lacks transactions" in wait_until(node, "t", status="failed")["error"]
         else:
             insert(node, standby, 3)
+
+
+@pytest.mark.parametrize("mode", ["insert", "upsert"])
+@pytest.mark.parametrize("restarts", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_sink_writes_again_what_a_promoted_standby_lacks(tmp_path, postgres, mode, restarts):
+    postgres.run(f"CREATE TABLE copy (id int {'PRIMARY KEY' * (mode == 'upsert')})")
+    with (
+        Postgres(primary=postgres) as standby,
+        Node(tmp_path, connector_flags(tmp_path, [postgres.address, standby.address])) as node,
+    ):
+        url = postgres.url.replace("@", f"@{standby.address},")
+        config = table_config(postgres, "copy", url=url, mode=mode)
+        create(node, "t", "postgres_sink", node.create_topic("t"), config)
+        # More batches than the checkpoint has receipts for.
+        for key in range(30):
+            append(node, "t", [(str(key), {"id": key})])
+            wait_until(node, "t", messages=key + 1)
+            if key == 4:
+                wait_for("the standby", lambda: standby.run("SELECT count(*) FROM copy") == "5")
+                standby.stop("fast")
+        node.call("POST", "/connectors/t/pause")
+        postgres.stop("immediate")
+        standby.start()
+        standby.run("SELECT pg_promote()", user="postgres")
+        if restarts:
+            # The server forgets the fork, and its log passes the lost positions.
+            standby.run("CREATE TABLE other AS SELECT generate_series(1, 10000)")
+            standby.stop("fast")
+            standby.start()
+        node.call("POST", "/connectors/t/resume")
+        ids = [str(key) for key in range(30)]
+        wait_for("the rows", lambda: standby.run("TABLE copy ORDER BY id").split() == ids, 60)
+
+
+def test_source_continues_after_pg_upgrade(tmp_path):
+    with (
+        Postgres(os.environ["UPGRADABLE_POSTGRES_BIN"]) as postgres,
+        Node(tmp_path, connector_flags(tmp_path, [postgres.address])) as node,
+    ):
+        postgres.run("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)")
+        start(node, postgres)
+        insert(node, postgres, 2)
+        postgres.upgrade()
+        postgres.run("BEGIN; INSERT INTO t VALUES (3); DELETE FROM t WHERE id = 3; COMMIT")
+        found = [one["headers"]["postgres-operation"] for one in read(node, "t", 4)]
+        assert found == ["snapshot", "insert", "insert", "delete"]
+
+
+@pytest.mark.long
+def test_source_outlasts_the_timeouts_of_the_server_and_says_why_it_waits(node, postgres):
+    postgres.limit_sessions("500ms")
+    creator = "SELECT active_pid FROM pg_replication_slots"
+    with postgres.transaction("CREATE TABLE other ()"):
+        create(node, "t", "postgres_source", "t", table_config(postgres, "t"))
+        first = wait_for("the slot", lambda: postgres.run(creator))
+        await_error(node, "waits for running transactions")
+        assert postgres.run(creator) == first
+    read(node, "t", 1)
+    insert(node, postgres, 2)
 
 
 def test_tls_modes_verify_what_libpq_verifies(tmp_path, node, postgres):

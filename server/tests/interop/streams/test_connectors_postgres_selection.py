@@ -119,6 +119,26 @@ def test_unsuitable_option_leaves_the_table_writable(
     assert shop.sql("UPDATE a SET age = 1; TABLE pg_replication_slots") == ""
 
 
+@pytest.mark.parametrize(
+    ("key", "option"), [("PRIMARY KEY", {"where": "age > 1"}), ("", {"full_row": True})]
+)
+def test_table_whose_next_partition_would_break_updates_is_refused(
+    shop: Shop, key: str, option: JsonObject
+) -> None:
+    shop.sql(f"""DROP TABLE a; CREATE TABLE a (id int {key}, age int) PARTITION BY LIST (id); {FULL}
+        CREATE TABLE a1 PARTITION OF a FOR VALUES IN (1); ALTER TABLE a1 REPLICA IDENTITY FULL""")
+    shop.start({"table": "a"} | option)
+    assert "a new partition" in shop.error()
+    shop.sql("CREATE TABLE a2 PARTITION OF a FOR VALUES IN (2); UPDATE a SET age = 1")
+
+
+def test_snapshot_needs_no_privilege_on_the_whole_table(shop: Shop) -> None:
+    shop.sql(f"""{PEOPLE} CREATE PUBLICATION narrow FOR TABLE a (id, age);
+        REVOKE ALL ON a FROM app; GRANT SELECT (id, age) ON a TO app""")
+    shop.start("a", publication="narrow")
+    shop.expect("a", "snapshot 1")
+
+
 def test_column_list_gives_way_to_a_later_full_identity(shop: Shop) -> None:
     shop.sql(PEOPLE)
     shop.start({"table": "a", "columns": ["id"]})

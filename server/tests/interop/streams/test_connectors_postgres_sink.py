@@ -588,6 +588,50 @@ def test_rows_of_inheriting_tables_are_updated_and_deleted(
     assert postgres.run(f"TABLE {name} ORDER BY id").split() == ["2|2", "3|3"]
 
 
+def test_policy_that_may_hide_rows_holds_the_sink_back(node, postgres, name):
+    postgres.run(f"""CREATE TABLE {name} (id int PRIMARY KEY); INSERT INTO {name} VALUES (1);
+        ALTER TABLE {name} ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+        CREATE POLICY everything ON {name} USING (true);
+        CREATE POLICY keep ON {name} AS RESTRICTIVE FOR DELETE USING (id > 1)""")
+    append(node, name, [("1", None)])
+    start(node, postgres, name)
+    assert "row-level security" in wait_until(node, name, status="retrying", messages=0)["error"]
+    postgres.run(f"DROP POLICY keep ON {name}")
+    wait_until(node, name, messages=1)
+    assert postgres.rows(f"TABLE {name}") == []
+
+
+@pytest.mark.parametrize("has_references", [False, True])
+@pytest.mark.parametrize(
+    ("key_type", "spellings"),
+    [("citext", ["'a' || n", "'A' || n"]), ("numeric", ["n", "n + 0.0"])],
+)
+def test_key_that_changes_its_spelling_keeps_its_row(
+    node, postgres, name, key_type, spellings, has_references
+):
+    origin = f"{name}_origin"
+    postgres.run(f"""CREATE EXTENSION IF NOT EXISTS citext;
+        CREATE TABLE {origin} (id {key_type} PRIMARY KEY, n int);
+        CREATE TABLE {name} (LIKE {origin} INCLUDING ALL);
+        CREATE TABLE {name}_child (parent {key_type} REFERENCES {name} ON DELETE CASCADE);
+        INSERT INTO {origin} SELECT {spellings[0]}, n FROM generate_series(1, 20) n""")
+    node.call("PUT", f"/topics/{origin}", {"partitions": 4, "compaction": True})
+    create(node, origin, "postgres_source", origin, table_config(postgres, origin))
+    create(node, name, "postgres_sink", origin, table_config(postgres, name))
+    wait_until(node, name, messages=20)
+    if has_references:
+        postgres.run(f"INSERT INTO {name}_child SELECT id FROM {name}")
+    node.call("POST", f"/connectors/{name}/pause")
+    for spelling in (1, 0, 1):
+        postgres.run(f"UPDATE {origin} SET id = {spellings[spelling]}")
+    wait_until(node, origin, messages=140)
+    node.call("POST", f"/connectors/{name}/resume")
+    wait_until(node, name, messages=140, dead_letters=0)
+    assert postgres.run(f"TABLE {name} ORDER BY n") == postgres.run(f"TABLE {origin} ORDER BY n")
+    assert len(postgres.rows(f"TABLE {name}_child")) == 20 * has_references
+    node.call("DELETE", f"/connectors/{origin}")
+
+
 def test_sink_ends_the_session_of_its_predecessor(node, postgres, name):
     postgres.run(f"CREATE TABLE {name} (id int PRIMARY KEY)")
     append(node, name, [(None, {"id": 1})])
