@@ -19,6 +19,7 @@ use sprawl_core::tasks::mqtt::{
 use sprawl_core::time::WallTime;
 use sprawl_server_service::ServiceError;
 use sprawl_server_service::authorization::Need;
+use sprawl_server_service::messages::consumer::PULL_MAX;
 use tokio::time::Sleep;
 
 use super::context::{ReceiveWindow, SessionContext};
@@ -178,7 +179,8 @@ impl Outbound {
         task: &mut Context<'_>,
         subscriptions: &Subscriptions,
     ) -> Result<Option<SessionEvent>, SessionFailure> {
-        let free = self.free_slots();
+        // A large window must not fill with payloads that a slow socket has yet to take.
+        let free = self.free_slots().min((2 * PULL_MAX).saturating_sub(self.ready.len()));
         self.ready.extend(self.shares.poll_pulls(task, free)?);
         self.poll_figures(task, subscriptions);
         while self.fill_ready(task, subscriptions)? {
