@@ -144,6 +144,8 @@ mod tests {
             is_published: true,
             number: 1,
             is_identity: false,
+            has_spellings: false,
+            equality: String::new(),
         };
         match field(&column, json, notation) {
             Ok(changed) => changed.unwrap_or_else(|| json.to_owned()),

@@ -81,7 +81,7 @@ fn decimals_keep_every_digit() {
     let text = |scale: u32, value: i128| {
         let schema =
             json!({"type": "bytes", "logicalType": "decimal", "precision": 99, "scale": scale});
-        parse(Avro, schema).to_json(&[&long(16)[..], &value.to_be_bytes()].concat()).expect("JSON")
+        parse(Avro, schema).to_json(&value.to_be_bytes()).expect("JSON")
     };
     assert_eq!(text(0, i128::MIN), i128::MIN.to_string());
     assert_eq!(text(0, 0), "0");
