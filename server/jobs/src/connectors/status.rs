@@ -18,6 +18,8 @@ use super::definition::{ConnectorSettings, Definition};
 use super::positions::SinkPositions;
 use crate::Connectors;
 
+/// The wait for each answer that a health check needs.
+const HEALTH_WAIT: Duration = Duration::from_millis(400);
 /// The pause before a task that is not ready is asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 

@@ -95,12 +95,11 @@ impl<'a> Resolver<'a> {
                 let has_columns = place == Place::Message && node == Some(wanted);
                 self.record(written, fields, has_columns, &mut resolution)?;
             }
-            (Kind::Enum { symbols: written, .. }, Some(Kind::Enum { symbols, default }))
-                if self.evolution.is_reader_newer =>
-            {
-                if let Some(default) = default {
-                    resolution.symbols = self.symbols(written, symbols, &symbols[*default]);
-                }
+            (
+                Kind::Enum { symbols: written, .. },
+                Some(Kind::Enum { symbols, default: Some(default) }),
+            ) if self.evolution.is_reader_newer => {
+                resolution.symbols = self.symbols(written, symbols, &symbols[*default]);
             }
             _ => {}
         }

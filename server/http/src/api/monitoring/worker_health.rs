@@ -58,7 +58,7 @@ pub(super) async fn findings(state: &ApiState) -> Vec<HealthFinding> {
     found.chain(outdated).chain(stalled).chain(connectors).collect()
 }
 
-fn check_connectors(state: &ApiState) -> Option<HealthFinding> {
+async fn check_connectors(state: &ApiState) -> Option<HealthFinding> {
     let failing = state.connectors.failing_connectors().await.into_iter();
     let names = failing.map(|(name, reason)| format!("{name} ({reason})"));
     let text = (
