@@ -39,6 +39,8 @@ pub enum Notation {
     JsonText,
     /// Base64 text.
     Bytes,
+    /// A string of an older schema, whose UTF-8 the newest one reads as bytes.
+    TextAsBytes,
     /// An integer that may need all of 64 bits.
     Unsigned,
 }
@@ -95,10 +97,12 @@ impl Notation {
         )
     }
 
-    /// Returns the notation of a plain integer, if a reader's schema has this one for its field.
-    pub fn of_plain_integer(self) -> Option<Self> {
+    /// Returns the notation of a value that was written without one, if a reader's schema has
+    /// this one for its field.
+    pub fn of_older_value(self) -> Option<Self> {
         match self {
             Self::Timestamp(unit) => Some(Self::LocalTimestamp(unit)),
+            Self::Bytes => Some(Self::TextAsBytes),
             other => other.is_count().then_some(other),
         }
     }
@@ -113,7 +117,7 @@ impl Notation {
             Self::Timestamp(_) | Self::ZonedTimestamp => "timestamp with time zone",
             Self::VariableScaleDecimal => "numeric",
             Self::JsonText => "json",
-            Self::Bytes => "bytea",
+            Self::Bytes | Self::TextAsBytes => "bytea",
             Self::Unsigned => "numeric(20,0)",
         }
     }
@@ -146,7 +150,11 @@ impl Notation {
                 let document = value.string().ok()?;
                 return Some(Input::parse(document.as_bytes()).ok()?.json().to_owned());
             }
-            Self::Timestamp(_) | Self::ZonedTimestamp | Self::Bytes | Self::Unsigned => {
+            Self::Timestamp(_)
+            | Self::ZonedTimestamp
+            | Self::Bytes
+            | Self::TextAsBytes
+            | Self::Unsigned => {
                 return Some(json.to_owned());
             }
         };
@@ -178,6 +186,7 @@ impl Notation {
             | Self::VariableScaleDecimal
             | Self::JsonText
             | Self::Bytes
+            | Self::TextAsBytes
             | Self::Unsigned => None,
         }
     }

@@ -97,6 +97,9 @@ fn value(column: &Column, json: &str, notation: Option<Notation>) -> Result<Stri
                 None => json.to_owned(),
             }
         }
+        Some(Notation::TextAsBytes) if element == "bytea" && json.starts_with('"') => {
+            json_string(&bytea_text(column_value::text(json).as_bytes()))
+        }
         // PostgreSQL would read 120000 as noon.
         _ if is_number && is_time_of_day(column) => {
             return Err(FieldError::UnknownUnit(column.quoted.clone()));

@@ -33,7 +33,7 @@ impl ParquetField {
     ) -> Self {
         let stored = match (declared, notation) {
             (Some(declared), _) => Some(declared),
-            (None, Some(Notation::Bytes)) => None,
+            (None, Some(Notation::Bytes | Notation::TextAsBytes)) => None,
             (None, Some(Notation::Date)) => Some(DataType::Date),
             (None, Some(Notation::TimeOfDay(_))) => Some(DataType::Time),
             (None, Some(Notation::LocalTimestamp(_))) => Some(DataType::Timestamp),

@@ -84,7 +84,7 @@ impl TopicNotations {
         let mut all = written;
         for (name, field) in &self.0 {
             let own = field.notation;
-            let Some(notation) = (if field.is_copied { Some(own) } else { own.of_plain_integer() })
+            let Some(notation) = (if field.is_copied { Some(own) } else { own.of_older_value() })
             else {
                 continue;
             };
