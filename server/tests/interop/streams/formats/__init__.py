@@ -1,0 +1,1 @@
+"""Generates schemas, evolutions and values, and compares what Sprawl makes of them."""

@@ -1,0 +1,232 @@
+"""The topics, jobs and sinks of one seed, and their comparison with the reference library."""
+
+import base64
+import random
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+import sql_jobs
+from connector_calls import create, table_config
+from nodes import Node, wait_for
+from postgres_server import Postgres
+
+from . import avro_cases, json_cases, protobuf_cases
+from .case import Column, Fields, Message, is_same
+from .destinations import ParquetReader, Receiver, parquet_type, parse_json, table_rows
+
+GENERATORS = [avro_cases.generate, protobuf_cases.generate, json_cases.generate]
+PREFIX_BYTES = 5
+
+
+@dataclass
+class Servers:
+    """A node, and the destinations that it may reach."""
+
+    node: Node
+    postgres: Postgres
+    receiver: Receiver
+    parquet: ParquetReader
+
+    def register(self, subject: str, schema: str, schema_type: str = "AVRO") -> bytes:
+        """Registers a schema, and returns the prefix of its messages."""
+        body = {"schemaType": schema_type, "schema": schema}
+        answer = self.node.call("POST", f"/registry/subjects/{subject}/versions", body)
+        return b"\0" + answer["id"].to_bytes(4, "big")
+
+    def publish(self, topic: str, payloads: list[bytes]) -> None:
+        encoded = [base64.b64encode(payload).decode() for payload in payloads]
+        batch = [{"topic": topic, "payload_base64": one} for one in encoded]
+        self.node.call("POST", "/publish/batch", batch)
+
+    def add_webhook(self, name: str, topic: str) -> None:
+        config = {"url": f"http://{self.receiver.address}/{name}"}
+        create(self.node, name, "webhook_sink", topic, config)
+
+    def add_bucket(self, name: str, topic: str, form: str) -> None:
+        keys = {"access_key_secret": "password", "secret_key_secret": "password"}
+        place = {"endpoint": f"http://{self.receiver.address}", "bucket": name}
+        options = {"format": form, "flush_interval_ms": 100}
+        create(self.node, name, "s3_sink", topic, keys | place | options)
+
+    def add_table(self, name: str, topic: str, columns: list[Column]) -> None:
+        listed = ", ".join(f"{column.name} {column.sql_type}" for column in columns)
+        self.postgres.run(f"CREATE TABLE {topic} ({listed}, PRIMARY KEY (id))")
+        create(
+            self.node, name, "postgres_sink", topic, table_config(self.postgres, topic)
+        )
+
+    def await_sink(self, name: str, count: int) -> None:
+        def handled() -> Fields | None:
+            status = self.node.get(f"/connectors/{name}")
+            assert status["status"] != "failed", status
+            total = (status["messages"] or 0) + (status["dead_letters"] or 0)
+            return status if total >= count else None
+
+        if wait_for(f"{name} to write {count} messages", handled, 60)["dead_letters"]:
+            letters = sql_jobs.messages(self.node, f"_dead.connectors.{name}")
+            raise AssertionError(
+                (name, [one["headers"]["Sprawl-Dead-Reason"] for one in letters])
+            )
+
+
+class Flow:
+    """A source with four sinks, a job to JSON with two, and a job to the source's newest schema."""
+
+    def __init__(self, servers: Servers, seed: int) -> None:
+        self.servers = servers
+        self.node = servers.node
+        self.generator = random.Random(seed)
+        self.case = GENERATORS[seed % len(GENERATORS)](self.generator)
+        self.source = f"seed{seed}"
+        self.json = f"{self.source}_json"
+        self.copy = f"{self.source}_copy"
+        self.old, self.new = self.case.columns
+        names = {column.name for column in self.new}
+        # The sink of the source writes each field under the name that its message has.
+        self.all_columns = self.new + [
+            column for column in self.old if column.name not in names
+        ]
+        self.differences: list[str] = []
+
+    def start(self) -> None:
+        servers = self.servers
+        kind = self.case.schema_type
+        prefixes = [
+            servers.register(f"{self.source}-value", one, kind)
+            for one in self.case.schemas
+        ]
+        servers.register(f"{self.copy}-value", self.case.schemas[1], kind)
+        for topic in (self.source, self.copy):
+            self.node.create_topic(topic, schema={"subject": f"{topic}-value"})
+        payloads = [
+            prefixes[one.version] * one.has_schema_id + one.body
+            for one in self.case.messages
+        ]
+        servers.publish(self.source, payloads)
+        for output in (self.json, self.copy):
+            listed = self.generator.choice(
+                ["*", ", ".join(one.name for one in self.new)]
+            )
+            sql_jobs.run(
+                self.node,
+                f"CREATE STREAM {output} AS SELECT {listed} FROM {self.source}",
+            )
+        servers.add_webhook(f"{self.source}-hook", self.source)
+        servers.add_bucket(f"{self.source}-lines", self.source, "ndjson")
+        servers.add_bucket(f"{self.source}-files", self.source, "parquet")
+        servers.add_table(f"{self.source}-table", self.source, self.all_columns)
+        servers.add_bucket(f"{self.source}-job-files", self.json, "parquet")
+        servers.add_table(f"{self.source}-job-table", self.json, self.new)
+
+    def check(self) -> list[str]:
+        """Returns the differences from the reference."""
+        self.check_jobs()
+        for sink in ("hook", "lines", "files", "table", "job-files", "job-table"):
+            self.servers.await_sink(f"{self.source}-{sink}", len(self.case.messages))
+        self.check_json()
+        self.check_parquet()
+        self.check_tables()
+        return self.differences
+
+    def check_jobs(self) -> None:
+        for job in (self.json, self.copy):
+            if sql_jobs.settle(self.node, job)["rows_failed"]:
+                errors = self.node.get(f"/jobs/{job}")["errors_topic"]
+                reasons = [
+                    one["headers"] for one in sql_jobs.messages(self.node, errors)
+                ]
+                raise AssertionError((job, reasons))
+        resolved = [message.resolved for message in self.case.messages]
+        rows = [
+            parse_json(one["payload"])
+            for one in sql_jobs.messages(self.node, self.json)
+        ]
+        self.compare("job", rows, [one.exact for one in resolved])
+        copies = [
+            payload_of(one)[PREFIX_BYTES:]
+            for one in sql_jobs.messages(self.node, self.copy)
+        ]
+        self.compare(
+            "copy", map(self.case.read, copies), [one.value for one in resolved]
+        )
+
+    def check_json(self) -> None:
+        plain = [message.written.plain for message in self.case.messages]
+        _, text = self.node.request(
+            "GET", f"/topics/{self.source}/messages?offset=0&decode=true"
+        )
+        read = parse_json(text)["messages"]
+        self.compare(
+            "read",
+            [one.get("decoded") or parse_json(one["payload"]) for one in read],
+            plain,
+        )
+        for sink in ("hook", "lines"):
+            envelopes = self.servers.receiver.envelopes(f"{self.source}-{sink}")
+            self.compare(sink, [envelope["payload"] for envelope in envelopes], plain)
+
+    def check_parquet(self) -> None:
+        wanted_types = {
+            column.name: parquet_type(column.sql_type) for column in self.new
+        }
+        kept = {column.former for column in self.new}
+        removed = [column.name for column in self.old if column.name not in kept]
+        direct = []
+        for message in self.case.messages:
+            extra = {
+                name: message.written.exact[name]
+                for name in removed
+                if message.version == 0
+            }
+            direct.append(self.sink_cells(message) | {"sprawl_extra": extra or None})
+        resolved = [message.resolved.cells for message in self.case.messages]
+        for sink, wanted in (("files", direct), ("job-files", resolved)):
+            files = self.servers.receiver.received(f"{self.source}-{sink}")
+            types, rows = self.servers.parquet.read(files, self.new)
+            self.compare(
+                f"{sink} types",
+                [{name: types[name] for name in wanted_types}],
+                [wanted_types],
+            )
+            self.compare(sink, rows, wanted)
+
+    def check_tables(self) -> None:
+        direct = []
+        for message in self.case.messages:
+            cells = self.sink_cells(message)
+            kept = {
+                one.name: cells[one.name] for one in self.new if one.former == one.name
+            }
+            direct.append(message.written.cells | kept)
+        postgres = self.servers.postgres
+        self.compare(
+            "table", table_rows(postgres, self.source, self.all_columns), direct
+        )
+        resolved = [message.resolved.cells for message in self.case.messages]
+        self.compare("job-table", table_rows(postgres, self.json, self.new), resolved)
+
+    def sink_cells(self, message: Message) -> Fields:
+        """Returns the columns of the newest schema. A sink stores nested values as they are."""
+        cells = dict(message.resolved.cells)
+        for column in self.new:
+            if message.version == 0 and column.former and column.sql_type == "jsonb":
+                cells[column.name] = message.written.cells[column.former]
+        return cells
+
+    def compare(
+        self, place: str, found: Iterable[Fields], wanted: list[Fields]
+    ) -> None:
+        """Compares rows in their order. A top-level field that is missing counts as null."""
+        for number, (row, wanted_row) in enumerate(zip(found, wanted, strict=True)):
+            for name in sorted(row.keys() | wanted_row.keys()):
+                if not is_same(row.get(name), wanted_row.get(name)):
+                    self.differences.append(
+                        f"{self.source} {place}, row {number}, {name}: "
+                        f"{row.get(name)!r} instead of {wanted_row.get(name)!r}"
+                    )
+
+
+def payload_of(message: Fields) -> bytes:
+    if "payload_base64" in message:
+        return base64.b64decode(message["payload_base64"])
+    return message["payload"].encode()

@@ -1,0 +1,110 @@
+"""Values of random schemas pass reads, jobs and every sink as their formats' libraries read them.
+
+Each seed has one format, two versions of a schema, and messages of both. FORMAT_SEEDS selects the
+seeds, such as 0-499.
+"""
+
+import base64
+import json
+import os
+from datetime import time
+
+import pytest
+import sql_jobs
+from connector_calls import connector_flags
+from formats.case import Column
+from formats.destinations import ParquetReader, running_receiver, table_rows
+from formats.flow import Flow, Servers
+from nodes import Node, wait_for
+from postgres_server import Postgres
+
+FIRST, LAST = map(int, os.environ.get("FORMAT_SEEDS", "0-8").split("-"))
+# A seed has six connectors, and a cluster at most 64.
+SEEDS_AT_ONCE = 10
+
+
+@pytest.fixture(scope="module")
+def postgres():
+    with Postgres() as server:
+        yield server
+
+
+@pytest.fixture
+def servers(tmp_path, postgres):
+    with running_receiver() as receiver:
+        flags = connector_flags(tmp_path, [postgres.address, receiver.address])
+        with Node(tmp_path, flags) as node:
+            yield Servers(node, postgres, receiver, ParquetReader(tmp_path))
+
+
+@pytest.mark.parametrize("first", range(FIRST, LAST + 1, SEEDS_AT_ONCE))
+def test_values_arrive_as_the_reference_library_reads_them(servers, first):
+    flows = [
+        Flow(servers, seed)
+        for seed in range(first, min(first + SEEDS_AT_ONCE, LAST + 1))
+    ]
+    for flow in flows:
+        flow.start()
+    differences = [difference for flow in flows for difference in flow.check()]
+    assert not differences, "\n".join(differences)
+
+
+def record(**fields):
+    listed = [{"name": name, "type": kind} for name, kind in fields.items()]
+    return json.dumps({"type": "record", "name": "Row", "fields": listed})
+
+
+def test_binary_frames_are_not_decoded_by_the_schema_of_another_topic(servers):
+    frame = servers.register("accounts-value", record(id="long")) + b"\x02"
+    servers.publish("frames", [frame])
+    servers.add_webhook("frames", "frames")
+    servers.await_sink("frames", 1)
+    [envelope] = servers.receiver.envelopes("frames")
+    assert envelope["payload_text"].encode() == frame
+    path = "/topics/frames/messages?offset=0&decode=true"
+    assert (
+        "not a schema of this topic"
+        in servers.node.get(path)["messages"][0]["decode_error"]
+    )
+    assert sql_jobs.run(servers.node, "SELECT id FROM frames")["rows"] == []
+
+    servers.register("frames-value", record(id="long"))
+    assert servers.node.get(path)["messages"][0]["decoded"] == {"id": 1}
+
+
+def test_key_that_a_job_passes_on_keeps_its_schema_and_its_unit(servers):
+    node = servers.node
+    schema = record(id={"type": "int", "logicalType": "time-millis"})
+    key_prefix = servers.register("hours-key", schema)
+    value_prefix = servers.register(
+        "hours-value", record(id=json.loads(schema)["fields"][0]["type"], n="long")
+    )
+    node.create_topic("hours", compaction=True)
+    sql_jobs.run(node, "CREATE TABLE open_hours AS SELECT * FROM hours")
+    columns = [Column("id", "time"), Column("n", "bigint")]
+    for topic in ("hours", "open_hours"):
+        servers.add_table(topic, topic, columns)
+
+    def write(count, fields):
+        key = base64.b64encode(key_prefix + count).decode()
+        payload = fields and base64.b64encode(value_prefix + count + fields).decode()
+        message = {"key_base64": key} | (
+            {"payload_base64": payload} if fields else {"payload": None}
+        )
+        node.call("POST", "/topics/hours/partitions/0/append", {"messages": [message]})
+
+    def await_rows(rows):
+        for table in ("hours", "open_hours"):
+            wait_for(
+                table,
+                lambda table=table: (
+                    table_rows(servers.postgres, table, columns) == rows
+                ),
+            )
+
+    # 120,000 milliseconds, which PostgreSQL would read as noon.
+    two_minutes = b"\x80\xd3\x0e"
+    write(two_minutes, b"\x02")
+    await_rows([{"id": time(0, 2), "n": 1}])
+    write(two_minutes, None)
+    await_rows([])
