@@ -116,9 +116,7 @@ fn existing_subscription_is_not_taken_for_a_new_one() {
         connection.send_raw(request.as_bytes()).expect("a response").status
     };
     assert_eq!([create(), create()], [200, 412]);
-    assert_eq!(post(at, "/subscribe", body.clone())["ignored"], Value::Null);
-    let earlier = json!({"id": "s", "topics": ["t"], "from": "earliest"});
-    assert_eq!(post(at, "/subscribe", earlier)["ignored"], json!(["from"]));
+    assert_eq!(post(at, "/subscribe", body.clone())["id"], "s");
 }
 
 mod multi_node {

@@ -102,7 +102,7 @@ pub(crate) struct Subscribed {
     #[serde(skip_serializing_if = "Option::is_none")]
     partitions: Option<Vec<AssignedPartition>>,
     /// The given delivery settings that differ from those of the existing group, which keeps its
-    /// own; or `from`, if the existing subscription had another start. Omitted if there are none.
+    /// own. Omitted if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     ignored: Option<Vec<&'static str>>,
 }
@@ -182,14 +182,10 @@ async fn create(
         let detail = format!("subscription '{}' already exists", found.id);
         return Err(Problem::precondition_failed(detail));
     }
-    let names_start = params.from.is_some();
     let (from, settings) = params.into_settings()?;
     let outcome =
         service.subscriptions().subscribe(caller, subscription, from, settings.try_into()?).await?;
-    let stored = service.view().subscriptions.get(&outcome.id).map(|found| found.from);
-    let ignores_start = names_start && stored.is_some_and(|stored| stored != from);
-    let ignored = ignores_start.then(|| vec!["from"]);
-    Ok(Subscribed { ignored, ..Subscribed::new(service, outcome.id, &outcome.topics) })
+    Ok(Subscribed::new(service, outcome.id, &outcome.topics))
 }
 
 async fn join(
