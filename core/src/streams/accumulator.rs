@@ -107,7 +107,8 @@ impl Accumulator {
         None
     }
 
-    /// Adds the rows of another accumulator of the same function. Returns what [`Self::update`] does.
+    /// Adds the rows of another accumulator of the same function. Returns what [`Self::update`]
+    /// does.
     pub(super) fn merge(&mut self, other: Self) -> Option<RowError> {
         match other {
             Self::Min(value) | Self::Max(value) => return self.update(&value, Sign::Add),

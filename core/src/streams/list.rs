@@ -66,7 +66,7 @@ impl List {
         }
     }
 
-    /// Whether the aggregate has an ORDER BY, whose first expression has values of several families.
+    /// Whether the first expression of the aggregate's ORDER BY has values of several families.
     pub(super) fn has_mixed_order(&self, aggregate: &Aggregate) -> bool {
         // The condition and the value come before the order.
         if !matches!(&aggregate.argument, Expr::Typed(_, operands) if operands.len() > 2) {

@@ -161,7 +161,8 @@ impl Job {
                     None => "has had no row with a usable event time".to_owned(),
                 };
                 let cause = format!(
-                    "partition {partition} of \"{topic}\", which holds back the watermark and {state}"
+                    "partition {partition} of \"{topic}\", which holds back the watermark and \
+                     {state}"
                 );
                 let is_reported = has_stopped || behind >= Some(REPORTED_PARTITION_LAG);
                 is_reported.then_some(Wait { cause, is_stalled: has_stopped })
