@@ -39,10 +39,7 @@ def servers(tmp_path, postgres):
 
 @pytest.mark.parametrize("first", range(FIRST, LAST + 1, SEEDS_AT_ONCE))
 def test_values_arrive_as_the_reference_library_reads_them(servers, first):
-    flows = [
-        Flow(servers, seed)
-        for seed in range(first, min(first + SEEDS_AT_ONCE, LAST + 1))
-    ]
+    flows = [Flow(servers, seed) for seed in range(first, min(first + SEEDS_AT_ONCE, LAST + 1))]
     for flow in flows:
         flow.start()
     differences = [difference for flow in flows for difference in flow.check()]
@@ -62,10 +59,7 @@ def test_binary_frames_are_not_decoded_by_the_schema_of_another_topic(servers):
     [envelope] = servers.receiver.envelopes("frames")
     assert envelope["payload_text"].encode() == frame
     path = "/topics/frames/messages?offset=0&decode=true"
-    assert (
-        "not a schema of this topic"
-        in servers.node.get(path)["messages"][0]["decode_error"]
-    )
+    assert "not a schema of this topic" in servers.node.get(path)["messages"][0]["decode_error"]
     assert sql_jobs.run(servers.node, "SELECT id FROM frames")["rows"] == []
 
     servers.register("frames-value", record(id="long"))
@@ -97,9 +91,7 @@ def test_key_that_a_job_passes_on_keeps_its_schema_and_its_unit(servers):
         for table in ("hours", "open_hours"):
             wait_for(
                 table,
-                lambda table=table: (
-                    table_rows(servers.postgres, table, columns) == rows
-                ),
+                lambda table=table: table_rows(servers.postgres, table, columns) == rows,
             )
 
     # 120,000 milliseconds, which PostgreSQL would read as noon.

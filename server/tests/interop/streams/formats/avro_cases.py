@@ -63,9 +63,7 @@ def generate(generator: random.Random) -> Case:
             fastavro.schemaless_writer(body, meaning, row)
             data = body.getvalue()
             written = reading(writer, read(data, writer))
-            messages.append(
-                Message(version, data, written, reading(new, read(data, meaning, new)))
-            )
+            messages.append(Message(version, data, written, reading(new, read(data, meaning, new))))
     columns = [
         columns_of(old, []),
         columns_of(new, [field["name"] for field in old["fields"]]),
@@ -90,14 +88,10 @@ class Schemas:
             for version, field in zip(fields, change, strict=True):
                 version.extend([field] if field else [])
         self.generator.shuffle(fields[2])
-        old, annotated, new = (
-            {"type": "record", "name": "Row", "fields": one} for one in fields
-        )
+        old, annotated, new = ({"type": "record", "name": "Row", "fields": one} for one in fields)
         return old, annotated, new
 
-    def change(
-        self, field: Fields
-    ) -> tuple[Fields | None, Fields | None, Fields | None]:
+    def change(self, field: Fields) -> tuple[Fields | None, Fields | None, Fields | None]:
         kind = field["type"]
         roll = self.generator.random()
         if roll < 0.1:
@@ -143,17 +137,10 @@ class Schemas:
         if roll < 0.82:
             return {"type": "map", "values": self.any(depth + 1)}
         if roll < 0.9:
-            fields = [
-                {"name": name, "type": self.any(depth + 1)} for name in ("a", "b")
-            ]
+            fields = [{"name": name, "type": self.any(depth + 1)} for name in ("a", "b")]
             return self.named("record", fields=fields)
-        twins = [
-            self.named("record", fields=[{"name": "a", "type": "long"}])
-            for _ in range(2)
-        ]
-        return self.generator.choice(
-            [twins, ["string", "bytes"], ["null", "long", "string"]]
-        )
+        twins = [self.named("record", fields=[{"name": "a", "type": "long"}]) for _ in range(2)]
+        return self.generator.choice([twins, ["string", "bytes"], ["null", "long", "string"]])
 
     def scalar(self) -> Schema:
         roll = self.generator.random()
@@ -163,9 +150,7 @@ class Schemas:
             return {"type": TIMES[name][0], attribute: name}
         if roll < 0.5:
             digits = {"precision": 24, "scale": self.generator.choice([0, 2, 9])}
-            base = self.generator.choice(
-                [{"type": "bytes"}, self.named("fixed", size=11)]
-            )
+            base = self.generator.choice([{"type": "bytes"}, self.named("fixed", size=11)])
             return base | {"logicalType": "decimal"} | digits
         named = [self.named("enum", symbols=["A", "B"]), self.named("fixed", size=3)]
         primitives = ["boolean", "int", "long", "float", "double", "string", "bytes"]
@@ -177,9 +162,7 @@ class Schemas:
 
 def annotation(schema: Schema) -> str | None:
     """Returns the name of a type of `TIMES`."""
-    name = isinstance(schema, dict) and schema.get(
-        "logicalType", schema.get("connect.name")
-    )
+    name = isinstance(schema, dict) and schema.get("logicalType", schema.get("connect.name"))
     return name if name in TIMES else None
 
 
@@ -198,9 +181,7 @@ def value(generator: random.Random, schema: Schema) -> object:
             count = case.micros(generator)
             return (count % DAY_MICROS if sql_type == "time" else count) // unit
         case {"logicalType": "decimal", "scale": scale}:
-            unscaled = generator.choice(
-                [0, -1, 128, generator.randint(-(10**23), 10**23)]
-            )
+            unscaled = generator.choice([0, -1, 128, generator.randint(-(10**23), 10**23)])
             return Decimal(unscaled).scaleb(-scale)
         case {"type": "record", "fields": fields}:
             return {field["name"]: value(generator, field["type"]) for field in fields}
@@ -226,24 +207,17 @@ def value(generator: random.Random, schema: Schema) -> object:
 
 
 def read(data: bytes, writer: Schema, reader: Schema = None) -> Fields:
-    return fastavro.schemaless_reader(
-        io.BytesIO(data), writer, reader, return_record_name=True
-    )
+    return fastavro.schemaless_reader(io.BytesIO(data), writer, reader, return_record_name=True)
 
 
 def reading(schema: Schema, row: Fields) -> Reading:
-    cells = {
-        field["name"]: cell(field["type"], row[field["name"]])
-        for field in schema["fields"]
-    }
+    cells = {field["name"]: cell(field["type"], row[field["name"]]) for field in schema["fields"]}
     return Reading(row, to_json(schema, row, False), to_json(schema, row, True), cells)
 
 
 def only_branch(schema: Schema) -> Schema:
     """Returns the type of an optional value, and any other type as it is."""
-    others = (
-        [one for one in schema if one != "null"] if isinstance(schema, list) else []
-    )
+    others = [one for one in schema if one != "null"] if isinstance(schema, list) else []
     return others[0] if len(others) == 1 else schema
 
 
@@ -260,10 +234,7 @@ def to_json(schema: Schema, found: object, is_exact: bool) -> object:
         case list(), bytes(data):
             return {"@branch": "bytes", "@value": case.bytes_json(data)}
         case {"type": "record", "fields": fields}, row:
-            return {
-                one["name"]: to_json(one["type"], row[one["name"]], is_exact)
-                for one in fields
-            }
+            return {one["name"]: to_json(one["type"], row[one["name"]], is_exact) for one in fields}
         case {"type": "array", "items": kind}, items:
             return [to_json(kind, item, is_exact) for item in items]
         case {"type": "map", "values": kind}, entries:
@@ -301,12 +272,8 @@ def cell(schema: Schema, found: object) -> object:
         return to_json(schema, found, True)
     name = annotation(only_branch(schema))
     if name and name.startswith(DEBEZIUM):
-        moment = case.EPOCH.replace(tzinfo=None) + timedelta(
-            microseconds=found * TIMES[name][2]
-        )
-        return {"date": moment.date(), "time": moment.time(), "timestamp": moment}[
-            column
-        ]
+        moment = case.EPOCH.replace(tzinfo=None) + timedelta(microseconds=found * TIMES[name][2])
+        return {"date": moment.date(), "time": moment.time(), "timestamp": moment}[column]
     return without_name(found)
 
 

@@ -71,19 +71,13 @@ class Case:
 
 def integer(generator: random.Random, bits: int, is_signed: bool = True) -> int:
     """Returns an integer, often at the edge of its type or beyond the precision of a double."""
-    low, high = (
-        (-(2 ** (bits - 1)), 2 ** (bits - 1) - 1) if is_signed else (0, 2**bits - 1)
-    )
-    return generator.choice(
-        [low, high, 0, 5, min(high, 2**53 + 1), generator.randint(low, high)]
-    )
+    low, high = (-(2 ** (bits - 1)), 2 ** (bits - 1) - 1) if is_signed else (0, 2**bits - 1)
+    return generator.choice([low, high, 0, 5, min(high, 2**53 + 1), generator.randint(low, high)])
 
 
 def double(generator: random.Random) -> float:
     special = [0.0, 0.1, -2.0, 1e300, 5e-324, math.inf, -math.inf, math.nan]
-    return generator.choice(
-        [*special, *(generator.uniform(-1e6, 1e6) for _ in range(4))]
-    )
+    return generator.choice([*special, *(generator.uniform(-1e6, 1e6) for _ in range(4))])
 
 
 def single(generator: random.Random) -> float:
@@ -97,9 +91,7 @@ def binary(generator: random.Random) -> bytes:
 
 def micros(generator: random.Random) -> int:
     """Returns an instant between the years 1900 and 2200, as microseconds since 1970."""
-    return generator.choice(
-        [0, -1, 1_000, generator.randint(-22 * 10**14, 72 * 10**14)]
-    )
+    return generator.choice([0, -1, 1_000, generator.randint(-22 * 10**14, 72 * 10**14)])
 
 
 def instant(count: int) -> datetime:
@@ -119,18 +111,14 @@ def bytes_json(data: bytes) -> str:
 
 
 def time_json(time: datetime, is_exact: bool) -> Decimal | int:
-    count = (time.replace(tzinfo=time.tzinfo or UTC) - EPOCH) // timedelta(
-        microseconds=1
-    )
+    count = (time.replace(tzinfo=time.tzinfo or UTC) - EPOCH) // timedelta(microseconds=1)
     return Decimal(count).scaleb(-3) if is_exact else count // 1_000
 
 
 def is_same(left: object, right: object) -> bool:
     """Compares like `==`, except that a boolean is no number, and NaN equals itself."""
     if isinstance(left, dict) and isinstance(right, dict):
-        return left.keys() == right.keys() and all(
-            is_same(left[key], right[key]) for key in left
-        )
+        return left.keys() == right.keys() and all(is_same(left[key], right[key]) for key in left)
     if isinstance(left, list | tuple) and isinstance(right, list | tuple):
         return len(left) == len(right) and all(map(is_same, left, right))
     if isinstance(left, float) and isinstance(right, float) and math.isnan(left):

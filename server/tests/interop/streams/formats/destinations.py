@@ -94,29 +94,25 @@ class ParquetReader:
         self.database = duckdb.connect(config={"autoinstall_known_extensions": False})
         self.database.execute("SET TimeZone = 'UTC'")
 
-    def read(
-        self, files: list[bytes], columns: list[Column]
-    ) -> tuple[Fields, list[Fields]]:
-        """Returns the type of each column, and the rows with the column of their other fields."""
+    def read(self, files: list[bytes], columns: list[Column]) -> list[Fields]:
+        """Checks the types of the columns, and returns the rows with their other fields."""
         paths = [self.folder / f"{number}.parquet" for number in range(len(files))]
         for path, content in zip(paths, files, strict=True):
             path.write_bytes(content)
         table = self.database.read_parquet([str(path) for path in paths]).order("id")
         types = dict(zip(table.columns, map(str, table.types), strict=True))
+        wanted = {column.name: parquet_type(column.sql_type) for column in columns}
+        other = {
+            name: (types.get(name), one) for name, one in wanted.items() if types.get(name) != one
+        }
+        assert not other, f"the types and the wanted types differ: {other}"
         columns = [*columns, Column("sprawl_extra", "jsonb")]
         # DuckDB needs another library for values with a zone.
-        casts = [
-            one.name + "::timestamp" * (one.sql_type == "timestamptz")
-            for one in columns
-        ]
-        rows = [
-            {
-                one.name: parquet_cell(one, found)
-                for one, found in zip(columns, row, strict=True)
-            }
+        casts = [one.name + "::timestamp" * (one.sql_type == "timestamptz") for one in columns]
+        return [
+            {one.name: parquet_cell(one, found) for one, found in zip(columns, row, strict=True)}
             for row in table.select(", ".join(casts)).fetchall()
         ]
-        return types, rows
 
 
 def parquet_cell(column: Column, found: object) -> object:

@@ -12,7 +12,7 @@ from postgres_server import Postgres
 
 from . import avro_cases, json_cases, protobuf_cases
 from .case import Column, Fields, Message, is_same
-from .destinations import ParquetReader, Receiver, parquet_type, parse_json, table_rows
+from .destinations import ParquetReader, Receiver, parse_json, table_rows
 
 GENERATORS = [avro_cases.generate, protobuf_cases.generate, json_cases.generate]
 PREFIX_BYTES = 5
@@ -39,7 +39,7 @@ class Servers:
         self.node.call("POST", "/publish/batch", batch)
 
     def add_webhook(self, name: str, topic: str) -> None:
-        config = {"url": f"http://{self.receiver.address}/{name}"}
+        config = {"url": f"http://{self.receiver.address}/{name}", "signing_secret": "password"}
         create(self.node, name, "webhook_sink", topic, config)
 
     def add_bucket(self, name: str, topic: str, form: str) -> None:
@@ -51,9 +51,7 @@ class Servers:
     def add_table(self, name: str, topic: str, columns: list[Column]) -> None:
         listed = ", ".join(f"{column.name} {column.sql_type}" for column in columns)
         self.postgres.run(f"CREATE TABLE {topic} ({listed}, PRIMARY KEY (id))")
-        create(
-            self.node, name, "postgres_sink", topic, table_config(self.postgres, topic)
-        )
+        create(self.node, name, "postgres_sink", topic, table_config(self.postgres, topic))
 
     def await_sink(self, name: str, count: int) -> None:
         def handled() -> Fields | None:
@@ -64,9 +62,7 @@ class Servers:
 
         if wait_for(f"{name} to write {count} messages", handled, 60)["dead_letters"]:
             letters = sql_jobs.messages(self.node, f"_dead.connectors.{name}")
-            raise AssertionError(
-                (name, [one["headers"]["Sprawl-Dead-Reason"] for one in letters])
-            )
+            raise AssertionError((name, [one["headers"]["Sprawl-Dead-Reason"] for one in letters]))
 
 
 class Flow:
@@ -83,30 +79,24 @@ class Flow:
         self.old, self.new = self.case.columns
         names = {column.name for column in self.new}
         # The sink of the source writes each field under the name that its message has.
-        self.all_columns = self.new + [
-            column for column in self.old if column.name not in names
-        ]
+        self.all_columns = self.new + [column for column in self.old if column.name not in names]
         self.differences: list[str] = []
 
     def start(self) -> None:
         servers = self.servers
         kind = self.case.schema_type
         prefixes = [
-            servers.register(f"{self.source}-value", one, kind)
-            for one in self.case.schemas
+            servers.register(f"{self.source}-value", one, kind) for one in self.case.schemas
         ]
         servers.register(f"{self.copy}-value", self.case.schemas[1], kind)
         for topic in (self.source, self.copy):
             self.node.create_topic(topic, schema={"subject": f"{topic}-value"})
         payloads = [
-            prefixes[one.version] * one.has_schema_id + one.body
-            for one in self.case.messages
+            prefixes[one.version] * one.has_schema_id + one.body for one in self.case.messages
         ]
         servers.publish(self.source, payloads)
         for output in (self.json, self.copy):
-            listed = self.generator.choice(
-                ["*", ", ".join(one.name for one in self.new)]
-            )
+            listed = self.generator.choice(["*", ", ".join(one.name for one in self.new)])
             sql_jobs.run(
                 self.node,
                 f"CREATE STREAM {output} AS SELECT {listed} FROM {self.source}",
@@ -120,41 +110,35 @@ class Flow:
 
     def check(self) -> list[str]:
         """Returns the differences from the reference."""
-        self.check_jobs()
-        for sink in ("hook", "lines", "files", "table", "job-files", "job-table"):
-            self.servers.await_sink(f"{self.source}-{sink}", len(self.case.messages))
-        self.check_json()
-        self.check_parquet()
-        self.check_tables()
+        for check in (self.check_jobs, self.check_json, self.check_parquet, self.check_tables):
+            try:
+                check()
+            except AssertionError as failure:
+                self.differences.append(f"{self.source} {check.__name__}: {failure}")
         return self.differences
+
+    def await_sink(self, sink: str) -> str:
+        """Returns the full name of a sink, once it has written all rows."""
+        name = f"{self.source}-{sink}"
+        job = self.node.get(f"/jobs/{self.json}") if sink.startswith("job") else None
+        self.servers.await_sink(name, job["rows_out"] if job else len(self.case.messages))
+        return name
 
     def check_jobs(self) -> None:
         for job in (self.json, self.copy):
             if sql_jobs.settle(self.node, job)["rows_failed"]:
                 errors = self.node.get(f"/jobs/{job}")["errors_topic"]
-                reasons = [
-                    one["headers"] for one in sql_jobs.messages(self.node, errors)
-                ]
+                reasons = [one["headers"] for one in sql_jobs.messages(self.node, errors)]
                 raise AssertionError((job, reasons))
         resolved = [message.resolved for message in self.case.messages]
-        rows = [
-            parse_json(one["payload"])
-            for one in sql_jobs.messages(self.node, self.json)
-        ]
+        rows = [parse_json(one["payload"]) for one in sql_jobs.messages(self.node, self.json)]
         self.compare("job", rows, [one.exact for one in resolved])
-        copies = [
-            payload_of(one)[PREFIX_BYTES:]
-            for one in sql_jobs.messages(self.node, self.copy)
-        ]
-        self.compare(
-            "copy", map(self.case.read, copies), [one.value for one in resolved]
-        )
+        copies = [payload_of(one)[PREFIX_BYTES:] for one in sql_jobs.messages(self.node, self.copy)]
+        self.compare("copy", map(self.case.read, copies), [one.value for one in resolved])
 
     def check_json(self) -> None:
         plain = [message.written.plain for message in self.case.messages]
-        _, text = self.node.request(
-            "GET", f"/topics/{self.source}/messages?offset=0&decode=true"
-        )
+        _, text = self.node.request("GET", f"/topics/{self.source}/messages?offset=0&decode=true")
         read = parse_json(text)["messages"]
         self.compare(
             "read",
@@ -162,46 +146,31 @@ class Flow:
             plain,
         )
         for sink in ("hook", "lines"):
-            envelopes = self.servers.receiver.envelopes(f"{self.source}-{sink}")
+            envelopes = self.servers.receiver.envelopes(self.await_sink(sink))
             self.compare(sink, [envelope["payload"] for envelope in envelopes], plain)
 
     def check_parquet(self) -> None:
-        wanted_types = {
-            column.name: parquet_type(column.sql_type) for column in self.new
-        }
         kept = {column.former for column in self.new}
         removed = [column.name for column in self.old if column.name not in kept]
         direct = []
         for message in self.case.messages:
-            extra = {
-                name: message.written.exact[name]
-                for name in removed
-                if message.version == 0
-            }
+            extra = {name: message.written.exact[name] for name in removed if message.version == 0}
             direct.append(self.sink_cells(message) | {"sprawl_extra": extra or None})
         resolved = [message.resolved.cells for message in self.case.messages]
         for sink, wanted in (("files", direct), ("job-files", resolved)):
-            files = self.servers.receiver.received(f"{self.source}-{sink}")
-            types, rows = self.servers.parquet.read(files, self.new)
-            self.compare(
-                f"{sink} types",
-                [{name: types[name] for name in wanted_types}],
-                [wanted_types],
-            )
-            self.compare(sink, rows, wanted)
+            files = self.servers.receiver.received(self.await_sink(sink))
+            self.compare(sink, self.servers.parquet.read(files, self.new), wanted)
 
     def check_tables(self) -> None:
         direct = []
         for message in self.case.messages:
             cells = self.sink_cells(message)
-            kept = {
-                one.name: cells[one.name] for one in self.new if one.former == one.name
-            }
+            kept = {one.name: cells[one.name] for one in self.new if one.former == one.name}
             direct.append(message.written.cells | kept)
+        for sink in ("table", "job-table"):
+            self.await_sink(sink)
         postgres = self.servers.postgres
-        self.compare(
-            "table", table_rows(postgres, self.source, self.all_columns), direct
-        )
+        self.compare("table", table_rows(postgres, self.source, self.all_columns), direct)
         resolved = [message.resolved.cells for message in self.case.messages]
         self.compare("job-table", table_rows(postgres, self.json, self.new), resolved)
 
@@ -213,10 +182,10 @@ class Flow:
                 cells[column.name] = message.written.cells[column.former]
         return cells
 
-    def compare(
-        self, place: str, found: Iterable[Fields], wanted: list[Fields]
-    ) -> None:
+    def compare(self, place: str, found: Iterable[Fields], wanted: list[Fields]) -> None:
         """Compares rows in their order. A top-level field that is missing counts as null."""
+        found = list(found)
+        assert len(found) == len(wanted), f"{place} has {len(found)} of {len(wanted)} rows"
         for number, (row, wanted_row) in enumerate(zip(found, wanted, strict=True)):
             for name in sorted(row.keys() | wanted_row.keys()):
                 if not is_same(row.get(name), wanted_row.get(name)):

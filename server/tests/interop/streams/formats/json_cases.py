@@ -40,19 +40,12 @@ def generate(generator: random.Random) -> Case:
     messages = []
     for version, properties in enumerate([old, new]):
         for _ in range(case.ROWS_PER_VERSION):
-            body = json.dumps(
-                row_of(generator, properties) | {"id": len(messages)}
-            ).encode()
+            body = json.dumps(row_of(generator, properties) | {"id": len(messages)}).encode()
             written = reading(properties, read(body, schemas[version]))
             resolved = reading(new, read(body, schemas[1]))
-            messages.append(
-                Message(version, body, written, resolved, generator.random() < 0.5)
-            )
+            messages.append(Message(version, body, written, resolved, generator.random() < 0.5))
     columns = [
-        [
-            Column(name, kind, name if name in old else None)
-            for name, (kind, _) in one.items()
-        ]
+        [Column(name, kind, name if name in old else None) for name, (kind, _) in one.items()]
         for one in (old, new)
     ]
     texts = [json.dumps(schema) for schema in schemas]
@@ -73,9 +66,7 @@ def schema_of(properties: Properties) -> Fields:
     return {
         "type": "object",
         "properties": {name: spell(*one) for name, one in properties.items()},
-        "required": [
-            name for name, (_, spelling) in properties.items() if spelling == "required"
-        ],
+        "required": [name for name, (_, spelling) in properties.items() if spelling == "required"],
         "additionalProperties": False,
         "definitions": TYPES,
     }
@@ -98,15 +89,11 @@ def value(generator: random.Random, sql_type: str) -> object:
     return {
         "boolean": generator.random() < 0.5,
         "bigint": case.integer(generator, 64),
-        "numeric": generator.choice(
-            [case.integer(generator, 70), generator.uniform(-1e6, 1e6)]
-        ),
+        "numeric": generator.choice([case.integer(generator, 70), generator.uniform(-1e6, 1e6)]),
         "text": generator.choice(case.TEXTS),
         "date": moment.date().isoformat(),
         "timestamptz": moment.isoformat(),
-        "jsonb": {
-            generator.choice(case.TEXTS): [None, case.integer(generator, 70), 0.1]
-        },
+        "jsonb": {generator.choice(case.TEXTS): [None, case.integer(generator, 70), 0.1]},
     }[sql_type]
 
 

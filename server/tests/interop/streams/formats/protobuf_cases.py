@@ -69,10 +69,7 @@ def generate(generator: random.Random) -> Case:
             messages.append(Message(version, FIRST_MESSAGE + data, written, resolved))
     former = {field.number: field.name for field in versions[0]}
     columns = [
-        [
-            Column(field.name, field.sql_type(), former.get(field.number))
-            for field in fields
-        ]
+        [Column(field.name, field.sql_type(), former.get(field.number)) for field in fields]
         for fields in versions
     ]
     texts = [base64.b64encode(file.SerializeToString()).decode() for file in files]
@@ -139,9 +136,7 @@ def file_of(fields: list[Field]) -> FileDescriptorProto:
     return file
 
 
-def add_field(
-    message: DescriptorProto, name: str, number: int, kind: str
-) -> FieldDescriptorProto:
+def add_field(message: DescriptorProto, name: str, number: int, kind: str) -> FieldDescriptorProto:
     field = message.field.add(name=name, number=number, label="LABEL_OPTIONAL")
     if kind.startswith("."):
         field.type = field.TYPE_ENUM if kind == ".Row.State" else field.TYPE_MESSAGE
@@ -206,9 +201,7 @@ def to_json(message: Proto, is_exact: bool) -> Fields:
         found = getattr(message, field.name)
         if field.message_type and field.message_type.GetOptions().map_entry:
             item = field.message_type.fields_by_name["value"]
-            fields[field.name] = {
-                key: value_json(item, found[key], is_exact) for key in found
-            }
+            fields[field.name] = {key: value_json(item, found[key], is_exact) for key in found}
         elif field.is_repeated:
             fields[field.name] = [value_json(field, one, is_exact) for one in found]
         elif field.has_presence and not message.HasField(field.name):
