@@ -60,7 +60,8 @@ impl ParquetField {
         std::iter::once(&self.name).chain(&self.aliases).map(String::as_str)
     }
 
-    /// Converts the JSON that a message has under `name`. Returns `None` for null, and if the column cannot hold the value.
+    /// Converts the JSON that a message has under `name`. Returns `None` for null, and if the
+    /// column cannot hold the value.
     pub(super) fn cell(
         &self,
         json: &str,

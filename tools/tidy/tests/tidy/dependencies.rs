@@ -44,7 +44,7 @@ pub(super) const MEMBERS: [(&str, &[&str]); 27] = [
         &["core", "io", "server-formats", "server-jobs", "server-mirrors", "server-service"],
     ),
     ("server/clients", &[]),
-    ("server/connectors", &["core", "io", "server-formats"]),
+    ("server/connectors", &["core", "io", "schemas", "server-formats"]),
     ("server/ctl", &["client", "core", "io", "server-formats"]),
     ("server/formats", &["core"]),
     ("server/grpc", &["core", "io", "proto", "server-formats", "server-service"]),
