@@ -15,7 +15,7 @@ use sprawl_server_service::cluster::node::StatsByPartition;
 use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, REPORT_WAIT, bad_reply};
 use sprawl_server_service::owners::ActorStatus;
 use sprawl_server_service::{Caller, ServiceError};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use super::advice::{advice, expiring_rows, lost_snapshot};
 use super::job::{JobEntry, no_job};
@@ -220,7 +220,7 @@ impl Jobs {
         // Out of order, so that a task that does not respond delays no other job.
         let reports = stream::iter(jobs).map(|(job, tasks)| self.ask_tasks(job, tasks, deadline));
         let reports = reports.buffer_unordered(CONCURRENT_COMMANDS_MAX).collect::<Vec<_>>();
-        let stats = timeout_at(deadline, self.service.partition_stats(partitions));
+        let stats = timeout(wait, self.service.partition_stats(partitions));
         let (stats, mut reports) = future::join(stats, reports).await;
         reports.sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
         let stats = stats.ok().and_then(Result::ok).unwrap_or_default();
