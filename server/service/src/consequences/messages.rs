@@ -12,7 +12,7 @@ use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::ids::{Offset, SubscriptionId};
 use sprawl_core::time::WallTime;
 use sprawl_io::partition_stats::PartitionStats;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 use super::Consequences;
 use crate::groups::commands::{CONCURRENT_COMMANDS_MAX, REPORT_WAIT};
@@ -63,7 +63,7 @@ impl Consequences<'_> {
             }
         }
         let cuts = stream::iter(cuts).buffered(CONCURRENT_COMMANDS_MAX).collect::<Vec<_>>();
-        timeout_at(Instant::now() + REPORT_WAIT, cuts).await.ok()?.into_iter().collect()
+        timeout(REPORT_WAIT, cuts).await.ok()?.into_iter().collect()
     }
 
     async fn cut_partition<'t>(
