@@ -289,7 +289,7 @@ fn is_conversion(branch: &Node, value: Input<'_>) -> bool {
     matches!(branch.kind, Kind::String) && !value.json().starts_with('"')
 }
 
-/// Orders the branches of a union by how well they suit a value. `members` is the size of an object.
+/// Ranks a branch by how badly it suits a value. `members` is the size of an object.
 fn misfit(branch: &Node, value: Input<'_>, members: Option<usize>) -> u8 {
     let is_plain = branch.logical.is_none();
     match &branch.kind {
