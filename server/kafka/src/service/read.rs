@@ -517,7 +517,7 @@ impl Progress {
     }
 }
 
-/// Lowers the messages that each partition may add, which are up to a second of the consumer's rate,
+/// Lowers the messages that each partition may add, which are up to a second of the quota,
 /// so that all together take no more than [`FETCH_RATE_SECONDS`] of it.
 fn share_message_rate(slots: &mut [Slot]) {
     let parts = slots.len().div_ceil(FETCH_RATE_SECONDS);
