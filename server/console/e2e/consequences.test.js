@@ -145,7 +145,8 @@ scenario("an existing subscription is not created, and a stall is explained", as
 });
 
 scenario("a group loses a topic only after its name is typed", async () => {
-  await cluster.call("POST", "/consumer-groups", { id: "workers", topics: ["orders", "strict"] });
+  const group = { id: "workers", topics: ["orders", "strict"] };
+  await cluster.call("POST", "/consumer-groups", group, 201);
   await ui.visit("consumer-groups/workers");
   await ui.click("Configure");
   await ui.submit({ Topics: "strict, team.>" });

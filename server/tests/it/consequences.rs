@@ -29,7 +29,8 @@ fn await_summary(at: &str, path: &str, expected: &Value) {
 fn fill(at: &str) {
     succeeds(at, "topics create t --partitions 1");
     succeeds(at, "publish t {} -c 10");
-    post(at, "/consumer-groups", json!({"id": "g", "topics": ["t"], "from": "earliest"}));
+    let group = json!({"id": "g", "topics": ["t"], "from": "earliest"});
+    assert_eq!(request(at, "POST", "/consumer-groups", &group.to_string()).status, 201);
     post(at, "/subscribe", json!({"id": "s", "topics": ["t"], "from": 6}));
 }
 
