@@ -42,7 +42,11 @@ pub(super) enum Notation {
 impl Notation {
     pub(super) fn of(columns: &[&Column<'_>], delimiter: char) -> Self {
         if delimiter != ';' {
-            return Self::Usual;
+            // A column with 1,234.5 shows that the commas of this file separate thousands.
+            let has_thousands = columns
+                .iter()
+                .any(|column| column.has_comma() && column.fitting_marks() == [DecimalMark::Point]);
+            return if has_thousands { Self::Given(DecimalMark::Point) } else { Self::Usual };
         }
         let mut marks = columns.iter().filter_map(|column| match column.fitting_marks()[..] {
             [mark] => Some(mark),
@@ -64,7 +68,7 @@ impl Column<'_> {
         if let Notation::Given(given) = notation {
             marks.retain(|mark| *mark == given);
         }
-        let has_comma = self.values().any(|(_, text)| text.contains(','));
+        let has_comma = self.has_comma();
         let is_usual = matches!(notation, Notation::Usual);
         let may_be_list = is_usual && has_comma && !self.is_declared;
         match marks[..] {
@@ -109,7 +113,8 @@ impl Column<'_> {
         if self.is_declared {
             bail!(cause);
         }
-        if 2 * others.len() < self.values().count() {
+        let are_amounts = others.iter().all(|(_, text)| is_formatted_amount(text));
+        if are_amounts || 2 * others.len() < self.values().count() {
             output::warn(&format!("{cause}, so the whole column is text"));
         }
         Ok(())
@@ -125,6 +130,10 @@ impl Column<'_> {
             marks.retain(|mark| json(text, *mark).is_some());
         }
         marks
+    }
+
+    fn has_comma(&self) -> bool {
+        self.values().any(|(_, text)| text.contains(','))
     }
 
     fn values(&self) -> impl Iterator<Item = (u64, &str)> {
@@ -163,6 +172,12 @@ pub(super) fn json(text: &str, mark: DecimalMark) -> Option<String> {
     // The grammar of JSON rejects a leading zero, as in 007.
     let json = format!("{sign}{}{fraction}{exponent}", groups.concat());
     json.parse::<serde_json::Number>().is_ok().then_some(json)
+}
+
+/// Whether a text is a number with a currency, a percent sign, brackets or a final minus.
+fn is_formatted_amount(text: &str) -> bool {
+    let bare = text.trim_matches(['$', '€', '£', '¥', '%', '(', ')', '-', ' ', '\u{a0}']);
+    !is_number(text) && is_number(bare)
 }
 
 fn is_missing(text: &str) -> bool {

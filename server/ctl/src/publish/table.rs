@@ -225,6 +225,7 @@ mod tests {
         for (text, flags, expected) in [
             ("a;b\n1.250;0,5", "", r#"{"a":1250,"b":0.5}"#),
             ("a,b\n1.250,\"1,2\"", "", r#"{"a":1.250,"b":"1,2"}"#),
+            ("a,b\n\"1,250\",\"1,250.5\"", "", r#"{"a":1250,"b":1250.5}"#),
             ("a,b\n1,\"1,2\"", "--numbers b", r#"{"a":"1","b":1.2}"#),
         ] {
             assert_eq!(read(text, flags).expect(text), expected);
