@@ -70,7 +70,8 @@ struct Search {
     params(
         ("text" = Option<String>, Query,
             description = "Text to find in the id, key, headers or payload, ignoring case and \
-                 the layout of JSON. `name: value` finds a field or a header. Without it, every message matches"),
+                 the layout of JSON. `name: value` finds a field or a header. Without it, every \
+                 message matches"),
         ("partition" = Option<u32>, Query, description = "Partition number. Defaults to 0"),
         ("offset" = inline(Option<schema::Position>), Query,
             description = "First offset to search. Defaults to 0"),
