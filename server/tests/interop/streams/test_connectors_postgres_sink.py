@@ -431,7 +431,7 @@ def test_edit_restarts_a_stopped_sink_at_its_position(node, postgres, name):
         path,
         {"config": {"on_error": None}, "dead_letter_topic": f"{name}.dead"},
     )
-    wait_until(node, name, status="running", messages=2, dead_letters=1)
+    wait_until(node, name, status="degraded", messages=2, dead_letters=1)
     wait_for("the dead letter", lambda: node.payloads(f"{name}.dead"))
     assert postgres.run(f"TABLE {name} ORDER BY n").split() == ["1", "2"]
 
