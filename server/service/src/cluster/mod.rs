@@ -92,7 +92,7 @@ impl<'a> Cluster<'a> {
 
     /// Returns the status of the metadata Raft group. It has no leader if the control plane does
     /// not respond in time.
-    pub(crate) async fn raft_status(self) -> RaftStatus {
+    pub async fn raft_status(self) -> RaftStatus {
         self.raft_status_and_moves().await.0
     }
 

@@ -191,7 +191,7 @@ pub(super) async fn one(
     let describe =
         |one: &PartitionInfo| describe_partition(view, one, hot.contains(&one.metadata.id));
     let route = DeadLetterRoute::of(view, &name);
-    let observed = service.cluster().observed_view(&service.node().group());
+    let observed = service.cluster().observed_view(&service.cluster().raft_status().await);
     let shown = Topic {
         read_only: match view.settings.write_mode(&name) {
             WriteMode::Writable => None,
