@@ -11,8 +11,8 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use openraft::errors::RPCError;
-use openraft::raft::AppendEntriesResponse;
 
+use super::messages::AppendResponse;
 use super::type_config::{HEARTBEAT_MS, LogId, TypeConfig, Vote};
 
 /// The timeout of one heartbeat. It bounds the age of a response that renews the lease, and the
@@ -21,7 +21,7 @@ pub(super) const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest wait for a response before the next heartbeat may be sent.
 const RESPONSE_WAIT: Duration = Duration::from_millis(HEARTBEAT_MS * 4 / 5);
 
-type Response = Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>>;
+type Response = Result<AppendResponse, RPCError<TypeConfig>>;
 /// A heartbeat's vote and previous log id.
 type Heartbeat = (Vote, Option<LogId>);
 
@@ -45,11 +45,10 @@ impl Heartbeats {
         let in_flight = self.in_flight.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner);
         in_flight.push(Box::pin(async move { (heartbeat, call.await) }));
         let is_valid = |(sent, response): &(Heartbeat, Response)| match response {
-            Ok(AppendEntriesResponse::Success | AppendEntriesResponse::HigherVote(_)) => {
-                sent.0 == heartbeat.0
+            Ok(AppendResponse::Success | AppendResponse::HigherVote(_)) => sent.0 == heartbeat.0,
+            Ok(AppendResponse::Conflict | AppendResponse::PartialSuccess(_)) | Err(_) => {
+                *sent == heartbeat
             }
-            Ok(AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_))
-            | Err(_) => *sent == heartbeat,
         };
         let newest = async {
             let mut valid = in_flight.filter(|done| std::future::ready(is_valid(done)));
@@ -70,7 +69,7 @@ mod tests {
     use super::*;
 
     /// Answers a first heartbeat late, and returns what is reported for the second one.
-    async fn reported(response: AppendEntriesResponse<TypeConfig>, second: Heartbeat) -> bool {
+    async fn reported(response: AppendResponse, second: Heartbeat) -> bool {
         let mut heartbeats = Heartbeats::default();
         let (respond, late) = oneshot::channel();
         let call = async { Ok(late.await.expect("the response is sent")) };
@@ -84,8 +83,8 @@ mod tests {
         let vote = Vote::new_committed(4, 2);
         let later_vote = Vote::new_committed(5, 2);
         let entry = Some(LogId::new_term_index(4, 9));
-        assert!(reported(AppendEntriesResponse::Success, (vote, entry)).await);
-        assert!(!reported(AppendEntriesResponse::Success, (later_vote, None)).await);
-        assert!(!reported(AppendEntriesResponse::Conflict, (vote, entry)).await);
+        assert!(reported(AppendResponse::Success, (vote, entry)).await);
+        assert!(!reported(AppendResponse::Success, (later_vote, None)).await);
+        assert!(!reported(AppendResponse::Conflict, (vote, entry)).await);
     }
 }

@@ -411,7 +411,7 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
             quorum_acked,
             is_joint: sets.len() > 1 || *group.membership_config.log_id() > log.last_applied,
             learners: members
-                .learner_ids()
+                .non_write_voter_ids()
                 .map(|id| (NodeId(id), matched(&id).unwrap_or(0)))
                 .collect(),
             voters,

@@ -17,6 +17,7 @@ mod events;
 mod heartbeats;
 mod log;
 mod member;
+mod messages;
 mod network;
 mod proposals;
 pub mod recover;

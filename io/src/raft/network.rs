@@ -14,7 +14,7 @@ use openraft::errors::{
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::de::DeserializeOwned;
@@ -26,10 +26,9 @@ use sprawl_core::zoo::is_planted;
 use tokio::time::Instant;
 
 use super::heartbeats::{HEARTBEAT_TIMEOUT, Heartbeats};
+use super::messages::{AppendResponse, Candidacy};
 use super::tie_breaker::{TieBreaker, rank};
-use super::type_config::{
-    Entry, LogId, RPC_TIMEOUT, RaftNode, Snapshot, SnapshotMeta, TypeConfig, Vote,
-};
+use super::type_config::{Entry, RPC_TIMEOUT, RaftNode, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use crate::peer::{CallError, Lane, Network, Peer};
 
 /// Size of a snapshot chunk in bytes.
@@ -46,8 +45,8 @@ const _: () = assert!(CHUNK_BYTES * 2 < Lane::Snapshot.body_bytes_max());
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum RaftRequest {
     Append(AppendEntriesRequest<TypeConfig>),
-    Vote(VoteRequest<TypeConfig>),
-    PreVote(VoteRequest<TypeConfig>),
+    Vote(Candidacy),
+    PreVote(Candidacy),
     Lead(TransferLeaderRequest<TypeConfig>),
     /// A proposal forwarded to the leader.
     Propose(LoggedChange),
@@ -168,8 +167,10 @@ impl<N: Network> RaftNetworkV2<TypeConfig> for MemberClient<N> {
         &mut self,
         mut request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let last = truncate_to_frame(&mut request.entries);
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        truncate_to_frame(&mut request.entries);
+        let previous = request.prev_log_id;
+        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
         let heartbeat = (request.vote, request.prev_log_id);
         let wait = if self.heartbeats.is_some() { HEARTBEAT_TIMEOUT } else { RPC_TIMEOUT };
         let call =
@@ -180,13 +181,13 @@ impl<N: Network> RaftNetworkV2<TypeConfig> for MemberClient<N> {
             }),
             None => call.await,
         };
-        match response {
-            Ok(AppendEntriesResponse::Success) if last.is_some() => {
-                Ok(AppendEntriesResponse::PartialSuccess(last))
-            }
-            Err(_) if is_planted("silence-takes-entries") => Ok(AppendEntriesResponse::Success),
-            answer => answer,
-        }
+        let response = match response {
+            Err(_) if is_planted("silence-takes-entries") => AppendResponse::Success,
+            response => response?,
+        };
+        response.to_result(previous, last).ok_or_else(|| {
+            RPCError::Network(NetworkError::from_string("conflict before the first entry"))
+        })
     }
 
     async fn vote(
@@ -194,7 +195,7 @@ impl<N: Network> RaftNetworkV2<TypeConfig> for MemberClient<N> {
         request: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.request_vote(request.vote, &RaftRequest::Vote(request)).await
+        self.request_vote(request.vote, &RaftRequest::Vote(Candidacy::of(&request))).await
     }
 
     /// Requests a pre-vote. An unreachable peer counts as not granting it, whereas openraft's
@@ -204,6 +205,7 @@ impl<N: Network> RaftNetworkV2<TypeConfig> for MemberClient<N> {
         request: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let request = Candidacy::of(&request);
         let own = rank(&request);
         let sent = Instant::now();
         let response = self.request_vote(request.vote, &RaftRequest::PreVote(request)).await?;
@@ -271,18 +273,15 @@ impl<N: Network> MemberClient<N> {
     }
 }
 
-/// Removes the entries that do not fit in a frame; a later request sends them. If any were removed,
-/// returns the id of the last remaining entry.
-fn truncate_to_frame(entries: &mut Vec<Entry>) -> Option<LogId> {
+/// Removes the entries that do not fit in a frame; a later request sends them.
+fn truncate_to_frame(entries: &mut Vec<Entry>) {
     let mut bytes = 0;
     let fits = |entry: &&Entry| {
         bytes += wire::length(entry);
         bytes <= Limit::RaftAppendBytes.applied_to(bytes, ENTRIES_BYTES_MAX)
     };
     let count = entries.iter().take_while(fits).count().max(1);
-    let is_truncated = count < entries.len();
     entries.truncate(count);
-    if is_truncated { entries.last().map(|entry| entry.log_id) } else { None }
 }
 
 /// Reassembles a snapshot from its chunks.

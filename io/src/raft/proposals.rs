@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use openraft::errors::{ClientWriteError, Fatal};
+use openraft::raft::WriteOption;
 use sprawl_core::cluster::metadata::LoggedChange;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::wire;
@@ -116,7 +117,7 @@ async fn propose_then(
 ) -> ProposalOutcome {
     // Boxed: this future takes kilobytes, which thousands of waiting proposals must not all keep
     // allocated.
-    let queued = Box::pin(raft.client_write_many([change])).await;
+    let queued = Box::pin(raft.client_write_many([change], WriteOption::default())).await;
     on_queued();
     let answer = match queued {
         Ok(mut answers) => answers.next().await.unwrap_or(Err(Fatal::Stopped)),

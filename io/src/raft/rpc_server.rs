@@ -1,12 +1,14 @@
 //! Serves Raft RPCs from other members.
 
+use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::RaftError;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse};
 use sprawl_core::wire;
 use tokio::time::Instant;
 
 use super::Raft;
 use super::events::EventReporter;
+use super::messages::AppendResponse;
 use super::network::{
     RaftRequest, RaftResponse, SnapshotAssembler, SnapshotChunk, encode_response,
 };
@@ -53,20 +55,23 @@ impl RpcServer {
                     let leader = request.vote;
                     let last = last.or(request.prev_log_id);
                     let answer = raft.append_entries(request).await;
-                    if matches!(answer, Ok(AppendEntriesResponse::Success)) {
+                    let answer = answer.map(|result| AppendResponse::of(result, last));
+                    if matches!(answer, Ok(AppendResponse::Success)) {
                         events.on_append_acked(&leader, last);
                     }
                     encode_response(answer)
                 }
                 RaftRequest::Vote(request) => {
                     let vote = request.vote;
-                    let answer = raft.vote(request).await;
+                    let answer = raft.vote(request.to_request(own_vote(&raft))).await;
                     if answer.as_ref().is_ok_and(|answer| answer.vote_granted) {
                         events.on_vote_granted(&vote);
                     }
                     encode_response(answer)
                 }
-                RaftRequest::PreVote(request) => encode_response(raft.pre_vote(request).await),
+                RaftRequest::PreVote(request) => {
+                    encode_response(raft.pre_vote(request.to_request(own_vote(&raft))).await)
+                }
                 RaftRequest::Lead(request) => {
                     encode_response(raft.handle_transfer_leader(request).await)
                 }
@@ -104,6 +109,10 @@ impl RpcServer {
     }
 }
 
+fn own_vote(raft: &Raft) -> Vote {
+    raft.server_metrics().borrow_watched().vote
+}
+
 /// Installs a snapshot, unless the log already has its last entry. In that case the snapshot only
 /// advances the commit index, and later entries are kept (Raft, figure 13, rule 6). Openraft would
 /// install it anyway, and rewind past entries that it has already passed to the log.
@@ -116,9 +125,9 @@ async fn install(
     let probe =
         AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: prev_log_id };
     let vote = match raft.append_entries(probe).await? {
-        AppendEntriesResponse::Success => vote,
-        AppendEntriesResponse::HigherVote(higher) => higher,
-        AppendEntriesResponse::PartialSuccess(_) | AppendEntriesResponse::Conflict => {
+        Ok(_) => vote,
+        Err(AppendError::HigherVote(higher)) => higher,
+        Err(AppendError::Conflict { .. }) => {
             return Ok(Some(raft.install_full_snapshot(vote, snapshot).await?));
         }
     };

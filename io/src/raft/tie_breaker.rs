@@ -8,10 +8,10 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use openraft::raft::VoteRequest;
 use tokio::time::Instant;
 
-use super::type_config::{HEARTBEAT_MS, LogId, TypeConfig};
+use super::messages::Candidacy;
+use super::type_config::{HEARTBEAT_MS, LogId};
 
 /// The round-trip time at or above which a link counts as slow.
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(HEARTBEAT_MS);
@@ -19,7 +19,7 @@ const SLOW_ROUND_TRIP: Duration = Duration::from_millis(HEARTBEAT_MS);
 /// Orders candidates: by their logs, then by their ids.
 pub(super) type Rank = (Option<LogId>, u64);
 
-pub(super) fn rank(request: &VoteRequest<TypeConfig>) -> Rank {
+pub(super) fn rank(request: &Candidacy) -> Rank {
     (request.last_log_id, request.vote.leader_id.voted_for)
 }
 

@@ -100,7 +100,7 @@ pub(super) fn config(snapshot_entries: u64) -> Config {
         install_snapshot_timeout: SNAPSHOT_MS_MAX,
         max_payload_entries: REQUEST_ENTRIES_MAX,
         // Retry an unreachable peer quickly, because its session is about to time out.
-        backoff: "50ms, 100ms, 200ms ...400ms".to_owned(),
+        backoff: Some("50ms, 100ms, 200ms ...400ms".to_owned()),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_entries),
         replication_lag_threshold: snapshot_entries + kept_entries,
         max_in_snapshot_log_to_keep: kept_entries,

@@ -176,7 +176,7 @@ impl TopicState {
         let surplus = ranged.len().saturating_sub(setting.partitions_min as usize);
         let is_cold = |one: &PartitionState| one.cold_for >= setting.merge_after;
         let cold_runs = ranged.split(|(_, _, one)| !is_cold(one));
-        let merges = cold_runs.flat_map(|run| run.chunks_exact(2)).map(|pair| {
+        let merges = cold_runs.flat_map(|run| run.as_chunks::<2>().0).map(|pair| {
             let left = pair[0].0;
             let right = pair[1].0;
             Resize::Merge { partition: left.max(right), into: Some(left.min(right)) }

@@ -17,9 +17,6 @@ const BANNED: [(&str, &str); 3] = [
 /// Packages that get entropy from a raw system call, which the simulator cannot intercept, so the
 /// same seed gives a different run. Only the simulator itself may depend on them.
 const NONDETERMINISTIC: [(&str, &str); 2] = [("rand", "0.8."), ("getrandom", "0.2.")];
-/// Packages that run only at build time and are never linked, with their purpose.
-const BUILD_ONLY: [(&str, &str); 1] =
-    [("chrono-tz-build", "generates tables for openraft's display-more")];
 
 /// Packages excluded from the simulated build: members list them only under `cfg(not(madsim))`.
 const REAL: [&str; 12] = [
@@ -74,9 +71,7 @@ fn nondeterministic(lock: &str) -> Vec<String> {
     let mut found = Vec::new();
     while let Some(path) = paths.pop() {
         let package = *path.last().expect("path is not empty");
-        let is_exempt = package.0.starts_with("madsim")
-            || BUILD_ONLY.iter().any(|(name, _)| package.0 == *name)
-            || REAL.contains(&&*package.0);
+        let is_exempt = package.0.starts_with("madsim") || REAL.contains(&&*package.0);
         if is_exempt || !seen.insert(package) {
             continue;
         }
