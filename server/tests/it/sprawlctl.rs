@@ -5,6 +5,7 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::{Value, json};
 
+use crate::fault_proxy::{self, ProxyResponse};
 use crate::http::{get, read_all, request};
 use crate::process::{Node, SPRAWLCTL, Signal, command, reserve_port, run, signal, wait_for_exit};
 
@@ -76,6 +77,31 @@ fn lines_keep_their_order_in_batches_that_the_node_finds_too_large() {
     assert!(stderr_of(&output).contains("line 121: message"), "{output:?}");
     sent.remove(120);
     let stored = crate::http::read_all(&node.address, "t");
+    assert_eq!(
+        stored.iter().map(|message| &message["payload"]).collect::<Vec<_>>(),
+        sent.iter().collect::<Vec<_>>()
+    );
+}
+
+#[test]
+fn lines_that_a_node_cannot_store_go_to_the_next_node_in_order() {
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let node = Node::start_with(&folder.path().join("data"), &[]);
+    let address = node.address.clone();
+    // This node stores the first line, and then loses its connection to the cluster.
+    let cut_off = fault_proxy::start(move |request| {
+        let problem = json!({"status": 503, "stored": "no"});
+        match request.json().as_array() {
+            Some(batch) => ProxyResponse::json(207, &vec![problem; batch.len()].into()),
+            None if request.publishes(1) => request.forward(&address),
+            None => ProxyResponse::json(503, &problem),
+        }
+    });
+    let sent: Vec<String> = (0..20).map(|number| number.to_string()).collect();
+    let mut publish = ctl(&format!("{cut_off},http://{}", node.address));
+    let output = run(publish.args(["publish", "t", "--records", "--id=a", "-p", &sent.join("\n")]));
+    assert!(output.status.success(), "{output:?}");
+    let stored = read_all(&node.address, "t");
     assert_eq!(
         stored.iter().map(|message| &message["payload"]).collect::<Vec<_>>(),
         sent.iter().collect::<Vec<_>>()

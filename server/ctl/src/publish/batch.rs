@@ -1,18 +1,43 @@
 //! Sends messages to a node, alone or in batches, and retries those that it could not store yet.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
-use tokio::time::Instant;
 
-use crate::client::{self, Client};
+use crate::client::{self, Client, NodeResponse};
 use crate::models::Problem;
 use crate::output::plain;
 
-/// The pause before the failed messages of a batch are sent again.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// The time that a batch may take without making the next one smaller.
+const SLOW_BATCH: Duration = Duration::from_secs(2);
+
+/// The number of messages in the next batch, which grows while the node answers quickly.
+///
+/// A quota admits a whole batch, and then refuses requests until the batch is paid for. After a
+/// large batch, that would take longer than the next one is retried.
+pub(super) struct BatchSize {
+    next: AtomicUsize,
+    max: usize,
+}
+
+impl BatchSize {
+    pub(super) fn new(max: usize) -> Self {
+        Self { next: AtomicUsize::new(1), max }
+    }
+
+    pub(super) fn get(&self) -> usize {
+        self.next.load(Ordering::Relaxed)
+    }
+
+    /// Notes the time that a batch of `count` messages took.
+    pub(super) fn record(&self, count: usize, elapsed: Duration) {
+        let next = if elapsed < SLOW_BATCH { count * 2 } else { count / 2 };
+        self.next.store(next.clamp(1, self.max), Ordering::Relaxed);
+    }
+}
 
 /// Publishes messages in order, and returns the result of each.
 pub(super) async fn publish(
@@ -41,7 +66,6 @@ async fn publish_part(
     messages: &[Value],
     patience: Duration,
 ) -> Option<Vec<anyhow::Result<Value>>> {
-    let deadline = Instant::now() + patience;
     let mut results: Vec<anyhow::Result<Value>> =
         messages.iter().map(|_| Err(anyhow!("the node's response has no result"))).collect();
     let mut pending: Vec<usize> = (0..messages.len()).collect();
@@ -49,9 +73,8 @@ async fn publish_part(
     let mut may_be_stored = vec![false; messages.len()];
     while !pending.is_empty() {
         let body: Value = pending.iter().map(|at| messages[*at].clone()).collect();
-        let rest = deadline.saturating_duration_since(Instant::now());
         let sent =
-            client.request(Method::POST, "/publish/batch", Some(&body), Duration::ZERO, rest);
+            client.request(Method::POST, "/publish/batch", Some(&body), Duration::ZERO, patience);
         let response = match sent.await {
             Ok(response) => response,
             Err(cause) => {
@@ -87,12 +110,24 @@ async fn publish_part(
             may_be_stored[at] |= is_outcome_unknown(outcome);
             let detail = problem.detail.unwrap_or_default();
             results[at] = Err(failure(&subject(&messages[at]), may_be_stored[at], detail));
-            if client::is_retryable(status) && Instant::now() + RETRY_PAUSE < deadline {
+            if client::is_retryable(status) {
                 pending.push(at);
             }
         }
-        if !pending.is_empty() {
-            tokio::time::sleep(RETRY_PAUSE).await;
+        if pending.is_empty() {
+            break;
+        }
+
+        // The first message goes alone, because only the failure of a whole request makes the
+        // client honour `Retry-After` and try the other nodes. The rest wait for its result.
+        let first = pending.remove(0);
+        let subject = subject(&messages[first]);
+        let sent = post(client, "/publish", &messages[first], &subject, patience).await;
+        let has_given_up = sent.as_ref().ok().is_none_or(NodeResponse::is_retryable);
+        results[first] =
+            sent.and_then(|response| result_of(response, &subject, may_be_stored[first]));
+        if has_given_up {
+            break;
         }
     }
     Some(results)
@@ -106,15 +141,29 @@ pub(super) async fn send(
     subject: &str,
     patience: Duration,
 ) -> anyhow::Result<Value> {
-    let result = client.request(Method::POST, path, Some(body), Duration::ZERO, patience);
-    let response = match result.await {
-        Err(failure) if client.found_no_node() => return Err(failure.into()),
-        result => result.with_context(|| format!("{subject} may not have been stored"))?,
-    };
+    result_of(post(client, path, body, subject, patience).await?, subject, false)
+}
+
+async fn post(
+    client: &Client,
+    path: &str,
+    body: &Value,
+    subject: &str,
+    patience: Duration,
+) -> anyhow::Result<NodeResponse> {
+    match client.request(Method::POST, path, Some(body), Duration::ZERO, patience).await {
+        Err(failure) if client.found_no_node() => Err(failure.into()),
+        result => result.with_context(|| format!("{subject} may not have been stored")),
+    }
+}
+
+/// Interprets a response. `may_be_stored` is what earlier attempts have shown.
+fn result_of(response: NodeResponse, subject: &str, may_be_stored: bool) -> anyhow::Result<Value> {
     if response.status.is_success() {
         return Ok(response.body);
     }
-    Err(failure(subject, is_outcome_unknown(&response.body), &response.detail()))
+    let may_be_stored = may_be_stored || is_outcome_unknown(&response.body);
+    Err(failure(subject, may_be_stored, &response.detail()))
 }
 
 fn subject(message: &Value) -> String {
@@ -128,4 +177,20 @@ fn is_outcome_unknown(problem: &Value) -> bool {
 fn failure(subject: &str, may_be_stored: bool, detail: &str) -> anyhow::Error {
     let stored = if may_be_stored { "may not have been stored" } else { "was not stored" };
     anyhow!("{subject} {stored}: {detail}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_grow_while_they_are_fast_and_shrink_when_they_are_slow() {
+        let size = BatchSize::new(6);
+        let mut sizes = vec![size.get()];
+        for elapsed in [[Duration::ZERO; 3], [SLOW_BATCH; 3]].concat() {
+            size.record(size.get(), elapsed);
+            sizes.push(size.get());
+        }
+        assert_eq!(sizes, [1, 2, 4, 6, 3, 1, 1]);
+    }
 }

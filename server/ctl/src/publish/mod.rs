@@ -27,6 +27,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::coop;
 use tokio::time::Instant;
 
+use self::batch::BatchSize;
 use crate::client::Client;
 use crate::envelope::KeyringOption;
 use crate::input_file::EncodingOption;
@@ -186,9 +187,9 @@ pub(crate) async fn publish(
         }
     });
     let is_batched = arguments.unit().is_some() && pace.is_none();
-    let batch_messages_max = if is_batched { BATCH_MESSAGES_MAX } else { 1 };
+    let batch_size = &BatchSize::new(if is_batched { BATCH_MESSAGES_MAX } else { 1 });
     let batches = stream::unfold(payloads.fuse(), |mut items| async move {
-        let batch = next_batch(&mut items, batch_messages_max).await;
+        let batch = next_batch(&mut items, batch_size.get()).await;
         (!batch.is_empty()).then_some((batch, items))
     });
     let requests = batches.map(|items| {
@@ -197,7 +198,10 @@ pub(crate) async fn publish(
             if let Some(start) = start {
                 tokio::time::sleep_until(start).await;
             }
-            stream::iter(publish_items(client, template, arguments, items).await)
+            let started = Instant::now();
+            let results = publish_items(client, template, arguments, items).await;
+            batch_size.record(results.len(), started.elapsed());
+            stream::iter(results)
         }
     });
     let sent = requests.buffer_unordered(usize::try_from(arguments.parallel)?).flatten();
