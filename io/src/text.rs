@@ -1,4 +1,4 @@
-//! Decodes the text files that users write: data, scripts, settings, keys and certificates.
+//! Decodes the text files that users write: data, scripts, settings and secrets.
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead as _, BufReader, Read};
@@ -59,18 +59,12 @@ impl<R: Read> TextReader<R> {
         self.input.consume(read);
         text.truncate(written);
 
-        let mut is_valid = !matches!(result, DecoderResult::Malformed(..));
         for &byte in &text {
-            // Wider encodings and binary formats may be valid UTF-8, but start with zero bytes.
-            if byte == 0 && self.line == 1 {
-                is_valid = false;
-                break;
-            }
             self.line += usize::from(byte == b'\r' || (byte == b'\n' && self.previous != b'\r'));
             self.previous = byte;
-            self.decoded.push_back(byte);
         }
-        if !is_valid {
+        self.decoded = text.into();
+        if matches!(result, DecoderResult::Malformed(..)) {
             let encoding = self.decoder.encoding().name();
             self.end = Some(Err(DecodeError { line: self.line, encoding }));
         } else if is_last {
@@ -118,9 +112,7 @@ mod tests {
     fn invalid_bytes_are_reported_with_their_line() {
         for (bytes, error) in [
             (&b"a\r\nb\rc\ncaf\xe9"[..], "line 4 is not UTF-8 text"),
-            (b"a\0b\0", "line 1 is not UTF-8 text"),
             (b"\xff\xfea\0\n\0\0\xd8", "line 2 is not UTF-16LE text"),
-            (b"\xff\xfe\0\0a\0\0\0", "line 1 is not UTF-16LE text"),
         ] {
             assert_eq!(decode(bytes).expect_err(error).to_string(), error);
         }

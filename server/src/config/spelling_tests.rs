@@ -39,7 +39,7 @@ fn file_accepts_common_syntax_variations() {
 #[test]
 fn file_errors_name_the_cause() {
     for (content, cause) in [
-        (&b"z\0o\0"[..], "line 1 is not UTF-8"),
+        (&b"\xff\xfez\0o"[..], "line 1 is not UTF-16LE"),
         (b"shards = 1\nzone = 'caf\xe9'", "line 2 is not UTF-8"),
         ("zone = “a”".as_bytes(), "straight quotes"),
         (b"zone = north", "must be in quotes"),

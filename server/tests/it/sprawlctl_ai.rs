@@ -113,7 +113,7 @@ fn backtest_keeps_repeated_and_disordered_rows() {
 fn backtest_explains_bad_input() {
     let bad_row = series(3) + "\n2014-04-01 03:00:00,high\n";
     assert_fails(&backtest(bad_row, &["--output", "json"]), "series.csv: line 5: 'high'");
-    assert_fails(&backtest(b"1\0,\x002\0", &[]), "--encoding");
+    assert_fails(&backtest(b"time,\xb0C\n1,2\n", &[]), "--encoding");
     assert_fails(&backtest("", &[]), "no rows");
     assert_fails(&backtest("3,1\n2,1\n1,1\n", &[]), "newest first");
     assert_fails(&backtest(series(3), &["--horizon", "0"]), "at least 1ms");
