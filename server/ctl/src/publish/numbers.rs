@@ -122,14 +122,22 @@ impl Column<'_> {
 
     /// Returns the decimal marks with which every value is a number.
     fn fitting_marks(&self) -> Vec<DecimalMark> {
+        if !self.is_declared && self.holds_identifiers() {
+            return Vec::new();
+        }
         let mut marks = vec![DecimalMark::Point, DecimalMark::Comma];
         for (_, text) in self.values() {
-            if !self.is_declared && is_identifier(text) {
-                return Vec::new();
-            }
             marks.retain(|mark| json(text, *mark).is_some());
         }
         marks
+    }
+
+    /// Whether values that read as numbers are more likely ids, IP addresses or phone numbers.
+    fn holds_identifiers(&self) -> bool {
+        let texts = || self.values().map(|(_, text)| text);
+        // Amounts may have a plus or spaces too, but no phone number is negative or has a fraction.
+        let has_amount = texts().any(|text| text.contains(['-', '−', '.', ',', 'e', 'E']));
+        texts().any(is_identifier) || (!has_amount && texts().any(|text| text.contains(['+', ' '])))
     }
 
     fn has_comma(&self) -> bool {
@@ -184,12 +192,11 @@ fn is_missing(text: &str) -> bool {
     MISSING.iter().any(|missing| missing.eq_ignore_ascii_case(text))
 }
 
-/// Whether a text that reads as a number is more likely an id, a phone number or an IP address.
+/// Whether a text that reads as a number is more likely an id or an IP address.
 fn is_identifier(text: &str) -> bool {
     let digits = text.strip_prefix('-').unwrap_or(text);
     if digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return !digits.parse::<u64>().is_ok_and(|integer| integer <= EXACT_INTEGER_MAX);
     }
-    let is_phone_number = text.contains(['+', ' ']) && !text.contains(['.', ',', 'e', 'E']);
-    is_phone_number || (text.matches('.').count() == 3 && !text.contains(','))
+    text.matches('.').count() == 3 && !text.contains(',')
 }
