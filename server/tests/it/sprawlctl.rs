@@ -86,7 +86,7 @@ fn lines_keep_their_order_in_batches_that_the_node_finds_too_large() {
 #[test]
 fn lines_that_a_node_cannot_store_go_to_the_next_node_in_order() {
     let folder = tempfile::tempdir().expect("create temp dir");
-    let node = Node::start_with(&folder.path().join("data"), &[]);
+    let node = Node::start(&folder.path().join("data"));
     let address = node.address.clone();
     // This node stores the first line, and then loses its connection to the cluster.
     let cut_off = fault_proxy::start(move |request| {

@@ -114,6 +114,7 @@ async fn publish_part(
                 pending.push(at);
             }
         }
+        pending.retain(|at| !is_overtaken(*at, messages, &results));
         if pending.is_empty() {
             break;
         }
@@ -131,6 +132,13 @@ async fn publish_part(
         }
     }
     Some(results)
+}
+
+/// Whether a later message of the same key is stored. A retry would then break the key's order.
+fn is_overtaken(at: usize, messages: &[Value], results: &[anyhow::Result<Value>]) -> bool {
+    let key = &messages[at]["key"];
+    let mut later = messages.iter().zip(results).skip(at + 1);
+    !key.is_null() && later.any(|(message, result)| result.is_ok() && message["key"] == *key)
 }
 
 /// Posts a message or an atomic batch, with retries for up to `patience`. Errors name `subject`.
@@ -181,7 +189,19 @@ fn failure(subject: &str, may_be_stored: bool, detail: &str) -> anyhow::Error {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn only_a_later_stored_message_of_the_same_key_overtakes() {
+        let keys = [Some("a"), Some("b"), Some("b"), None, Some("a"), None];
+        let messages = keys.map(|key| json!({"key": key}));
+        let results = [false, true, false, false, true, true]
+            .map(|is_stored| is_stored.then_some(Value::Null).context("not stored"));
+        let overtaken = [0, 2, 3].map(|at| is_overtaken(at, &messages, &results));
+        assert_eq!(overtaken, [true, false, false]);
+    }
 
     #[test]
     fn batches_grow_while_they_are_fast_and_shrink_when_they_are_slow() {
