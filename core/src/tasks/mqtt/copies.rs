@@ -25,17 +25,26 @@ impl Copies {
         client: &str,
         matching: impl IntoIterator<Item = &'a SubscriptionOptions>,
     ) -> Option<Self> {
-        let form = |options| DeliveryOptions::combine(message, client, [options]);
-        let mut forms = matching.into_iter().filter_map(form);
-        let mut copies = Self { first: forms.next()?, further: Vec::new() };
-        forms.for_each(|form| copies.add(form));
-        Some(copies)
+        let form = |options| DeliveryOptions::of(message, client, options);
+        Self::from_forms(matching.into_iter().filter_map(form))
+    }
+
+    /// Returns the copies of QoS 0, which a session never queues, or `None` if there are none.
+    #[must_use]
+    pub fn unqueued(self) -> Option<Self> {
+        Self::from_forms(self.into_iter().filter(|copy| copy.qos == Qos::AtMostOnce))
     }
 
     /// The highest quality of service of the copies.
     #[must_use]
     pub fn qos(&self) -> Qos {
         self.further.iter().map(|copy| copy.qos).fold(self.first.qos, Qos::max)
+    }
+
+    fn from_forms(mut forms: impl Iterator<Item = DeliveryOptions>) -> Option<Self> {
+        let mut copies = Self { first: forms.next()?, further: Vec::new() };
+        forms.for_each(|form| copies.add(form));
+        Some(copies)
     }
 
     fn add(&mut self, new: DeliveryOptions) {
@@ -57,27 +66,6 @@ impl IntoIterator for Copies {
 
     fn into_iter(self) -> Self::IntoIter {
         iter::once(self.first).chain(self.further)
-    }
-}
-
-impl DeliveryOptions {
-    /// Leaves a [combined](Self::combine) delivery with the identifier of its highest QoS, and
-    /// returns the copies for its other identifiers. `granted` gives the QoS of an identifier.
-    ///
-    /// Only the delivery itself has a stored packet id, so the copies have QoS 1 at most. They must
-    /// be sent before it: a client acknowledges in order, so none of them is then lost.
-    pub fn split_off_copies(&mut self, granted: impl Fn(u32) -> Option<Qos>) -> Vec<Self> {
-        let mut others = std::mem::take(&mut self.identifiers);
-        others.sort_by_cached_key(|&identifier| (granted(identifier), identifier));
-        others.dedup();
-        self.identifiers.extend(others.pop());
-        let qos_max = self.qos.min(Qos::AtLeastOnce);
-        let copy = |identifier| Self {
-            qos: granted(identifier).map_or(qos_max, |qos| qos.min(qos_max)),
-            retain: self.retain,
-            identifiers: vec![identifier],
-        };
-        others.into_iter().map(copy).collect()
     }
 }
 
@@ -120,10 +108,9 @@ mod tests {
     }
 
     #[test]
-    fn combined_delivery_keeps_the_identifier_with_the_highest_qos() {
-        let mut stored = form(2, &[2, 9, 0, 1, 2]);
-        let copies = stored.split_off_copies(|identifier| Qos::from_level(identifier as u8));
-        assert_eq!(stored, form(2, &[2]));
-        assert_eq!(copies, [form(1, &[9]), form(0, &[0]), form(1, &[1])]);
+    fn only_the_copies_of_qos_0_bypass_the_queue() {
+        let mixed = copies_for(&[(1, Some(1)), (0, Some(2)), (0, None), (2, None)]);
+        assert_eq!(mixed.unqueued().map(Vec::from_iter), Some(vec![form(0, &[2])]));
+        assert!(copies_for(&[(1, Some(1)), (0, Some(1))]).unqueued().is_none());
     }
 }

@@ -72,10 +72,18 @@ impl Sessions {
     ) -> Option<Fanout> {
         let mut targets = fanout.targets(&self.index, is_delayed).into_iter();
         let mut refused = Vec::new();
-        for (id, matching) in targets.by_ref().take(Limit::MqttStepRows.get(STEP_WRITES_MAX)) {
-            let Some(session) = self.by_id.get(&id) else { continue };
-            let Some(row) = fanout.delivery(&session.client, &matching) else { continue };
-            refused.extend((!self.push(id, &row, ctx)).then_some((id, row)));
+        let mut room = Limit::MqttStepRows.get(STEP_WRITES_MAX);
+        // One step has all copies of a session, because the stored progress names only sessions.
+        while room > 0
+            && let Some((id, matching)) = targets.next()
+        {
+            let client = self.by_id.get(&id).map(|session| &session.client);
+            let copies = client.map(|client| fanout.deliveries(client, &matching));
+            let copies = copies.unwrap_or_default();
+            room = room.saturating_sub(copies.len().max(1));
+            for row in copies {
+                refused.extend((!self.push(id, &row, ctx)).then_some((id, row)));
+            }
         }
         if is_delayed {
             Deferred::of(refused).into_iter().for_each(|deferred| deferred.store(ctx));

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::copies::Copies;
 use super::index::SubscriptionIndex;
 use super::message::{MqttMessage, Qos};
 use super::queue::QueueRow;
 use super::rows::SessionId;
-use super::subscription::{DeliveryOptions, LogPosition, SubscriptionOptions};
+use super::subscription::{LogPosition, SubscriptionOptions};
 use crate::time::WallTime;
 
 /// A message that is being queued. It is stored if one step cannot write all of its deliveries.
@@ -49,16 +50,19 @@ impl Fanout {
         targets
     }
 
-    /// Returns the delivery to queue for a client. The node itself sends those of QoS 0.
-    pub(super) fn delivery(
+    /// Returns the copies to queue for a client. The node itself sends those of QoS 0.
+    pub(super) fn deliveries(
         &self,
         client: &str,
         matching: &[SubscriptionOptions],
-    ) -> Option<QueueRow> {
-        let options = DeliveryOptions::combine(&self.message, client, matching)?;
-        let message = self.position.clone();
-        let expires_at = self.expires_at;
-        let is_queued = options.qos > Qos::AtMostOnce;
-        is_queued.then_some(QueueRow { message, options, expires_at, is_received: false })
+    ) -> Vec<QueueRow> {
+        let copies = Copies::of(&self.message, client, matching).into_iter().flatten();
+        let row = |options| QueueRow {
+            message: self.position.clone(),
+            options,
+            expires_at: self.expires_at,
+            is_received: false,
+        };
+        copies.filter(|copy| copy.qos > Qos::AtMostOnce).map(row).collect()
     }
 }

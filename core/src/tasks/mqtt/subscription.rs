@@ -55,7 +55,7 @@ pub struct DeliveryOptions {
     pub qos: Qos,
     /// The retain flag.
     pub retain: bool,
-    /// The Subscription Identifiers.
+    /// The Subscription Identifier, if any. Only a delivery that 0.3.0 stored may have several.
     pub identifiers: Vec<u32>,
 }
 
@@ -98,26 +98,18 @@ impl MqttSubscription {
 }
 
 impl DeliveryOptions {
-    /// Combines a client's subscriptions that match a message into one delivery, at their highest
-    /// quality of service. Returns `None` if none of them wants the message. A connection sends a
-    /// copy for each identifier.
+    /// Returns the form for one subscription that matches a message, or `None` if No Local leaves
+    /// the message out.
     #[must_use]
-    pub fn combine<'a>(
-        message: &MqttMessage,
-        client: &str,
-        matching: impl IntoIterator<Item = &'a SubscriptionOptions>,
-    ) -> Option<Self> {
-        let is_own = message.publisher.as_deref() == Some(client);
-        let mut combined: Option<Self> = None;
-        for options in matching.into_iter().filter(|options| !(options.no_local && is_own)) {
-            let delivery = combined.get_or_insert_default();
-            delivery.qos = delivery.qos.max(options.qos.min(message.qos));
-            delivery.retain |= message.retain && options.retain_as_published;
-            if delivery.identifiers.len() < IDENTIFIERS_MAX {
-                delivery.identifiers.extend(options.identifier);
-            }
+    pub fn of(message: &MqttMessage, client: &str, options: &SubscriptionOptions) -> Option<Self> {
+        if options.no_local && message.publisher.as_deref() == Some(client) {
+            return None;
         }
-        combined
+        Some(Self {
+            qos: options.qos.min(message.qos),
+            retain: message.retain && options.retain_as_published,
+            identifiers: Vec::from_iter(options.identifier),
+        })
     }
 }
 

@@ -194,12 +194,15 @@ impl Registry {
             let Some(mailbox) = self.connections.get_mut(own[0].0) else { continue };
             let options = own.iter().map(|(_, subscription)| &subscription.options);
             let copies = Copies::of(&stored.message, &mailbox.client, options);
+            let is_queued = match mailbox.feed {
+                Feed::Hub => false,
+                Feed::Queue => true,
+                Feed::Cursors => stored.due().is_some(),
+            };
+            let copies = if is_queued { copies.and_then(Copies::unqueued) } else { copies };
             let Some(copies) = copies else { continue };
             let qos = copies.qos();
-            let is_kept = mailbox.feed != Feed::Hub && qos > Qos::AtMostOnce;
-            if is_kept && (mailbox.feed == Feed::Queue || stored.due().is_some()) {
-                continue;
-            }
+            let is_kept = mailbox.feed == Feed::Cursors && qos > Qos::AtMostOnce;
             let place = (position.partition, position.number);
             if mailbox.push((stored.clone(), copies, place)) || is_kept {
                 continue;

@@ -157,10 +157,13 @@ def test_each_copy_of_a_backlog_is_acknowledged_by_itself(connect, name):
 
 def test_delayed_message_of_a_session_has_a_copy_for_each_identifier(node, connect, name):
     client = connect(name, True)
-    client.subscribe(f"{name}/#", 1, SubscriptionIdentifier=1)
-    client.subscribe(f"{name}/+", 0, SubscriptionIdentifier=2)
-    node.call("POST", "/publish", {"topic": "mqtt", "key": f"{name}/a", "payload": "", "delay": 1})
-    assert forms(client.receive() for _ in range(2)) == [([1], 1), ([2], 0)]
+    client.subscribe(f"{name}/#", 2, SubscriptionIdentifier=1)
+    client.subscribe(f"{name}/+", 2, SubscriptionIdentifier=2)
+    client.subscribe(f"{name}/+/#", 0, SubscriptionIdentifier=3)
+    client.subscribe(f"{name}/a", 1)
+    message = {"key": f"{name}/a", "payload": "", "headers": {"mqtt-qos": "2"}, "delay": 1}
+    node.call("POST", "/publish", {"topic": "mqtt", **message})
+    assert forms(client.receive() for _ in range(4)) == [([], 1), ([1], 2), ([2], 2), ([3], 0)]
     client.assert_nothing_waits(name)
 
 

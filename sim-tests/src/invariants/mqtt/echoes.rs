@@ -67,7 +67,8 @@ struct Published {
     /// The position of the state in which the message was first sent.
     state: usize,
     expired_by: Option<Duration>,
-    is_awaited: bool,
+    /// The identifier and the QoS of each copy that has yet to arrive.
+    awaited: Vec<(Vec<u32>, QoS)>,
     /// The filters for which it has arrived with its own QoS, and not as a retained message. `None`
     /// stands for all without an identifier.
     streamed_for: BTreeSet<Option<String>>,
@@ -113,25 +114,28 @@ impl EchoHistory {
         self.states.push(state);
     }
 
-    /// Registers a message before it is sent. Returns its number, and the highest QoS with which
-    /// the current subscriptions get it, if they do.
-    pub(crate) fn add_message(&mut self, echo: Echo) -> (usize, Option<QoS>) {
+    /// Registers a message before it is sent, and returns its number.
+    pub(crate) fn add_message(&mut self, echo: Echo) -> usize {
         let forms = echo.forms(self.current().subscriptions.values());
-        let qos = forms.into_iter().map(|(qos, ..)| qos).max();
         let message = Published {
             echo,
             state: self.states.len() - 1,
             expired_by: None,
-            is_awaited: qos.is_some(),
+            awaited: forms.into_iter().map(|(qos, _, identifiers)| (identifiers, qos)).collect(),
             streamed_for: BTreeSet::new(),
         };
         self.messages.push(message);
-        (self.messages.len() - 1, qos)
+        self.messages.len() - 1
     }
 
     /// Records that a message need not arrive.
     pub(crate) fn excuse(&mut self, number: usize) {
-        self.messages[number].is_awaited = false;
+        self.messages[number].awaited.clear();
+    }
+
+    /// Records that the copies of a message with QoS 0 need not arrive.
+    pub(crate) fn excuse_qos_0(&mut self, number: usize) {
+        self.messages[number].awaited.retain(|(_, qos)| *qos != QoS::AtMostOnce);
     }
 
     /// Records a time by which a message has expired.
@@ -139,9 +143,9 @@ impl EchoHistory {
         self.messages[number].expired_by = Some(expired_by);
     }
 
-    /// Describes a message that has yet to arrive.
+    /// Describes a message of which a copy has yet to arrive.
     pub(crate) fn missing(&self) -> Option<String> {
-        let number = self.messages.iter().position(|message| message.is_awaited)?;
+        let number = self.messages.iter().position(|message| !message.awaited.is_empty())?;
         let id = &self.client_id;
         let topic = &self.messages[number].echo.topic;
         Some(format!("{id} never received message {number} on {topic}"))
@@ -170,7 +174,7 @@ impl EchoHistory {
         }
         let filter = identifiers.first().and_then(|identifier| self.filter_of(*identifier));
         let message = &mut self.messages[number];
-        message.is_awaited = false;
+        message.awaited.retain(|(awaited, _)| awaited.as_slice() != identifiers);
         if !retain && qos == message.echo.qos && !message.streamed_for.insert(filter) {
             match qos {
                 QoS::AtMostOnce => findings.violated("MqttAtMostOnce", format!("{what} twice")),
@@ -253,7 +257,7 @@ mod tests {
     fn publish(history: &mut EchoHistory, qos: QoS, retain: bool) -> Arrival<'static> {
         let echo = Echo { topic: "t/a".to_owned(), qos, retain, is_own: true };
         Arrival {
-            number: history.add_message(echo).0,
+            number: history.add_message(echo),
             topic: "t/a",
             qos,
             retain: false,
@@ -289,7 +293,10 @@ mod tests {
         assert_eq!(receive(&mut history, &one), UNWANTED);
         assert_eq!(receive(&mut history, &Arrival { identifiers: &[1, 2], ..one }), UNWANTED);
         assert_eq!(receive(&mut history, &Arrival { qos: QoS::AtMostOnce, ..one }), HOLDS);
+        history.excuse_qos_0(one.number);
+        assert_eq!(history.missing().as_deref(), Some("c never received message 0 on t/a"));
         assert_eq!(receive(&mut history, &Arrival { identifiers: &[2], ..one }), HOLDS);
+        assert_eq!(history.missing(), None);
         subscribe(&mut history, "t/+", QoS::ExactlyOnce, 3);
         let again = Arrival { identifiers: &[3], ..one };
         assert_eq!(receive(&mut history, &again), ["MqttExactlyOnce"]);

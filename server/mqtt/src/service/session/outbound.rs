@@ -13,8 +13,8 @@ use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::TopicName;
 use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{
-    CURSOR_PACKET_IDS, DeliveryOptions, DiscardReason, Operation, Qos, QueuedDelivery, TopicFilter,
-    Updated,
+    CURSOR_PACKET_IDS, Copies, DeliveryOptions, DiscardReason, Operation, Qos, QueuedDelivery,
+    TopicFilter, Updated,
 };
 use sprawl_core::time::WallTime;
 use sprawl_server_service::ServiceError;
@@ -183,11 +183,7 @@ impl Outbound {
         let free = self.free_slots().min((2 * PULL_MAX).saturating_sub(self.ready.len()));
         self.ready.extend(self.shares.poll_pulls(task, free)?);
         self.poll_figures(task, subscriptions);
-        while self.fill_ready(task, subscriptions)? {
-            self.split_next(subscriptions);
-            if !self.may_send_next(task)? {
-                break;
-            }
+        while self.fill_ready(task, subscriptions)? && self.may_send_next(task)? {
             let Some(Outgoing { content, origin }) = self.ready.pop_front() else { break };
             match content {
                 Content::Discard(reason) => self.finish(origin, Some(reason)),
@@ -243,10 +239,10 @@ impl Outbound {
         self.figures = Some(Box::pin(tokio::time::sleep(FIGURES_INTERVAL)));
         for stored in self.context.mqtt.figures() {
             let matching = subscriptions.matching(&stored.message.topic).map(|one| &one.options);
-            if let Some(options) = DeliveryOptions::combine(&stored.message, "", matching) {
-                let content =
-                    Content::Message(stored.into(), DeliveryOptions { retain, ..options });
-                self.ready.push_back(Outgoing { content, origin: Origin::Local });
+            let Some(copies) = Copies::of(&stored.message, "", matching) else { continue };
+            let stored = Arc::new(stored);
+            for copy in copies {
+                self.ready.push_back(Outgoing::local(&stored, DeliveryOptions { retain, ..copy }));
             }
         }
     }
@@ -351,27 +347,6 @@ impl Outbound {
         let context = self.context.clone();
         let queued = self.queued.iter().cloned().collect();
         Some(Box::pin(async move { context.read_queued(queued).await.map(Read::Queued) }))
-    }
-
-    /// Gives each identifier of the first ready delivery its own copy. The session task queues one
-    /// delivery for all of them, and so did the windows of earlier releases.
-    fn split_next(&mut self, subscriptions: &Subscriptions) {
-        let Some(Outgoing { content: Content::Message(stored, options), .. }) =
-            self.ready.front_mut()
-        else {
-            return;
-        };
-        if options.identifiers.len() <= 1 {
-            return;
-        }
-        let stored = stored.clone();
-        let granted = |identifier: u32| {
-            let matching = subscriptions.matching(&stored.message.topic).map(|one| one.options);
-            matching.filter(|one| one.identifier == Some(identifier)).map(|one| one.qos).max()
-        };
-        for copy in options.split_off_copies(granted) {
-            self.ready.push_front(Outgoing::local(&stored, copy));
-        }
     }
 
     /// Checks the window, the permission and the quotas for the first ready delivery.

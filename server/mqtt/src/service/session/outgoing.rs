@@ -108,7 +108,7 @@ impl SessionContext {
             let is_recent = cursor.new.as_ref().is_some_and(|new| new.covers(&retained.position));
             let origin = if is_recent { Origin::RecentValue } else { Origin::Local };
             let stored = StoredMessage::retained(retained, settings)?;
-            let mut form = DeliveryOptions::combine(&stored.message, &self.client, [options])?;
+            let mut form = DeliveryOptions::of(&stored.message, &self.client, options)?;
             form.qos = form.qos.min(qos_max);
             form.retain = true;
             let content = Content::Message(Arc::new(stored), form);

@@ -166,8 +166,8 @@ impl SessionContext {
             None
         };
         let message = stored.and_then(|stored| {
-            let options = [&subscription.options];
-            let options = DeliveryOptions::combine(&stored.message, &self.client, options)?;
+            let options =
+                DeliveryOptions::of(&stored.message, &self.client, &subscription.options)?;
             Some(Content::Message(Arc::new(stored), options))
         });
         let content = message.unwrap_or(Content::Discard(DiscardReason::Undeliverable));

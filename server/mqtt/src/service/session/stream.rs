@@ -269,7 +269,11 @@ impl Stream {
             CatchUpStep::Deliver(position, record) => {
                 let stored = StoredMessage::read(record, &position.topic, context.mqtt.settings());
                 let stored = stored.filter(|stored| stored.due().is_none())?;
-                let matching = subscriptions.matching(&stored.message.topic).map(|it| &it.options);
+                // A subscription that began during the catch-up gets no copy of an older message.
+                let matching = subscriptions
+                    .matching(&stored.message.topic)
+                    .filter(|it| it.options.identifier.is_none() || it.covers(&position))
+                    .map(|it| &it.options);
                 let copies = Copies::of(&stored.message, &context.client, matching)?;
                 if copies.qos() == Qos::AtMostOnce {
                     // Unless No Local explains the QoS, the subscription was replaced meanwhile.

@@ -129,11 +129,11 @@ impl Switcher {
         self.publish().await
     }
 
-    /// Publishes a message, sometimes stalls, and waits for the message if it must arrive.
+    /// Publishes a message, sometimes stalls, and waits for each copy that must arrive.
     async fn publish(&mut self) -> Option<()> {
         self.connect().await?;
         let qos = self.client.rng.pick(&LEVELS);
-        let (message, number, due) = self.new_message(qos, true);
+        let (message, number) = self.new_message(qos, true);
         let connection = self.link.as_ref()?.index;
         let is_accepted = match qos {
             QoS::AtMostOnce => self.send(Outgoing::Publish(message, ID)).await.is_some(),
@@ -148,9 +148,10 @@ impl Switcher {
         while self.is_waiting() {
             // A delivery of QoS 0 is due only while the connection lasts.
             let is_connected = self.link.as_ref().is_some_and(|link| link.index == connection);
-            if due == Some(QoS::AtMostOnce) && !is_connected {
-                self.history(|history| history.excuse(number));
-            } else {
+            if !is_connected {
+                self.history(|history| history.excuse_qos_0(number));
+            }
+            if self.is_waiting() {
                 self.await_message().await?;
             }
         }
@@ -176,11 +177,12 @@ impl Switcher {
         let mut courier = shared.new_client("courier");
         let mut link = courier.connect(SessionOptions::new(true, false)).await;
         for _ in 0..self.client.rng.range(1, 4) {
-            let (mut message, number, due) = self.new_message(QoS::AtLeastOnce, false);
+            let (mut message, number) = self.new_message(QoS::AtLeastOnce, false);
             let expires = self.client.rng.percent(50);
             message.expiry_secs = Some(if expires { SHORT_EXPIRY_SECS } else { LONG_EXPIRY_SECS });
             let is_accepted = link.publish(message).await.is_some();
-            if expires || !is_accepted || due == Some(QoS::AtMostOnce) {
+            self.history(|history| history.excuse_qos_0(number));
+            if expires || !is_accepted {
                 self.history(|history| history.excuse(number));
             }
             if !is_accepted {
@@ -199,15 +201,15 @@ impl Switcher {
         Some(())
     }
 
-    /// Registers a message. Also returns its number, and the QoS with which it must arrive.
-    fn new_message(&mut self, qos: QoS, is_own: bool) -> (Message, usize, Option<QoS>) {
+    /// Registers a message. Also returns its number.
+    fn new_message(&mut self, qos: QoS, is_own: bool) -> (Message, usize) {
         let topic = self.pick_topic(&NAMES);
         let retain = self.client.rng.percent(30);
         let echo = Echo { topic: topic.clone(), qos, retain, is_own };
-        let (number, due) = self.history(|history| history.add_message(echo));
+        let number = self.history(|history| history.add_message(echo));
         let is_labelled = self.options.is_v5 && self.client.rng.percent(50);
         self.labelled.extend(is_labelled.then_some(number));
-        (Message { retain, is_labelled, ..Message::new(topic, qos, Some(number)) }, number, due)
+        (Message { retain, is_labelled, ..Message::new(topic, qos, Some(number)) }, number)
     }
 
     /// Sends a request on one connection after another, until it is answered. `packet` learns

@@ -7,13 +7,13 @@ use std::time::Duration;
 use sprawl_core::broker::log::Record;
 use sprawl_core::ids::Offset;
 use sprawl_core::tasks::mqtt::{
-    BacklogRange, CatchUp, CatchUpStep, Connect, Connected, DeliveryOptions, DiscardReason,
-    LogPosition, Opened, Operation, Qos, QueuedDelivery, SessionCursor, SessionEpoch, SessionError,
+    BacklogRange, CatchUp, CatchUpStep, Connect, Connected, Copies, DiscardReason, LogPosition,
+    Opened, Operation, Qos, QueuedDelivery, SessionCursor, SessionEpoch, SessionError,
     SessionReply, SessionRequest, Update,
 };
 use sprawl_core::time::WallTime;
 
-use super::inbox::{Breach, Inbox, Stage, is_queued};
+use super::inbox::{Breach, CopyId, Inbox, Stage, is_queued};
 use super::ledger::{Entry, MessageNumber};
 use super::lifetime::Departure;
 use super::subscriptions::Subscriptions;
@@ -75,7 +75,7 @@ pub(super) struct Connection<'a> {
     unaccounted: i64,
     /// The deliveries that wait for a save of the cursors.
     held: VecDeque<QueuedDelivery>,
-    in_flight: Vec<(MessageNumber, QueuedDelivery)>,
+    in_flight: Vec<(CopyId, QueuedDelivery)>,
 }
 
 /// The contents of the next update.
@@ -83,7 +83,7 @@ pub(super) struct Connection<'a> {
 struct Batch {
     operations: Vec<Operation>,
     /// The deliveries that the client has answered, and how many of them were undeliverable.
-    answered: Vec<MessageNumber>,
+    answered: Vec<CopyId>,
     discards: u64,
     receive_max: u32,
     is_last: bool,
@@ -300,29 +300,28 @@ impl<'a> Connection<'a> {
         let Session { is_persistent, subscriptions, inbox, .. } = &self.session;
         let cluster = &self.run.cluster;
         let ledger = self.run.ledger.borrow();
+        let is_absent = |copy: &CopyId| !inbox.has(copy) && !inbox.passed.contains(copy);
         let is_missing = |entry: &&Entry| {
             *is_persistent
-                && !inbox.has(entry.number)
-                && !inbox.passed.contains(&entry.number)
-                && subscriptions.is_owed(entry, &self.connect.client)
                 && entry.is_below(ends)
                 && entry.may_be_due(due_by)
                 && !entry.may_have_expired(cluster.now())
                 && !ledger.is_trimmed(entry)
+                && subscriptions.owed(entry, &self.connect.client).iter().any(is_absent)
         };
         let missing = ledger.entries.iter().find(is_missing).map(|entry| entry.number);
-        missing.or(inbox.unfinished().next())
+        missing.or(inbox.unfinished().next().map(|copy| copy.number))
     }
 
     /// Lets the client answer this share of its deliveries.
     fn answer_deliveries(&mut self, percent: u64) -> Batch {
         let mut batch = Batch::default();
-        for (number, delivery) in std::mem::take(&mut self.in_flight) {
+        for (copy, delivery) in std::mem::take(&mut self.in_flight) {
             if !self.rng.percent(percent) {
-                self.in_flight.push((number, delivery));
+                self.in_flight.push((copy, delivery));
                 continue;
             }
-            batch.answered.push(number);
+            batch.answered.push(copy.clone());
             let packet_id = delivery.packet_id;
             let is_undeliverable = self.rng.percent(5);
             if delivery.options.qos == Qos::ExactlyOnce
@@ -334,11 +333,11 @@ impl<'a> Connection<'a> {
                 if let Some(cursor) = &mut self.cursor {
                     cursor.on_received(packet_id);
                 }
-                self.session.inbox.on_attempted(number, Stage::Received);
-                self.in_flight.push((number, QueuedDelivery { is_received: true, ..delivery }));
+                self.session.inbox.on_attempted(&copy, Stage::Received);
+                self.in_flight.push((copy, QueuedDelivery { is_received: true, ..delivery }));
                 continue;
             }
-            self.session.inbox.on_attempted(number, Stage::Finished);
+            self.session.inbox.on_attempted(&copy, Stage::Finished);
             batch.discards += u64::from(is_undeliverable);
             if let Some(cursor) = self.cursor.as_mut()
                 && !is_queued(&delivery)
@@ -429,7 +428,7 @@ impl<'a> Connection<'a> {
         if let Some(cursor) = &mut self.cursor {
             cursor.on_saved();
         }
-        batch.answered.iter().for_each(|number| self.session.inbox.on_confirmed(*number));
+        batch.answered.iter().for_each(|copy| self.session.inbox.on_confirmed(copy));
         let mut ledger = self.run.ledger.borrow_mut();
         ledger.confirmed_discards += batch.discards;
         for operation in &batch.operations {
@@ -511,25 +510,28 @@ impl<'a> Connection<'a> {
             run.cluster.violated("MqttFollowsSubscriptions", detail);
         }
         let matching = self.session.subscriptions.matching(entry);
-        let Some(options) = DeliveryOptions::combine(&entry.message, client, &matching) else {
-            return;
-        };
-        let mut packet_id = 0;
-        if options.qos == Qos::AtMostOnce {
-            run.cluster.count("backlog delivery with QoS 0");
-            self.session.inbox.passed.insert(entry.number);
+        let Some(copies) = Copies::of(&entry.message, client, &matching) else { return };
+        if copies.qos() == Qos::AtMostOnce {
             self.cursor().pass(&message);
-        } else {
-            packet_id = self.cursor().admit(&message, options.clone());
         }
-        self.held.push_back(QueuedDelivery {
-            position: 0,
-            packet_id,
-            message,
-            options,
-            is_duplicate: false,
-            is_received: false,
-        });
+        for options in copies {
+            let mut packet_id = 0;
+            if options.qos == Qos::AtMostOnce {
+                run.cluster.count("backlog delivery with QoS 0");
+                let copy = self.session.subscriptions.copy_of(entry, &options);
+                self.session.inbox.passed.extend(copy);
+            } else {
+                packet_id = self.cursor().admit(&message, options.clone());
+            }
+            self.held.push_back(QueuedDelivery {
+                position: 0,
+                packet_id,
+                message: message.clone(),
+                options,
+                is_duplicate: false,
+                is_received: false,
+            });
+        }
     }
 
     /// Sends the held messages, if the cursors allow that (rule H10).
@@ -550,26 +552,36 @@ impl<'a> Connection<'a> {
         };
         let number = entry.number;
         run.cluster.log(|| format!("{} gets message {number}: {delivery:?}", self.connect.client));
-        if let Err((invariant, problem)) = self.check_delivery(entry, &delivery) {
+        let Some(copy) = self.session.subscriptions.copy_of(entry, &delivery.options) else {
+            let client = &self.connect.client;
+            let detail = format!("{client} got message {number} for no single subscription");
+            return run.cluster.violated("MqttFollowsSubscriptions", detail);
+        };
+        if let Err((invariant, problem)) = self.check_delivery(entry, &copy, &delivery) {
             let detail = format!("{} got message {number} {problem}", self.connect.client);
             run.cluster.violated(invariant, detail);
         }
         if delivery.options.qos > Qos::AtMostOnce {
-            self.in_flight.push((number, delivery));
+            self.in_flight.push((copy, delivery));
         }
     }
 
-    fn check_delivery(&mut self, entry: &Entry, delivery: &QueuedDelivery) -> Result<(), Breach> {
+    fn check_delivery(
+        &mut self,
+        entry: &Entry,
+        copy: &CopyId,
+        delivery: &QueuedDelivery,
+    ) -> Result<(), Breach> {
         let cluster = &self.run.cluster;
         let Session { inbox, subscriptions, is_persistent, .. } = &mut self.session;
         let connection = self.connect.connection.number;
-        if inbox.has(entry.number) {
+        if inbox.has(copy) {
             cluster.count(if delivery.is_received {
                 "repeated PUBREL"
             } else {
                 "repeated delivery"
             });
-            return inbox.on_repeat(entry.number, delivery, connection);
+            return inbox.on_repeat(copy, delivery, connection);
         }
         let is_queued = is_queued(delivery);
         cluster.count(match is_queued {
@@ -577,7 +589,7 @@ impl<'a> Connection<'a> {
             true => "delayed delivery",
             false => "backlog delivery",
         });
-        inbox.on_first_delivery(entry, delivery, connection)?;
+        inbox.on_first_delivery(entry, copy, delivery, connection)?;
         let form = subscriptions.check(entry, &self.connect.client, &delivery.options, is_queued);
         form.map_err(|problem| ("MqttFollowsSubscriptions", problem))?;
         let age = cluster.now() - self.opened_at;

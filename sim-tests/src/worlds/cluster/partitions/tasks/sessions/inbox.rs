@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use sprawl_core::ids::{Offset, PartitionId};
-use sprawl_core::tasks::mqtt::{QUEUE_PACKET_ID_MAX, Qos, QueuedDelivery};
+use sprawl_core::tasks::mqtt::{QUEUE_PACKET_ID_MAX, Qos, QueuedDelivery, TopicFilter};
 
 use super::ledger::{Entry, MessageNumber};
 
@@ -19,11 +19,18 @@ pub(super) enum Stage {
 /// A broken invariant, with words that complete "the client got the message ...".
 pub(super) type Breach = (&'static str, String);
 
+/// The copy of a message for the subscription with one filter.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct CopyId {
+    pub(super) number: MessageNumber,
+    pub(super) filter: TopicFilter,
+}
+
 #[derive(Default)]
 pub(super) struct Inbox {
-    deliveries: BTreeMap<MessageNumber, Delivery>,
-    /// The messages that a cursor has passed with QoS 0. A broken connection may lose them.
-    pub(super) passed: BTreeSet<MessageNumber>,
+    deliveries: BTreeMap<CopyId, Delivery>,
+    /// The copies that a cursor has passed with QoS 0. A broken connection may lose them.
+    pub(super) passed: BTreeSet<CopyId>,
     /// The newest offset of each partition, separately for the queue and the cursors.
     newest: BTreeMap<(PartitionId, bool), Offset>,
 }
@@ -38,28 +45,30 @@ struct Delivery {
 }
 
 impl Inbox {
-    pub(super) fn has(&self, number: MessageNumber) -> bool {
-        self.deliveries.contains_key(&number)
+    pub(super) fn has(&self, copy: &CopyId) -> bool {
+        self.deliveries.contains_key(copy)
     }
 
     /// Returns the deliveries that the session must still hold.
-    pub(super) fn unfinished(&self) -> impl Iterator<Item = MessageNumber> {
+    pub(super) fn unfinished(&self) -> impl Iterator<Item = &CopyId> {
         let open = self.deliveries.iter().filter(|(_, it)| it.attempted < Stage::Finished);
-        open.map(|(number, _)| *number)
+        open.map(|(copy, _)| copy)
     }
 
     pub(super) fn on_first_delivery(
         &mut self,
         entry: &Entry,
+        copy: &CopyId,
         new: &QueuedDelivery,
         connection: u64,
     ) -> Result<(), Breach> {
         let rival =
-            self.unfinished().find(|it| self.deliveries[it].first.packet_id == new.packet_id);
+            self.unfinished().find(|it| self.deliveries[*it].first.packet_id == new.packet_id);
+        let rival = rival.map(|it| it.number);
         let stage = if new.options.qos == Qos::AtMostOnce { Stage::Finished } else { Stage::Sent };
         let delivery =
             Delivery { first: new.clone(), connection, attempted: stage, confirmed: stage };
-        self.deliveries.insert(entry.number, delivery);
+        self.deliveries.insert(copy.clone(), delivery);
         if let Some(rival) = rival {
             return Err(("MqttExactlyOnce", format!("with the packet id of message {rival}")));
         }
@@ -77,11 +86,11 @@ impl Inbox {
 
     pub(super) fn on_repeat(
         &mut self,
-        number: MessageNumber,
+        copy: &CopyId,
         new: &QueuedDelivery,
         connection: u64,
     ) -> Result<(), Breach> {
-        let known = self.delivery(number);
+        let known = self.delivery(copy);
         let problem = if std::mem::replace(&mut known.connection, connection) == connection {
             "twice on one connection"
         } else if known.confirmed == Stage::Finished {
@@ -102,17 +111,17 @@ impl Inbox {
         Err(("MqttExactlyOnce", problem.to_owned()))
     }
 
-    pub(super) fn on_attempted(&mut self, number: MessageNumber, stage: Stage) {
-        self.delivery(number).attempted = stage;
+    pub(super) fn on_attempted(&mut self, copy: &CopyId, stage: Stage) {
+        self.delivery(copy).attempted = stage;
     }
 
-    pub(super) fn on_confirmed(&mut self, number: MessageNumber) {
-        let delivery = self.delivery(number);
+    pub(super) fn on_confirmed(&mut self, copy: &CopyId) {
+        let delivery = self.delivery(copy);
         delivery.confirmed = delivery.attempted;
     }
 
-    fn delivery(&mut self, number: MessageNumber) -> &mut Delivery {
-        self.deliveries.get_mut(&number).expect("the message was delivered")
+    fn delivery(&mut self, copy: &CopyId) -> &mut Delivery {
+        self.deliveries.get_mut(copy).expect("the message was delivered")
     }
 }
 

@@ -1,6 +1,6 @@
 //! The model of a session's subscriptions: which messages it must get, may get, and in what form.
 //!
-//! Each SUBSCRIBE has its own identifier, so a delivery names the versions that selected it.
+//! Each SUBSCRIBE has its own identifier, so a delivery names the version that selected it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use sprawl_core::tasks::mqtt::{
     TopicFilter,
 };
 
+use super::inbox::CopyId;
 use super::ledger::Entry;
 use super::traffic::QOS_LEVELS;
 use crate::plan::SimRng;
@@ -31,8 +32,7 @@ struct Version {
     options: SubscriptionOptions,
     /// The start of the first of the versions that have replaced each other.
     from: Vec<LogPosition>,
-    /// The times by which the version had begun and ended.
-    granted: Duration,
+    /// The time by which the version had ended.
     ended: Option<Duration>,
     /// The session must get the messages that were created after this time.
     owed_since: Duration,
@@ -48,6 +48,10 @@ impl Version {
     fn selects(&self, entry: &Entry, client: &str) -> bool {
         let is_own = entry.message.publisher.as_deref() == Some(client);
         self.matches(entry) && !(self.options.no_local && is_own)
+    }
+
+    fn copy_of(&self, entry: &Entry) -> CopyId {
+        CopyId { number: entry.number, filter: self.filter.clone() }
     }
 
     fn keeps(&self, entry: &Entry) -> bool {
@@ -108,10 +112,18 @@ impl Subscriptions {
         self.current().filter(|it| it.matches(entry)).map(|it| it.options).collect()
     }
 
-    /// Whether a persistent session must get a message.
-    pub(super) fn is_owed(&self, entry: &Entry, client: &str) -> bool {
-        self.current()
-            .any(|it| it.owed_since < entry.created && it.keeps(entry) && it.selects(entry, client))
+    /// Returns the copies of a message that a persistent session must get.
+    pub(super) fn owed(&self, entry: &Entry, client: &str) -> Vec<CopyId> {
+        let is_owed = |it: &&Version| {
+            it.owed_since < entry.created && it.keeps(entry) && it.selects(entry, client)
+        };
+        self.current().filter(is_owed).map(|it| it.copy_of(entry)).collect()
+    }
+
+    /// Returns the copy that a delivery is, or `None` unless it has the identifier of exactly one
+    /// subscription that the session has had.
+    pub(super) fn copy_of(&self, entry: &Entry, found: &DeliveryOptions) -> Option<CopyId> {
+        Some(self.version_of(found)?.copy_of(entry))
     }
 
     /// Whether a message may be in the session's backlog.
@@ -130,31 +142,16 @@ impl Subscriptions {
         found: &DeliveryOptions,
         is_queued: bool,
     ) -> Result<(), String> {
-        let mut qos = Qos::AtMostOnce;
-        let mut retain = false;
-        let mut filters = Vec::new();
-        for version in &self.versions {
-            let filter = &version.filter;
-            let selects = version.selects(entry, client);
-            if !version.options.identifier.is_some_and(|it| found.identifiers.contains(&it)) {
-                if selects && version.granted < entry.created && version.ended.is_none() {
-                    return Err(format!("without the identifier of its subscription {filter}"));
-                }
-                continue;
-            }
-            if !selects || (is_queued && entry.is_below(&version.from)) {
-                return Err(format!("for the subscription {filter}, which does not select it"));
-            }
-            if version.ended.is_some_and(|at| at < entry.created) || filters.contains(&filter) {
-                return Err(format!("for a subscription {filter} that had ended"));
-            }
-            filters.push(filter);
-            qos = qos.max(version.options.qos.min(entry.message.qos));
-            retain |= version.options.retain_as_published && entry.message.retain;
+        let version = self.version_of(found).expect("the delivery is a known copy");
+        let filter = &version.filter;
+        if !version.selects(entry, client) || (is_queued && entry.is_below(&version.from)) {
+            return Err(format!("for the subscription {filter}, which does not select it"));
         }
-        if filters.is_empty() || filters.len() != found.identifiers.len() {
-            return Err("for a subscription that its session never had".to_owned());
+        if version.ended.is_some_and(|at| at < entry.created) {
+            return Err(format!("for a subscription {filter} that had ended"));
         }
+        let qos = version.options.qos.min(entry.message.qos);
+        let retain = version.options.retain_as_published && entry.message.retain;
         if found.qos != qos || (is_queued && qos == Qos::AtMostOnce) {
             return Err(format!("with the wrong QoS {}", found.qos.level()));
         }
@@ -162,6 +159,10 @@ impl Subscriptions {
             return Err("with the wrong retain flag".to_owned());
         }
         Ok(())
+    }
+
+    fn version_of(&self, found: &DeliveryOptions) -> Option<&Version> {
+        self.versions.iter().find(|it| it.options.identifier.as_slice() == found.identifiers)
     }
 
     fn current(&self) -> impl Iterator<Item = &Version> {
@@ -179,7 +180,6 @@ impl Subscriptions {
             filter: new.filter.clone(),
             options: new.options,
             from: new.from.clone(),
-            granted: now,
             ended: None,
             owed_since: now,
             backlog_below: Vec::new(),
