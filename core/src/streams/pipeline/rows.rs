@@ -51,9 +51,9 @@ impl Step<'_> {
         }
         let text =
             if self.is_revised { input.exact_text(root, self.env) } else { input.text(self.env) };
+        // A plan that needs no payload waits too: the view may also lack the schema of the key.
         if may_wait
             && matches!(text, Err(FormatError::UnknownSchema(_) | FormatError::OtherTopic(_)))
-            && root.sources().any(|source| source.topic == input.topic && needs_payload(source))
         {
             return false;
         }
