@@ -101,6 +101,17 @@ pub(super) struct Changes {
     /// The start of each section that is read as a queue. Polling one then needs no read, and does
     /// not pass over the rows that were deleted from it.
     fronts: BTreeMap<u8, QueueHead>,
+    /// The variety of the keys of each section that [`State::may_have_other_family`] has asked for.
+    families: BTreeMap<u8, KeyFamilies>,
+}
+
+/// The families of the values with which a section's keys start, or have started. The byte after
+/// the section tells the family.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum KeyFamilies {
+    Empty,
+    One(u8),
+    Several,
 }
 
 #[derive(Debug)]
@@ -151,6 +162,16 @@ impl Section {
     }
 }
 
+impl KeyFamilies {
+    fn with(self, family: u8) -> Self {
+        if self == Self::Empty || self == Self::One(family) {
+            Self::One(family)
+        } else {
+            Self::Several
+        }
+    }
+}
+
 impl Changes {
     /// Writes a row, or deletes it.
     pub(super) fn set(&mut self, key: Bytes, value: Option<Bytes>) {
@@ -163,6 +184,11 @@ impl Changes {
                 }
                 (_, None) => {}
             }
+        }
+        if value.is_some()
+            && let Some(families) = self.families.get_mut(&key[0])
+        {
+            *families = families.with(key[1]);
         }
         self.bytes += row_bytes(&key, value.as_deref().unwrap_or_default());
         self.rows.insert(key, value);
@@ -260,6 +286,29 @@ impl<'a> State<'a> {
             .fronts
             .insert(section as u8, first.clone().map_or(QueueHead::Empty, QueueHead::At));
         first
+    }
+
+    /// Whether a section whose keys start with a value may have one of another family than the
+    /// first value of `key`. Only the first call for a section reads it.
+    pub(super) fn may_have_other_family(&mut self, section: Section, key: &[u8]) -> bool {
+        let families = match self.changes.families.get(&(section as u8)) {
+            Some(known) => *known,
+            None => {
+                let found = self.read_families(section);
+                self.changes.families.insert(section as u8, found);
+                found
+            }
+        };
+        families.with(key[0]) == KeyFamilies::Several
+    }
+
+    fn read_families(&self, section: Section) -> KeyFamilies {
+        let prefix = [section as u8];
+        let Some((first, _)) = self.seek(&prefix, &[]) else { return KeyFamilies::Empty };
+        match self.seek(&prefix, &[section as u8, first[1].saturating_add(1)]) {
+            Some(_) => KeyFamilies::Several,
+            None => KeyFamilies::One(first[1]),
+        }
     }
 
     /// The first key of a section whose keys start with a time, and that time, if it is not after

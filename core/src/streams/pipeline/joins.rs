@@ -16,7 +16,7 @@ use crate::streams::plan::{Column, Join, JoinKind, Source};
 use crate::streams::results::RESULT_BYTES_MAX;
 use crate::streams::row_error::RowError;
 use crate::streams::row_type::DataType;
-use crate::streams::state::successor;
+use crate::streams::state::{Section, successor};
 use crate::streams::value::{Value, sort_key};
 
 /// The number of right rows up to which a changing left row is joined with all of them again when
@@ -144,7 +144,7 @@ impl Step<'_> {
     /// Evaluates a left row with the current rows of the joined table. Returns `None` if that takes
     /// several steps.
     pub(super) fn look_up(
-        &self,
+        &mut self,
         join: &Join,
         key: &[u8],
         row: &SourceRow,
@@ -203,7 +203,7 @@ impl Step<'_> {
 
     /// Returns all matches of a row, or `None` if they must be spread over several steps.
     fn find_matches(
-        &self,
+        &mut self,
         join: &Join,
         side: Side,
         key: &[u8],
@@ -240,7 +240,7 @@ impl Step<'_> {
             }
         }
         if seen == 0 && self.is_revised {
-            self.check_key_types(join, side, row)?;
+            self.check_key_types(join, side, key, row)?;
         }
         match self.check_state_rows(&matches.evaluated) {
             Ok(()) => Ok(Some(matches)),
@@ -251,19 +251,33 @@ impl Step<'_> {
 
     /// Fails a row without a partner, if it would have one but for the type of an untyped key, as
     /// with `2` and `"2"`. The same comparison fails in WHERE.
-    fn check_key_types(&self, join: &Join, side: Side, row: &SourceRow) -> Result<(), RowError> {
-        let (parts, source) = match side {
-            Side::Left => (&join.left_key, &self.plan.source),
-            Side::Right => (&join.right_key, &join.source),
+    fn check_key_types(
+        &mut self,
+        join: &Join,
+        side: Side,
+        encoded_key: &[u8],
+        row: &SourceRow,
+    ) -> Result<(), RowError> {
+        let plan = self.plan;
+        let (parts, source, partners) = match side {
+            Side::Left => (&join.left_key, &plan.source, Section::Right),
+            Side::Right => (&join.right_key, &join.source, Section::Left),
         };
-        if parts.iter().all(|part| has_one_type(part, source)) {
+        // Many rows have no partner, and the keys of most joins have one part and one type. Those
+        // rows must not cost a second read of the state.
+        let is_first_alike =
+            parts.is_empty() || !self.state.may_have_other_family(partners, encoded_key);
+        let mut suspects = (usize::from(is_first_alike)..parts.len())
+            .filter(|index| !has_one_type(&parts[*index], source))
+            .peekable();
+        if suspects.peek().is_none() {
             return Ok(());
         }
         let mut key = Vec::new();
         for part in parts {
             key.push(part.value_for(&row.values, self.env)?.canonical()?);
         }
-        for index in (0..key.len()).filter(|index| !has_one_type(&parts[*index], source)) {
+        for index in suspects {
             let twin = match &key[index] {
                 Value::Text(text) => colliding_value(text),
                 other => Some(Value::Text(other.clone().normalized().to_text())),

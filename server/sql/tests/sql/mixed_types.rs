@@ -113,6 +113,16 @@ fn join_rejects_a_key_that_differs_only_in_type() {
 }
 
 #[test]
+fn join_notices_a_key_of_another_type_after_many_of_one() {
+    let row = |topic, id: &str| (topic, format!(r#"{{"id":{id},"ts":1}}"#));
+    let sql = "SELECT a.id FROM t a JOIN payments b ON a.id = b.id AND b.ts BETWEEN a.ts AND a.ts";
+    let mut messages = vec![row("t", "1"), row("payments", "2"), row("t", "3")];
+    assert_eq!(run(sql, &messages), Ok((String::new(), 0)));
+    messages.extend([row("payments", r#""4""#), row("t", "4"), row("payments", r#""3""#)]);
+    assert_eq!(run(sql, &messages), Ok((String::new(), 2)));
+}
+
+#[test]
 fn expressions_reject_values_without_a_common_type() {
     let messages = [("t", r#"{"a":5,"text":"unavailable","flag":true,"list":[5]}"#.to_owned())];
     for other in ["text", "flag", "list"] {
