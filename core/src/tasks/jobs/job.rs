@@ -149,6 +149,8 @@ impl Job {
         self.survey_upstreams(&env, ctx);
         if !self.control.is_paused && self.failure(ctx).is_none() {
             self.inputs.merge.survey(ctx);
+        } else {
+            self.activity.rest(now);
         }
         let has_worked = self.step(&env, ctx);
         self.activity.observe(&self.pipeline, now);

@@ -72,6 +72,12 @@ impl Activity {
         self.count(pipeline.counters(), now);
     }
 
+    /// Notes that the task reads nothing on purpose, so that this time counts as no wait.
+    pub(super) fn rest(&mut self, now: Time) {
+        self.clock_changed_at = now;
+        self.read_at = now;
+    }
+
     fn count(&mut self, counters: Counters, now: Time) {
         let rejections = |counters: Counters| counters.rows_late + counters.rows_failed;
         // A rebuild starts the counters again.
@@ -94,6 +100,10 @@ impl Job {
     pub(super) fn wait(&self, ctx: &TaskContext<'_>) -> Option<Wait> {
         if ctx.is_cache_full() {
             return Some(Wait::stalled("disk space for its state"));
+        }
+        if let Some(TopicPartition { topic, number }) = ctx.stuck_destination() {
+            let cause = format!("partition {number} of \"{topic}\" to accept what it writes");
+            return Some(Wait::stalled(cause));
         }
         if self.is_replacing() {
             return Some(Wait::passing("its state to be rebuilt after it was replaced"));

@@ -336,6 +336,11 @@ impl TaskContext<'_> {
         self.state.has_failed
     }
 
+    /// A destination of the outbox to which appends keep failing.
+    pub(in crate::tasks) fn stuck_destination(&self) -> Option<&TopicPartition> {
+        self.state.outbox.stuck(self.now.since_start)
+    }
+
     /// Describes a destination that has been rejecting the outbox's messages for some seconds.
     pub(crate) fn outbox_error(&self) -> Option<String> {
         self.state.outbox.lasting_rejection(self.now.since_start)
