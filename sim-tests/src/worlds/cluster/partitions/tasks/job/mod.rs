@@ -166,6 +166,11 @@ impl Workload for JobPlan {
         if self.messages.iter().any(|message| !self.query.sides().contains(&message.side)) {
             bail!("a message is for a side that the query does not read");
         }
+        if !self.query.reads_fields()
+            && self.messages.iter().any(|message| message.body == Body::Undecodable)
+        {
+            bail!("a query that reads no field takes no undecodable message");
+        }
         if self.trim.is_some() && !self.reads_input_once() {
             bail!("a plan with a trim takes one task, no copy and no replacement");
         }
