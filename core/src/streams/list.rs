@@ -9,7 +9,7 @@ use super::accumulator::Sign;
 use super::expression::{Expr, Operation, WORK_MAX};
 use super::plan::Aggregate;
 use super::state::invert;
-use super::value::{Value, ValueError};
+use super::value::{Value, ValueError, key_length};
 
 /// Ends the sort key of an element. No JSON text has it.
 const SEPARATOR: char = '\0';
@@ -66,16 +66,12 @@ impl List {
         }
     }
 
-    /// Whether the first expression of the aggregate's ORDER BY has values of several families.
+    /// Whether the aggregate's ORDER BY places two elements only by the types of their values.
     pub(super) fn has_mixed_order(&self, aggregate: &Aggregate) -> bool {
-        // The condition and the value come before the order.
-        if !matches!(&aggregate.argument, Expr::Typed(_, operands) if operands.len() > 2) {
-            return false;
-        }
-        // The byte that tells the family follows the one that places NULL. It may be inverted.
-        let families = self.counts.keys().filter_map(|element| element.chars().nth(1));
-        let mut families = families.filter(|family| !matches!(family, '\0' | '\u{ff}'));
-        families.next().zip(families.next_back()).is_some_and(|(first, last)| first != last)
+        // The condition and the value come first. Each sort key then has three operands.
+        let sort_keys = aggregate.argument.operands().len().saturating_sub(2) / 3;
+        let mut neighbors = self.counts.keys().zip(self.counts.keys().skip(1));
+        sort_keys > 0 && neighbors.any(|(one, next)| differ_by_family(one, next, sort_keys))
     }
 
     /// The JSON array, or NULL if it would be empty. It ends at a size that no result may have and
@@ -97,4 +93,22 @@ impl List {
         }
         if array.is_empty() { Value::Null } else { Value::Json(array + "]") }
     }
+}
+
+/// Whether the first difference between two elements is the family of one of their sort keys.
+fn differ_by_family(one: &str, other: &str, sort_keys: usize) -> bool {
+    let difference = one.chars().zip(other.chars()).take_while(|(own, more)| own == more).count();
+    // The byte that tells the family follows the one that places NULL.
+    let mut family = 1;
+    if sort_keys > 1 && family < difference {
+        let bytes: Vec<u8> = one.chars().map_while(|byte| u8::try_from(byte).ok()).collect();
+        for _ in 1..sort_keys {
+            let Some(length) = bytes.get(family..).and_then(key_length) else { return false };
+            family += length + 1;
+            if family >= difference {
+                break;
+            }
+        }
+    }
+    family == difference
 }

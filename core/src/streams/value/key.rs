@@ -8,6 +8,8 @@ use super::Value;
 use super::decimal::Decimal;
 use super::timestamp::date_text;
 
+const NULL: u8 = 0;
+const BOOLEAN: u8 = 1;
 const NUMBER: u8 = 2;
 const TEXT: u8 = 3;
 const JSON: u8 = 4;
@@ -67,8 +69,8 @@ impl Value {
 
     fn rank(&self) -> u8 {
         match self {
-            Self::Null => 0,
-            Self::Bool(_) => 1,
+            Self::Null => NULL,
+            Self::Bool(_) => BOOLEAN,
             Self::Int(_) | Self::Float(_) | Self::Real(_) | Self::Decimal(_) => NUMBER,
             Self::Timestamp(_) | Self::Interval(_) => NUMBER,
             Self::Text(_) | Self::Date(_) => TEXT,
@@ -83,6 +85,35 @@ pub fn sort_key(values: &[Value]) -> Vec<u8> {
     let mut key = Vec::with_capacity(16 * values.len());
     values.iter().for_each(|value| value.write_key(&mut key));
     key
+}
+
+/// Returns the length of the key of one value, which may be inverted, at the start of `bytes`.
+/// Returns `None` if they end too early.
+pub(crate) fn key_length(bytes: &[u8]) -> Option<usize> {
+    let mask = if *bytes.first()? > JSON { u8::MAX } else { 0 };
+    let plain = |index: usize| bytes.get(index).map(|byte| byte ^ mask);
+    // The digits of a negative decimal are inverted once more, so text can end with either byte.
+    let end_of_text = |start: usize| {
+        let length = bytes.get(start..)?.iter().position(|byte| matches!(*byte, 0 | u8::MAX))?;
+        Some(start + length + 1)
+    };
+    match plain(0)? {
+        NULL => Some(1),
+        BOOLEAN => Some(2),
+        NUMBER => {
+            let end = 1 + size_of::<u64>() + size_of::<u16>();
+            let remainder = u16::from_be_bytes([plain(end - 2)?, plain(end - 1)?]);
+            // The digits that `write_decimal` adds follow their count, which is near 0x8000.
+            if matches!(remainder, u16::MIN | u16::MAX) {
+                end_of_text(end + 2)
+            } else if plain(end) == Some(0xFF) && matches!(plain(end + 1), Some(0x7F | 0x80)) {
+                end_of_text(end + 3)
+            } else {
+                Some(end)
+            }
+        }
+        _ => end_of_text(1),
+    }
 }
 
 fn float_key(number: f64) -> NumberKey {
@@ -143,5 +174,28 @@ fn write_decimal(number: &Decimal, out: &mut Vec<u8>) {
     write_text(number.digits().trim_end_matches('0'), out);
     if number.sign() < 0 {
         out[start..].iter_mut().for_each(|byte| *byte = !*byte);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_has_its_length_whatever_follows() {
+        let decimals = ["0.10000000000000000001", "-0.09999999999999999999", "9007199254740993.5"];
+        let decimals = decimals.into_iter().chain(["-9007199254740993.5", "2.5"]);
+        let decimals = decimals.map(|text| Value::Decimal(Decimal::parse(text).expect("a number")));
+        let others = [Value::Null, Value::Bool(false), Value::Int(-1), Value::Text("é\0".into())];
+        for value in decimals.chain(others) {
+            let key = sort_key(std::slice::from_ref(&value));
+            let inverted: Vec<u8> = key.iter().map(|byte| !byte).collect();
+            for own in [&key, &inverted] {
+                for rest in [&[][..], &[0, NUMBER], &[0, !NUMBER], &[1, NULL]] {
+                    let bytes = [own.as_slice(), rest].concat();
+                    assert_eq!(key_length(&bytes), Some(key.len()), "{value:?} in {bytes:?}");
+                }
+            }
+        }
     }
 }

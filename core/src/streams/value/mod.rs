@@ -20,6 +20,7 @@ pub use self::decimal::{DECIMAL_DIGITS_MAX, Decimal};
 pub(crate) use self::error::ValueError;
 pub use self::interval::Interval;
 pub(crate) use self::interval::{DAY, HOUR, MINUTE, SECOND};
+pub(crate) use self::key::key_length;
 pub use self::key::sort_key;
 pub(crate) use self::marks::JSON_NULL;
 pub use self::marks::unmarked;

@@ -92,6 +92,12 @@ fn list_fails_if_its_order_depends_on_types() {
         assert_eq!(over(&sql, &values), Ok((String::new(), 1)));
         assert_eq!(over(&sql, &values[..2]).map(|(_, failed)| failed), Ok(0));
     }
+    for (first, failed) in
+        [("n / 3", 1), ("CONCAT('a', n / 3) DESC", 1), ("n", 0), ("n / 2 DESC", 0)]
+    {
+        let sql = format!("SELECT ARRAY_AGG(n ORDER BY {first}, v) AS a FROM t");
+        assert_eq!(over(&sql, &values).map(|(_, failed)| failed), Ok(failed), "{sql}");
+    }
     let unordered = over("SELECT JSONB_AGG(v) AS a FROM t", &values);
     assert_eq!(unordered, Ok((r#"{"a":[2,"1",null]}"#.to_owned(), 0)));
 }
