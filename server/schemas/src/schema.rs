@@ -221,12 +221,19 @@ impl Schema {
         (!columns.is_empty()).then_some(Columns { columns, is_open: false })
     }
 
-    /// Returns the notations of the [input columns](Self::input_columns).
-    pub fn notations(&self) -> Arc<Notations> {
-        Arc::clone(self.notations.get_or_init(|| {
-            let columns = self.input_columns().into_iter().flat_map(|all| all.columns);
+    /// Returns the notations of the top-level fields of a body.
+    ///
+    /// # Errors
+    ///
+    /// The body selects no message of a Protobuf schema.
+    pub fn notations(&self, body: &[u8]) -> Result<Arc<Notations>, Violation> {
+        if let Parsed::Protobuf(schema) = &self.parsed {
+            return schema.notations(body);
+        }
+        Ok(Arc::clone(self.notations.get_or_init(|| {
+            let columns = self.columns().into_iter().flat_map(|all| all.columns);
             Arc::new(columns.filter_map(|one| Some((one.name, one.notation?))).collect())
-        }))
+        })))
     }
 
     fn decode(&self, body: &[u8], mut output: Output) -> Result<String, Violation> {

@@ -1,10 +1,13 @@
 //! Replaces the outside libraries in the simulator, whose build they would lengthen by half. Avro
 //! schemas run as in production. JSON Schema and Protobuf are refused.
 
+use std::sync::Arc;
+
 use crate::columns::{Column, Columns};
 use crate::error::{SchemaError, Violation};
 use crate::evolution::Evolution;
 use crate::input::Input;
+use crate::notation::Notations;
 use crate::output::Output;
 use crate::reference::Reference;
 
@@ -54,6 +57,10 @@ impl Unsupported {
     }
 
     pub(crate) fn input_columns(&self, _: &[&Self]) -> Vec<Column> {
+        match *self {}
+    }
+
+    pub(crate) fn notations(&self, _: &[u8]) -> Result<Arc<Notations>, Violation> {
         match *self {}
     }
 

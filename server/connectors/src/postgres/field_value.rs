@@ -97,6 +97,10 @@ fn value(column: &Column, json: &str, notation: Option<Notation>) -> Result<Stri
                 None => json.to_owned(),
             }
         }
+        // Base64 can look like a number.
+        Some(Notation::Bytes) if holds_numbers && json.starts_with('"') => {
+            return Err(FieldError::Invalid(column.quoted.clone(), "number"));
+        }
         Some(Notation::TextAsBytes) if element == "bytea" && json.starts_with('"') => {
             json_string(&bytea_text(column_value::text(json).as_bytes()))
         }
@@ -178,6 +182,13 @@ mod tests {
         let expected = r#"["1970-01-01T00:00:01.0005"]"#;
         assert_eq!(rewritten("timestamp with time zone[]", "[1000.5]", instant), expected);
         assert_eq!(rewritten("bytea[]", r#"["AQI="]"#, Some(Notation::Bytes)), r#"["\\x0102"]"#);
+    }
+
+    #[test]
+    fn bytes_whose_base64_has_only_digits_are_no_number() {
+        let refused = rewritten("bigint", r#""1234""#, Some(Notation::Bytes));
+        assert_eq!(refused, "the value of column a is not a valid number");
+        assert_eq!(rewritten("bigint", "null", Some(Notation::Bytes)), "null");
     }
 
     #[test]

@@ -90,6 +90,8 @@ impl ParquetField {
             (Some(DataType::Text), Some(Notation::Bytes)) if !self.is_declared => {
                 Some(Cell::Bytes(String::from_utf8(column_value::bytes(json)?).ok()?.into()))
             }
+            // Base64 can look like a number.
+            (Some(stored), Some(Notation::Bytes)) if stored.is_number() => None,
             (Some(stored), Some(count)) if is_count && is_time(stored) => {
                 Cell::read(&count.typed_json(json)?, stored)
             }

@@ -248,7 +248,10 @@ impl Connectors {
         if input.is_exact
             && let Ok(Some(key)) = self.decode_for_sink(input, &original, MessagePart::Key).await?
         {
-            message.key_notations = key.notations;
+            // A key that is no record is the value of one of the topic's fields.
+            if key.json.starts_with('{') {
+                message.key_notations = key.notations;
+            }
             message.key = Some(match Value::from_json(&key.json) {
                 Some(Value::Text(text)) => text.into(),
                 Some(_) | None => key.json.into(),
@@ -318,11 +321,18 @@ impl Connectors {
         let Some(encoded) = schemas.wire_format(&view, &input.topic, message, part)? else {
             return Ok(None);
         };
-        if !input.is_exact {
-            return Ok(Some(Decoded { json: schemas.to_json(&view, &encoded)?, notations: None }));
+        let converted = if input.is_exact {
+            schemas.to_exact_json(&view, &encoded)
+        } else {
+            schemas.to_json(&view, &encoded)
+        };
+        let is_own = || schemas.names_own_schema(&view, &input.topic, message, part);
+        if matches!(converted, Err(DecodeError::Invalid(_))) && !is_own() {
+            return Ok(None);
         }
-        let json = schemas.to_exact_json(&view, &encoded)?;
-        Ok(Some(Decoded { json, notations: Some(schemas.notations(&view, &encoded)?) }))
+        let json = converted?;
+        let notations = input.is_exact.then(|| schemas.notations(&view, &encoded)).transpose()?;
+        Ok(Some(Decoded { json, notations }))
     }
 
     pub(super) async fn sink_page(

@@ -1,13 +1,15 @@
 //! The fields of a Protobuf message as columns.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use prost_types::field_descriptor_proto::{Label, Type};
 
 use super::decode::wrapped_field;
 use super::model::{Field, MessageType, ProtobufSchema};
 use crate::columns::{Column, Columns, INSTANT, JSON};
-use crate::notation::Notation;
+use crate::error::Violation;
+use crate::notation::{Notation, Notations};
 
 impl ProtobufSchema {
     pub(crate) fn columns(&self) -> Option<Columns> {
@@ -53,6 +55,14 @@ impl ProtobufSchema {
             ..Column::default()
         });
         columns.collect()
+    }
+
+    /// The notations of the message that a body selects, which can be any message of the file.
+    pub(crate) fn notations(&self, body: &[u8]) -> Result<Arc<Notations>, Violation> {
+        let (message, _) = self.select(body)?;
+        let named = |field: &Field| Some((field.name.clone(), self.notation(field)?));
+        let find = || Arc::new(message.fields.iter().filter_map(named).collect::<Notations>());
+        Ok(Arc::clone(message.notations.get_or_init(find)))
     }
 
     /// The only top-level message that no other contains, with its position in the file.

@@ -1,6 +1,7 @@
 //! A Protobuf schema as tables of messages and enums that refer to each other by index.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, OnceLock};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor, Value};
@@ -8,6 +9,7 @@ use prost_types::field_descriptor_proto::{Label, Type};
 
 use super::{compile, print};
 use crate::error::SchemaError;
+use crate::notation::Notations;
 use crate::output::Output;
 use crate::reference::Reference;
 
@@ -29,6 +31,8 @@ pub(super) struct MessageType {
     pub(super) nested: Vec<usize>,
     pub(super) is_map_entry: bool,
     pub(super) is_imported: bool,
+    /// The notations of the fields, once a sink has needed them.
+    pub(super) notations: OnceLock<Arc<Notations>>,
 }
 
 pub(super) struct EnumType {
@@ -122,6 +126,7 @@ impl Indexes {
             nested: message.child_messages().map(|m| self.0[m.full_name()]).collect(),
             is_map_entry: message.is_map_entry(),
             is_imported: message.parent_file() != *root,
+            notations: OnceLock::new(),
         }
     }
 

@@ -24,11 +24,22 @@ fn logical_types_and_debezium_names_give_notations() {
     ] {
         let fields = json!([{"name": "a", "type": kind}]);
         let schema = parse(Avro, json!({"type": "record", "name": "R", "fields": fields}));
-        assert_eq!(schema.notations().get("a").copied(), expected, "{kind}");
+        let found = schema.notations(&[]).expect("an Avro schema has one kind of record");
+        assert_eq!(found.get("a").copied(), expected, "{kind}");
     }
-    let schema = parse(Protobuf, "syntax = 'proto3'; message M { fixed64 a = 1; bytes b = 2; }");
-    let found: Vec<_> = schema.notations().values().copied().collect();
-    assert_eq!(found, [Notation::Unsigned, Notation::Bytes]);
+}
+
+#[test]
+fn protobuf_body_has_the_notations_of_its_own_message() {
+    let text = "syntax = 'proto3'; message Order { fixed64 a = 1; bytes b = 2; } \
+                message Batch { repeated Order orders = 1; string b = 2; }";
+    let schema = parse(Protobuf, text);
+    let of = |indexes: &[u8]| {
+        let found = schema.notations(indexes).expect("a message of the file");
+        found.values().copied().collect::<Vec<_>>()
+    };
+    assert_eq!(of(&[0]), [Notation::Unsigned, Notation::Bytes]);
+    assert!(of(&[2, 2]).is_empty());
 }
 
 #[test]

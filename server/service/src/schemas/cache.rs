@@ -87,7 +87,8 @@ impl SchemaCache {
 
     /// Returns the notations of the fields of a payload in wire format.
     pub fn notations(&self, view: &View, payload: &[u8]) -> Result<Arc<Notations>, DecodeError> {
-        self.convert(view, split(payload)?.0, |schema| Ok(schema.notations()))
+        let (id, body) = split(payload)?;
+        self.convert(view, id, |schema| schema.notations(body))
     }
 
     /// Converts JSON to a payload in wire format.

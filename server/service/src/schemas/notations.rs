@@ -34,12 +34,12 @@ impl SchemaCache {
         topic: &TopicName,
         id: Option<u32>,
     ) -> TopicNotations {
-        let newest = || {
-            let subject = Registry(view).subject(&value_subject(view, topic).ok()?).ok()?;
-            Some(subject.live().next_back()?.id)
-        };
-        let schema = id.or_else(newest).and_then(|id| self.get(Registry(view), id).ok());
-        let columns = schema.and_then(|one| one.input_columns()).map(|all| all.columns);
+        let subject = value_subject(view, topic).and_then(|name| Registry(view).subject(&name));
+        let Ok(subject) = subject else { return TopicNotations::default() };
+        let id = id.or_else(|| Some(subject.live().next_back()?.id));
+        let schema = id.and_then(|id| self.get(Registry(view), id).ok());
+        let older = self.older_schemas(view, &subject);
+        let columns = schema.and_then(|one| one.input_columns_after(&older)).map(|all| all.columns);
         let fields = columns.into_iter().flatten().filter_map(|column| {
             let field = FieldNotation {
                 notation: column.notation?,

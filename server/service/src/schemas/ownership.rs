@@ -8,13 +8,14 @@
 //!   as a dead letter, or as a key that a job has passed on;
 //! - a subject of no topic, such as one that is named after a record, but not an imported file.
 //!
-//! A header cannot name a schema by accident, so it may name any.
+//! A header cannot name a schema by accident, so it may name any schema, and any origin. Neither
+//! grants access: reads and SQL check the client's right to the schema, and sinks belong to admins.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use sprawl_core::broker::log::ExtendedMessage;
-use sprawl_core::broker::origin_headers::origin_topics;
+use sprawl_core::broker::origin_headers::{header, origin_topics};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::topic::DEAD_LETTERS;
 use sprawl_core::ids::TopicName;
@@ -27,6 +28,15 @@ use super::guid::{KEY_SCHEMA_HEADER, VALUE_SCHEMA_HEADER, with_schema_id};
 use super::readers::Reader;
 use super::requirement::required_subject;
 use super::subject::SubjectName;
+
+/// The headers in which Kafka Connect, Kafka Streams and Spring name the topic of a failed message
+/// that they have copied.
+const KAFKA_ORIGIN_HEADERS: [&str; 4] = [
+    "__connect.errors.topic",
+    "__streams.errors.topic",
+    "kafka_dlt-original-topic",
+    "kafka_original-topic",
+];
 
 /// A part of a message that can have a schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,6 +111,26 @@ impl SchemaCache {
             || subjects.include_inherited(&reader, topic, message);
         if applies { Ok(Some(bytes.clone())) } else { Err(DecodeError::OtherTopic(id)) }
     }
+
+    /// Returns whether a part of a message is known to be encoded. If only a subject of no topic
+    /// has its schema and it does not fit that, it is more likely other binary data.
+    pub fn names_own_schema(
+        &self,
+        view: &View,
+        topic: &TopicName,
+        message: &ExtendedMessage,
+        part: MessagePart,
+    ) -> bool {
+        if part.header(message).is_some() {
+            return true;
+        }
+        let Some((id, _)) = part.bytes(message).and_then(|bytes| schema_id(bytes)) else {
+            return false;
+        };
+        let reader = self.reader(view, None);
+        let subjects = Subjects { view, names: reader.subjects_of(id), part };
+        subjects.include_inherited(&reader, topic, message)
+    }
 }
 
 /// The subjects that have one schema as a version.
@@ -150,6 +180,8 @@ impl Subjects<'_> {
         message: &ExtendedMessage,
     ) -> bool {
         let mut unvisited: Vec<TopicName> = origin_topics(message).collect();
+        let copied_from = KAFKA_ORIGIN_HEADERS.iter().filter_map(|name| header(message, name));
+        unvisited.extend(copied_from.filter_map(|name| TopicName::parse_any(name).ok()));
         unvisited.push(topic.clone());
         let mut seen = BTreeSet::new();
         while let Some(topic) = unvisited.pop() {

@@ -1,10 +1,12 @@
 //! The messages of a subject as typed rows.
 
+use std::sync::Arc;
+
 use sprawl_core::cluster::access::Permissions;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
 use sprawl_core::streams::{DataType, Field, RowType};
-use sprawl_schemas::{Column, Evolution, Format};
+use sprawl_schemas::{Column, Evolution, Format, Schema};
 
 use super::cache::{DecodeError, SchemaCache, split};
 use super::error::RegistryError;
@@ -25,14 +27,10 @@ impl SchemaCache {
         topic: &TopicName,
     ) -> Option<RowType> {
         let subject = self.readable_subject(view, granted, topic)?;
-        let schema = |version: Version| self.get(Registry(view), version.id).ok();
-        let mut live = subject.live().rev();
-        let newest = schema(live.next()?)?;
-        let mut older: Vec<_> = live.take(VERSIONS_MAX).filter_map(schema).collect();
+        let newest = self.get(Registry(view), subject.live().next_back()?.id).ok()?;
+        let older = self.older_schemas(view, &subject);
         let former = older.iter().filter_map(|one| one.input_columns());
         let former: Vec<_> = former.flat_map(|one| one.columns).collect();
-        // The first version knows the kind of the rows, however many versions have followed it.
-        older.extend(subject.versions.first().copied().and_then(schema));
         let newest = newest.input_columns_after(&older)?;
         let has_history = subject.versions.len() > 1;
         let is_current = |name: &String| newest.columns.iter().any(|one| one.name == *name);
@@ -82,6 +80,18 @@ impl SchemaCache {
         self.convert(view, reader, |reader| {
             Ok(self.convert(view, id, |writer| writer.to_resolved_json(reader, evolution, body)))
         })?
+    }
+
+    /// Returns the versions just before the newest one, and the first. That one knows the kind of
+    /// the rows, however many versions have followed it.
+    pub(super) fn older_schemas(&self, view: &View, subject: &Subject) -> Vec<Arc<Schema>> {
+        let mut older: Vec<Version> = subject.live().rev().skip(1).take(VERSIONS_MAX).collect();
+        if let Some(first) = subject.versions.first()
+            && older.last().is_none_or(|oldest| oldest.number != first.number)
+        {
+            older.push(*first);
+        }
+        older.iter().filter_map(|version| self.get(Registry(view), version.id).ok()).collect()
     }
 
     fn readable_subject(

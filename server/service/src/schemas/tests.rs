@@ -321,11 +321,17 @@ fn prefix_counts_only_for_a_schema_of_the_topic() {
         assert_eq!(accepted(name, MessagePart::Value, None), [3, 4, 5], "{name}");
     }
     assert_eq!(accepted("frames", MessagePart::Value, None), [4, 5]);
-    for origin in ["Sprawl-Dead-Topic", "sprawl-source-topic"] {
+    for origin in ["Sprawl-Dead-Topic", "sprawl-source-topic", "kafka_dlt-original-topic"] {
         assert_eq!(accepted("failed", MessagePart::Value, Some((origin, "a"))), [1, 4, 5]);
     }
     let named = Some(("__value_schema_id", "\0\0\0\0\x01"));
     assert_eq!(accepted("frames", MessagePart::Value, named).len(), 6);
+    let is_own = |id: &u8| {
+        let payload = Some(Bytes::from(vec![0, 0, 0, 0, *id]));
+        let message = ExtendedMessage { payload, ..ExtendedMessage::default() };
+        fixture.cache.names_own_schema(&fixture.view, &topic("a"), &message, MessagePart::Value)
+    };
+    assert_eq!((1..=6).filter(is_own).collect::<Vec<_>>(), [1]);
 }
 
 #[test]
