@@ -190,6 +190,7 @@ export interface Message {
   headers: Record<string, string>;
   header_list?: Header[];
   create_time?: string;
+  create_time_ms?: number;
   timestamp: string;
   expires_at?: string;
   deliver_at?: string;

@@ -85,6 +85,7 @@ export function MessageDetails({ topic, message }: { topic: string; message: Mes
             ["Producer", message.producer],
             ["Sequence", message.sequence],
             ["Created", message.create_time && dateTime(message.create_time)],
+            ["Created (ms since 1970)", message.create_time_ms?.toString()],
             ["Delivery from", message.deliver_at && dateTime(message.deliver_at)],
             ["Expires", message.expires_at && dateTime(message.expires_at)],
           ]}
