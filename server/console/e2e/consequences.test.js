@@ -40,14 +40,15 @@ async function isInWindow(element) {
   return box.x + box.width <= width && box.y + box.height <= height;
 }
 
-scenario("the dialogs of a token, a topic and a subject name what depends on them", async () => {
+scenario("dialogs name what depends on a token, a role, a subject and a topic", async () => {
   await cluster.call("PUT", "/topics/orders", { partitions: 1 });
   await cluster.call("POST", "/subscribe", { id: "billing", topics: ["orders"] });
   await publish("orders", 3);
+  await cluster.call("POST", "/auth/roles", { name: "operators", cluster: "admin" }, 201);
   const { token } = await cluster.call(
     "POST",
     "/auth/tokens",
-    { name: "app", roles: ["admin"] },
+    { name: "app", roles: ["operators"] },
     201,
   );
   const created = await fetch(`${cluster.url}/sql`, {
@@ -62,6 +63,11 @@ scenario("the dialogs of a token, a topic and a subject name what depends on the
 
   await ui.visit("access");
   await ui.click("Revoke app");
+  await told("Job copied is suspended");
+  await ui.click("Cancel");
+  await ui.visit("access?tab=roles");
+  await ui.click("Delete operators");
+  await told("This takes role operators from 1 token.");
   await told("Job copied is suspended");
   await ui.click("Cancel");
   await ui.visit("schemas/shape");
@@ -141,7 +147,7 @@ scenario("an existing subscription is not created, and a stall is explained", as
   await ui.see("Cause: nobody pulls.");
   await ui.page.locator(".notice code", { hasText: /^a command$/ }).waitFor();
   await ui.click("Delete");
-  await told("It has 3 unread messages.");
+  await told("Subscription billing has 3 unread messages.");
 });
 
 scenario("a group loses a topic only after its name is typed", async () => {
@@ -150,7 +156,7 @@ scenario("a group loses a topic only after its name is typed", async () => {
   await ui.visit("consumer-groups/workers");
   await ui.click("Configure");
   await ui.submit({ Topics: "strict, team.>" });
-  await told("The group stops reading orders, and loses its offsets there.");
+  await told("Group workers stops reading orders, and loses its offsets there.");
   assert.deepEqual((await cluster.call("GET", "/consumer-groups/workers")).topics, [
     "orders",
     "strict",

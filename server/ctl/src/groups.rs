@@ -10,8 +10,9 @@ use serde_json::{Map, Value, json};
 use sprawl_core::ids::SubscriptionId;
 
 use crate::client::{Client, RetryingClient};
+use crate::deletion::{Consent, announce};
 use crate::output::{Format, plain, row};
-use crate::{models, output, show, subscriptions, units, values};
+use crate::{models, output, show, subscriptions, units, url_path, values};
 
 /// The fields of a group that have one entry per member.
 const MEMBER_FIELDS: [&str; 2] = ["members", "assignments"];
@@ -49,11 +50,15 @@ pub(crate) enum Command {
         topics: Vec<String>,
         #[command(flatten)]
         settings: GroupSettings,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Deletes a group and its offsets, unless it has Kafka members; the messages stay
     Delete {
         /// The group
         group: SubscriptionId,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Removes a member, so that the others take over its partitions at once
     RemoveMember {
@@ -130,7 +135,15 @@ pub(crate) async fn groups(
             let path = "/consumer-groups".to_owned();
             (Method::POST, path, Some(Value::Object(fields)), format!("created group {group}"))
         }
-        Command::Update { group, topics, settings } => {
+        Command::Update { group, topics, settings, consent } => {
+            if !topics.is_empty() {
+                let segments = ["consumer-groups", group.as_str(), "consequences"];
+                let topics = topics.join(",");
+                let report = url_path::build(&segments, &[("topics", Some(topics.as_str()))]);
+                if announce(client, &report, &group_path(&group)).await {
+                    consent.ask()?;
+                }
+            }
             // Nodes of release 0.3.0 reset omitted settings, so the request repeats them.
             let current = get(&node, &group).await?;
             let changed = settings.fields(topics, models::Group::read(&current).metadata);
@@ -141,7 +154,8 @@ pub(crate) async fn groups(
             let body = Some(Value::Object(fields));
             (Method::PUT, group_path(&group), body, format!("updated group {group}"))
         }
-        Command::Delete { group } => {
+        Command::Delete { group, consent } => {
+            consent.review(client, &group_path(&group)).await?;
             (Method::DELETE, group_path(&group), None, format!("deleted group {group}"))
         }
         Command::RemoveMember { group, member } => {

@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 use sprawl_core::ids::{SubscriptionId, TopicName};
 
 use crate::client::Client;
+use crate::deletion::Consent;
 use crate::output::Format;
 use crate::{offsets, output, show, values};
 
@@ -42,6 +43,8 @@ pub(crate) enum Command {
     Delete {
         /// The subscription
         id: SubscriptionId,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -111,7 +114,10 @@ pub(crate) async fn subscriptions(
         Command::Seek { id, topic, target } => {
             return offsets::seek(&node, &id, topic.as_ref(), target, format).await;
         }
-        Command::Delete { id } => (Method::DELETE, id, None, Some("deleted")),
+        Command::Delete { id, consent } => {
+            consent.review(client, &format!("/subscriptions/{id}")).await?;
+            (Method::DELETE, id, None, Some("deleted"))
+        }
     };
     let path = format!("/subscriptions/{id}");
     let response = node.request(method, &path, body.as_ref(), Duration::ZERO).await?;

@@ -81,6 +81,25 @@ fn topic_report_has_the_messages_and_everything_that_reads_them() {
 }
 
 #[test]
+fn consumer_reports_have_unread_messages_members_and_dropped_topics() {
+    let (_folder, node) = start();
+    let at = &node.address;
+    fill(at);
+    post(at, "/subscribe", json!({"id": "done", "topics": ["t"], "from": "latest"}));
+    post(at, "/subscribe", json!({"group": "g", "session_timeout": "1h"}));
+    await_summary(at, "/subscriptions/done/consequences", &json!([]));
+    await_summary(at, "/subscriptions/s/consequences", &json!([["subscription", "s", 4]]));
+    let path = "/consumer-groups/g/consequences";
+    await_summary(at, path, &json!([["group", "g", 10], ["members", "g", 1]]));
+    assert_eq!(summary(at, &format!("{path}?topics=other,*")), Some(json!([])));
+    assert_eq!(summary(at, &format!("{path}?topics=t.*")), Some(json!([["topic", "t", null]])));
+
+    assert!(notices(at, "subscriptions delete s").contains("subscription s has 4 unread messages"));
+    assert!(notices(at, "groups update g --topic other").contains("group g stops reading t"));
+    assert!(notices(at, "groups delete g").contains("group g has 1 member"));
+}
+
+#[test]
 fn subject_report_has_the_topics_that_require_it() {
     let (_folder, node) = start();
     let at = &node.address;

@@ -9,6 +9,7 @@ use sprawl_core::cluster::access::AccessName;
 use super::edit::{self, Fields};
 use super::{describe, given_list, grants, report, send};
 use crate::client::Client;
+use crate::deletion::Consent;
 use crate::output::{Format, row};
 use crate::{models, show, values};
 
@@ -45,6 +46,8 @@ pub(crate) enum Command {
     Delete {
         /// The role
         name: AccessName,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -198,7 +201,8 @@ pub(crate) async fn roles(
             let role = edit::read_and_write(client, Method::PUT, &path, build).await?;
             report(&role, &format!("updated role {name}"), format)
         }
-        Command::Delete { name } => {
+        Command::Delete { name, consent } => {
+            consent.review(client, &format!("{PATH}/{name}")).await?;
             let deleted = send(client, Method::DELETE, &format!("{PATH}/{name}"), None).await?;
             report(&deleted, &format!("deleted role {name}"), format)
         }

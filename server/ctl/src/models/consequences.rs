@@ -3,7 +3,7 @@
 use super::from_json::models;
 
 models! {
-    /// The response of `/consequences` below a topic, subject, token or user.
+    /// The response of `/consequences` below something that can be deleted.
     struct Consequences {
         consequences: Vec<Consequence>,
         incomplete: Vec<String>,

@@ -1,9 +1,10 @@
-//! /consequences of a topic, a token or a user: what its deletion would destroy or stop.
+//! /consequences of a topic, consumer, token, user or role: what its deletion destroys or stops.
 
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use sprawl_core::cluster::topic::ConfigPatch;
+use sprawl_core::ids::SubscriptionId;
 use sprawl_server_formats::{duration, size};
 use sprawl_server_service::consequences::{ConsequenceReport, TopicDeletion};
 use sprawl_server_service::{Caller, Service, ServiceError};
@@ -45,6 +46,48 @@ pub(crate) async fn topic_consequences(
     Ok(json(StatusCode::OK, &report))
 }
 
+/// Reports the unread messages that the deletion of a subscription would abandon.
+#[utoipa::path(
+    get, path = "/subscriptions/{id}/consequences", tag = "subscriptions",
+    responses((status = 200, description = "The consequences", body = ConsequenceReport))
+)]
+pub(crate) async fn subscription_consequences(
+    State(service): State<Service>,
+    caller: Caller,
+    id: PathParam,
+) -> Result<Response, Problem> {
+    let report = service.consequences().of_subscription(&caller, &id.consumer()?).await?;
+    Ok(json(StatusCode::OK, &report))
+}
+
+/// Reports what the deletion of a consumer group would abandon, or new topics would drop.
+#[utoipa::path(
+    get, path = "/consumer-groups/{id}/consequences", tag = "groups",
+    params(
+        ("topics" = Option<String>, Query,
+            description = "The new topics and patterns of an update, separated by commas"),
+    ),
+    responses((status = 200, description = "The consequences", body = ConsequenceReport))
+)]
+pub(crate) async fn group_consequences(
+    State(service): State<Service>,
+    caller: Caller,
+    id: PathParam,
+    mut query: Query,
+) -> Result<Response, Problem> {
+    let id: SubscriptionId = id.parse()?;
+    let topics = query.take("topics");
+    query.finish("topics")?;
+    let report = match topics {
+        Some(topics) => {
+            let topics: Vec<String> = topics.split_terminator(',').map(str::to_owned).collect();
+            service.consequences().of_group_topics(&caller, &id, &topics).await?
+        }
+        None => service.consequences().of_group(&caller, &id).await?,
+    };
+    Ok(json(StatusCode::OK, &report))
+}
+
 /// Reports the jobs, connectors and mirrors that the revocation of a token would suspend.
 #[utoipa::path(
     get, path = "/auth/tokens/{id}/consequences", tag = "auth",
@@ -70,6 +113,20 @@ pub(crate) async fn user_consequences(
     name: PathParam,
 ) -> Result<Response, Problem> {
     let report = service.consequences().of_user(&caller, &name.parse()?).await?;
+    Ok(json(StatusCode::OK, &report))
+}
+
+/// Reports who would lose a role if it were deleted, and what that would suspend.
+#[utoipa::path(
+    get, path = "/auth/roles/{name}/consequences", tag = "auth",
+    responses((status = 200, description = "The consequences", body = ConsequenceReport))
+)]
+pub(crate) async fn role_consequences(
+    State(service): State<Service>,
+    caller: Caller,
+    name: PathParam,
+) -> Result<Response, Problem> {
+    let report = service.consequences().of_role(&caller, &name.parse()?).await?;
     Ok(json(StatusCode::OK, &report))
 }
 

@@ -3,6 +3,7 @@
 //! Each report needs the permission of its deletion, and changes nothing. It is not a lock: the
 //! cluster may change between the report and the deletion.
 
+mod consumers;
 mod credentials;
 mod messages;
 mod subjects;
@@ -33,13 +34,14 @@ pub struct ConsequenceReport {
 /// One thing that a deletion destroys or stops.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Consequence {
-    /// `messages`, `retention`, `compaction`, `subscription`, `group`, `job`, `connector`,
-    /// `mirror`, `dead_letters`, `mqtt_sessions`, `mqtt_retained` or `topic`.
+    /// `messages`, `retention`, `compaction`, `subscription`, `group`, `members`, `job`,
+    /// `connector`, `mirror`, `dead_letters`, `mqtt_sessions`, `mqtt_retained`, `topic` or `role`.
     pub kind: &'static str,
     /// The name of the affected object. For `dead_letters`, it is the topic that sends them.
     pub name: String,
-    /// The number of affected messages or sessions. For a subscription or group, it is the most
-    /// unread messages that it loses at once. `null` if that is unknown, or nothing is counted.
+    /// The number of affected messages, sessions, members or holders of a role. For a subscription
+    /// or group, it is the most unread messages that it loses at once. `null` if that is unknown,
+    /// or nothing is counted.
     #[schema(required = true)]
     pub count: Option<u64>,
     /// The consequence in words.

@@ -1,4 +1,5 @@
-import { path, send } from "../../api/client";
+import { path, query, send } from "../../api/client";
+import { describeConsequences } from "../../api/consequences";
 import type { Group, Member } from "../../api/groups";
 import { openDialog } from "../../components/Dialog";
 import { Field } from "../../components/Field";
@@ -12,7 +13,6 @@ import {
   DeliveryFields,
   editedDelivery,
   readCreation,
-  UnreadNotice,
 } from "../subscriptions/settings";
 
 function SessionTimeout({ initial }: { initial?: string }) {
@@ -36,14 +36,7 @@ function parseMetadata(text: string): unknown {
   }
 }
 
-/** `*` matches one level of a name, and a final `>` matches the rest. */
-function matches(pattern: string, topic: string): boolean {
-  const wanted = pattern.split(".");
-  const levels = topic.split(".");
-  const hasRest = wanted.at(-1) === ">";
-  if (hasRest ? levels.length < wanted.length : levels.length !== wanted.length) return false;
-  return wanted.every((level, index) => level === "*" || level === ">" || level === levels[index]);
-}
+const consequencesUrl = (id: string) => path`consumer-groups/${id}/consequences`;
 
 export function openCreateGroup(): void {
   const action = async (read: Read) => {
@@ -82,11 +75,9 @@ export function openEditGroup(group: Group): void {
     return `Saved the settings of ${id}.`;
   };
   const losses = (read: Read) => {
-    if (!("topics" in edited(initial, read))) return [];
-    const patterns = list(read("topics"));
-    return group.matched
-      .filter((topic) => !patterns.some((pattern) => matches(pattern, topic)))
-      .map((topic) => `The group stops reading ${topic}, and loses its offsets there.`);
+    const topics = list(read("topics")).join();
+    if (!("topics" in edited(initial, read)) || topics === "") return [];
+    return describeConsequences(consequencesUrl(id) + query({ topics }));
   };
   openDialog(
     `Configure ${id}`,
@@ -114,7 +105,7 @@ export function openEditGroup(group: Group): void {
   );
 }
 
-export function openDeleteGroup({ id, protocol, lag }: Group): void {
+export function openDeleteGroup({ id, protocol }: Group): void {
   const action = async () => {
     await send("DELETE", path`consumer-groups/${id}`);
     navigate(href("consumer-groups"));
@@ -122,14 +113,19 @@ export function openDeleteGroup({ id, protocol, lag }: Group): void {
   };
   openDialog(
     `Delete ${id}`,
-    <Form submit="Delete" action={action} confirm={id} isDangerous>
+    <Form
+      submit="Delete"
+      action={action}
+      confirm={id}
+      consequences={consequencesUrl(id)}
+      isDangerous
+    >
       <p>
         {protocol === "kafka"
           ? "Deletes the group and its offsets. Stop its Kafka consumers first."
           : "Deletes the group and its offsets, and removes its members."}{" "}
         A consumer that joins again creates a new group.
       </p>
-      <UnreadNotice count={lag} />
     </Form>,
   );
 }

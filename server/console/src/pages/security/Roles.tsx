@@ -156,6 +156,7 @@ export function Roles() {
                 name={role.name}
                 url={path`auth/roles/${role.name}`}
                 onEdit={() => openRole(role)}
+                hasReport
               >
                 Users, tokens and members lose the role's permissions.
               </RowActions>

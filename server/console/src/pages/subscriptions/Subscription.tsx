@@ -76,7 +76,7 @@ export function Subscription({ id }: { id: string }) {
               <>
                 <button onClick={() => openSeek({ subscription, verb: "Seek" })}>Seek</button>
                 <button onClick={() => openEditSubscription(subscription)}>Configure</button>
-                <button class="danger" onClick={() => openDeleteSubscription(subscription)}>
+                <button class="danger" onClick={() => openDeleteSubscription(id)}>
                   Delete
                 </button>
               </>

@@ -3,13 +3,7 @@ import { create, path, send } from "../../api/client";
 import { openDialog } from "../../components/Dialog";
 import { Form, type Read } from "../../components/Form";
 import { href, navigate } from "../../lib/route";
-import {
-  CreationFields,
-  DeliveryFields,
-  editedDelivery,
-  readCreation,
-  UnreadNotice,
-} from "./settings";
+import { CreationFields, DeliveryFields, editedDelivery, readCreation } from "./settings";
 
 export function openCreateSubscription(): void {
   const action = async (read: Read) => {
@@ -41,7 +35,7 @@ export function openEditSubscription(subscription: Subscription): void {
   );
 }
 
-export function openDeleteSubscription({ id, pending }: Subscription): void {
+export function openDeleteSubscription(id: string): void {
   const action = async () => {
     await send("DELETE", path`subscriptions/${id}`);
     navigate(href("subscriptions"));
@@ -49,9 +43,14 @@ export function openDeleteSubscription({ id, pending }: Subscription): void {
   };
   openDialog(
     `Delete ${id}`,
-    <Form submit="Delete" action={action} confirm={id} isDangerous>
+    <Form
+      submit="Delete"
+      action={action}
+      confirm={id}
+      consequences={path`subscriptions/${id}/consequences`}
+      isDangerous
+    >
       <p>Deletes the subscription and its position. Its consumers stop receiving messages.</p>
-      <UnreadNotice count={pending} />
     </Form>,
   );
 }

@@ -5,9 +5,8 @@ import type { Fact } from "../../components/Facts";
 import { Field } from "../../components/Field";
 import type { Read } from "../../components/Form";
 import { Links } from "../../components/Links";
-import { Notice } from "../../components/States";
 import { edited, list, scalar } from "../../lib/fields";
-import { duration, plural } from "../../lib/format";
+import { duration } from "../../lib/format";
 
 const TOPICS_LISTED_MAX = 50;
 
@@ -23,18 +22,6 @@ export function settingFacts(settings: SubscriptionSettings): Fact[] {
     ["Redelivery delays", backoff.map(duration).join(", ") || "None"],
     ["Expires when idle for", expires === null ? "Never" : duration(expires)],
   ];
-}
-
-/** Says how much work the deletion of a subscription or group abandons. */
-export function UnreadNotice({ count }: { count: number | null }) {
-  if (count === 0) return null;
-  return (
-    <Notice tone="bad">
-      {count === null
-        ? "It may have unread messages, which cannot be counted now."
-        : `It has ${plural(count, "unread message")}.`}
-    </Notice>
-  );
 }
 
 /** The fields that create a subscription or group. `readCreation` reads them. */

@@ -90,6 +90,9 @@ routes! {
         PATCH => subscriptions::update, Group(Manage), Some("subscription.update");
         DELETE => subscriptions::delete, Unsubscribe, Some("subscription.delete");
     }
+    "/subscriptions/{id}/consequences" {
+        GET => consequences::subscription_consequences, Unsubscribe, None;
+    }
     "/subscriptions/{id}/messages" {
         GET + query => subscriptions::pull, Group(Consume), None;
     }
@@ -127,6 +130,9 @@ routes! {
         GET => groups::get_group, DescribeGroup, None;
         PUT => groups::put_group, Group(Manage), Some("group.update");
         DELETE => groups::delete_group, Group(Manage), Some("group.delete");
+    }
+    "/consumer-groups/{id}/consequences" {
+        GET + query => consequences::group_consequences, Group(Manage), None;
     }
     "/offsets" {
         GET + query => groups::offsets::list_offsets, Authenticated, None;
@@ -580,6 +586,9 @@ routes! {
         GET => auth::roles::get_role, Admin, None;
         PUT => auth::roles::put_role, Admin, Some("role.update");
         DELETE => auth::roles::delete_role, Admin, Some("role.delete");
+    }
+    "/auth/roles/{name}/consequences" {
+        GET => consequences::role_consequences, Admin, None;
     }
     "/auth/acls" {
         GET => auth::acls::list_acls, Admin, None;

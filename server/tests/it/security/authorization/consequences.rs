@@ -14,8 +14,16 @@ fn report_names_only_what_the_caller_may_see_and_says_that_there_is_more() {
     admin.expect(200, "POST /registry/subjects/shown-value/versions", json!({"schema": "\"int\""}));
     let settings = json!({"dead_letter_topic": "shown", "schema": {"subject": "shown-value"}});
     admin.expect(200, "PUT /topics/hidden", settings);
-    let client = Client::with_grants(&node, "app", &[grant("manage", "shown", "own")]);
-    for path in ["/topics/shown/consequences", "/registry/subjects/shown-value/consequences"] {
+    let sql = "CREATE STREAM hidden_job AS SELECT 1 AS one FROM shown";
+    admin.expect(200, "POST /sql", json!({"sql": sql}));
+    let group = json!({"id": "own-group", "topics": ["shown", "hidden"]});
+    admin.expect(201, "POST /consumer-groups", group);
+    let client = Client::with_grants(&node, "app", &[grant("manage", "shown", "own own-group")]);
+    for path in [
+        "/topics/shown/consequences",
+        "/registry/subjects/shown-value/consequences",
+        "/consumer-groups/own-group/consequences?topics=shown",
+    ] {
         let report = client.get(path);
         assert!(!report.to_string().contains("hidden"), "{report}");
         assert!(report["incomplete"].to_string().contains("you may not see"), "{report}");
@@ -44,7 +52,7 @@ fn allowed_actions_follow_the_grants_and_count_no_denial() {
 }
 
 #[test]
-fn report_of_a_token_or_user_has_what_it_owns() {
+fn report_of_a_token_user_or_role_has_the_actors_that_need_it() {
     let node = SecureNode::start();
     let admin = Client::admin(&node);
     admin.publish("in");
@@ -69,6 +77,8 @@ fn report_of_a_token_or_user_has_what_it_owns() {
     };
     assert_eq!(names("tokens/app"), ["of_token"]);
     assert_eq!(names("users/app"), ["of_user"]);
+    // The token has the role `app`. The user has another.
+    assert_eq!(names("roles/app"), ["app", "of_token"]);
 
     // A later user of the same name has inherited nothing.
     admin.expect(200, "DELETE /auth/users/app", Value::Null);
