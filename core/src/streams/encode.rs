@@ -78,7 +78,12 @@ pub(super) fn json_array(values: &[Value]) -> Bytes {
     let mut out = vec![b'['];
     for (index, value) in values.iter().enumerate() {
         out.extend((index > 0).then_some(b','));
-        value.write_json(&mut out);
+        // An error row has no header that could list a JSON `null`.
+        if value.is_json_null() {
+            out.extend_from_slice(b"null");
+        } else {
+            value.write_json(&mut out);
+        }
     }
     out.push(b']');
     out.into()

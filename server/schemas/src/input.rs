@@ -19,6 +19,9 @@ pub(crate) const EPOCH: DateTime = jiff::civil::datetime(1970, 1, 1, 0, 0, 0, 0)
 pub(crate) const BRANCH: &str = "@branch";
 /// The member beside it that holds the value, unless that is a record.
 pub(crate) const BRANCH_VALUE: &str = "@value";
+/// The start of a wrapper with both members, as the decoder writes it. The space, which no JSON
+/// library writes, tells it from a user's object. SQL and sinks look for the same text.
+pub(crate) const WRAPPER_START: &str = r#"{"@branch" :"#;
 
 /// One JSON value.
 #[derive(Clone, Copy, Deserialize)]
@@ -50,8 +53,11 @@ impl<'a> Input<'a> {
         Some((name, wrapped.copied().unwrap_or(self)))
     }
 
-    /// Returns the value without a wrapper that names its branch.
+    /// Returns the value without the wrapper in which the decoder has named its branch.
     pub(crate) fn unwrapped(self) -> Self {
+        if !self.json().starts_with(WRAPPER_START) {
+            return self;
+        }
         self.branch().map_or(self, |(_, value)| value)
     }
 

@@ -11,7 +11,7 @@
 //! |---|---|
 //! | Avro union, Protobuf wrapper, `Struct`, `Value` | The value inside |
 //! | Avro record in a union with another record or a map | It also has `"@branch": NAME` |
-//! | Other branch that would be encoded as a different one | `{"@branch": NAME, "@value": …}` |
+//! | Other branch that would be encoded as a different one | `{"@branch" :NAME,"@value":…}` |
 //! | Integer, decimal | A number with all of its digits |
 //! | Timestamp | Milliseconds since the epoch |
 //! | Bytes, Avro `fixed` | Base64 text |

@@ -7,7 +7,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use jiff::SignedDuration;
 
 use crate::error::Violation;
-use crate::input::{BRANCH, BRANCH_VALUE, EPOCH};
+use crate::input::{BRANCH_VALUE, EPOCH, WRAPPER_START};
 
 /// Field names and defaults make the JSON larger than the message. It may have this size,
 const JSON_BYTES_BASE_MAX: usize = 256 << 10;
@@ -81,8 +81,7 @@ impl Output {
     /// Wraps the value that starts at `position` in an object that names its branch of a union.
     pub(crate) fn name_branch(&mut self, position: usize, name: &str) {
         let Some(value) = self.json.as_mut().map(|json| json.split_off(position)) else { return };
-        self.raw("{");
-        self.key(0, BRANCH);
+        self.raw(WRAPPER_START);
         self.string(name);
         self.key(1, BRANCH_VALUE);
         if let Some(json) = &mut self.json {

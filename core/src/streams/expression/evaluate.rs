@@ -95,13 +95,34 @@ impl<'a> Evaluation<'a, '_> {
         }
     }
 
-    /// Like [`Self::value`], but a column or a member keeps its mark, also if `CASE` chooses it.
+    /// Like [`Self::value`], but a column or a member keeps its mark, also if `CASE` or
+    /// `COALESCE` chooses it.
     fn passed_on(&mut self, expr: &'a Expr) -> Outcome<'a> {
         match (expr, expr.operands()) {
             (Expr::Column(index), _) => self.column(*index).map(Cow::Borrowed),
             (Expr::Operator(Operator::Case, _), [branches @ .., otherwise]) => {
                 let chosen = self.choose(None, branches, otherwise)?;
                 self.passed_on(chosen)
+            }
+            (
+                Expr::Operator(Operator::CaseOf, _)
+                | Expr::Typed(Operation::Operator(Operator::CaseOf), _),
+                [operand, branches @ .., otherwise],
+            ) => {
+                let is_typed = matches!(expr, Expr::Typed(..));
+                let operand = self.operand(operand, Operator::CaseOf, is_typed)?;
+                let chosen = self.choose(Some(&operand), branches, otherwise)?;
+                self.passed_on(chosen)
+            }
+            (Expr::Operator(Operator::Coalesce, _), operands) => {
+                for operand in operands {
+                    let value = self.passed_on(operand)?;
+                    // As in `coalesce`. The planner writes CASE where JSON `null` has to count.
+                    if !matches!(*value, Value::Null) && !value.is_json_null() {
+                        return Ok(value);
+                    }
+                }
+                Ok(Cow::Owned(Value::Null))
             }
             (Expr::Typed(operation @ Operation::Function(Function::Member), _), all @ [_, ..]) => {
                 let all = self.arguments(all)?;

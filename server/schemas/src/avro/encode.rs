@@ -110,18 +110,21 @@ impl<'a> Encoder<'a> {
         depth: usize,
     ) -> Result<usize, Violation> {
         self.charge(branches.len())?;
-        let Some((name, value)) = value.branch() else {
-            return self.first_fit(branches, value, depth);
-        };
         let nodes = &self.schema.nodes;
+        // Where there is nothing to choose, a user's object with such members is only a value.
+        let kinds = branches.iter().map(|node| &nodes[*node].kind);
+        let has_choice = kinds.filter(|kind| !matches!(kind, Kind::Null)).count() > 1;
+        let Some((name, inside)) = value.branch().filter(|_| has_choice) else {
+            return self.first_fit(branches, value.unwrapped(), depth);
+        };
         let named = branches.iter().zip(0..).filter(|(node, _)| nodes[**node].reads_branch(&name));
         let Some((node, index)) = named.min_by_key(|(node, _)| nodes[**node].branch_name() != name)
         else {
             // A record still has the name, and so fits no other record.
-            return self.first_fit(branches, value, depth);
+            return self.first_fit(branches, value.unwrapped(), depth);
         };
         self.long(index);
-        self.bare_value(*node, value, depth).map(|()| *node)
+        self.bare_value(*node, inside, depth).map(|()| *node)
     }
 
     /// Fails if two records fit equally well, because either could be the wrong kind of event.

@@ -65,8 +65,20 @@ fn record_is_never_written_as_another_type() {
 
 #[test]
 fn named_value_fits_a_field_without_that_branch() {
-    let json = br#"{"id": {"@branch": "int", "@value": 1}}"#;
+    let json = br#"{"id":{"@branch" :"int","@value":1}}"#;
     assert_eq!(parse(Avro, event("R")).encode(json), Ok(vec![2]));
     let message = parse(Protobuf, proto3("message R { int64 id = 1; }"));
     assert_eq!(message.encode(json), Ok(vec![0, 8, 1]));
+}
+
+#[test]
+fn object_of_a_user_names_a_branch_only_in_a_union_with_a_choice() {
+    let object = r#"{"@branch":"string","@value":"a"}"#;
+    let map = json!({"type": "map", "values": "string"});
+    let encode = |schema: Value| parse(Avro, schema).encode(object.as_bytes());
+    let text = [long(object.len() as i64), object.as_bytes().to_vec()].concat();
+    assert_eq!(encode(json!(["null", "string"])), Ok([vec![2], text].concat()));
+    assert_eq!(encode(json!(["bytes", "string"])), Ok(b"\x02\x02a".to_vec()));
+    let body = encode(map.clone()).expect("a map");
+    assert_eq!(parse(Avro, map).to_exact_json(&body).expect("a valid message"), object);
 }
