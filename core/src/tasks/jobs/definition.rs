@@ -117,6 +117,13 @@ impl JobDefinition {
         Some(definition.without_default_retention())
     }
 
+    /// Whether the definition of the job with this topic was stored below feature level 11.
+    #[must_use]
+    pub fn is_older(view: &View, topic: &TopicName) -> bool {
+        let stored = stored_bytes(view, topic, DEFINITION).map(wire::decode::<StoredDefinition>);
+        matches!(stored, Some(Ok(StoredDefinition::Positional(_))))
+    }
+
     /// Returns the topic of the job that writes its results to `output`.
     #[must_use]
     pub fn writer_of(view: &View, output: &TopicName) -> Option<TopicName> {

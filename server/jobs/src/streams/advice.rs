@@ -2,7 +2,7 @@
 
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
-use sprawl_core::streams::{Column, Plan, Selected};
+use sprawl_core::streams::Selected;
 use sprawl_core::tasks::connectors::SourceTable;
 use sprawl_core::tasks::jobs::JobDefinition;
 use sprawl_server_service::cluster::node::StatsByPartition;
@@ -20,12 +20,6 @@ pub(super) fn advice(view: &View, job: &JobDefinition) -> Option<String> {
     }
     if orders_outdated_enum(view, plan) {
         return Some(format!("the job {OUTDATED_ENUM}"));
-    }
-    if let Some(topic) = topic_without_reader(view, plan) {
-        return Some(format!(
-            "the job was planned by an older version, and would miss a field of '{topic}' that is \
-             renamed; run its statement again with CREATE OR REPLACE"
-        ));
     }
     if plan.is_revised {
         return super::untyped_keys::advice(view, job);
@@ -46,16 +40,6 @@ pub(super) fn advice(view: &View, job: &JobDefinition) -> Option<String> {
         "the job was planned by an older version and {fault}; to correct that, run its statement \
          again with CREATE OR REPLACE"
     ))
-}
-
-/// Finds an input whose columns have the defaults of a schema that the plan does not name.
-fn topic_without_reader<'a>(view: &View, plan: &'a Plan) -> Option<&'a TopicName> {
-    let has_default = |one: &Column| matches!(one, Column::Typed(field) if field.default.is_some());
-    let typed = plan.sources().filter(|source| source.columns.iter().any(has_default));
-    // The output of a job inherits defaults through `*`.
-    typed.map(|source| &source.topic).find(|topic| {
-        plan.reader_schema(topic).is_none() && JobDefinition::writer_of(view, topic).is_none()
-    })
 }
 
 /// Warns of an input that a source writes, and whose oldest messages were removed.

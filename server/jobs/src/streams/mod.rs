@@ -27,6 +27,7 @@ mod key_fields;
 mod live;
 mod live_inputs;
 mod live_upstreams;
+mod missing_readers;
 mod names;
 mod notations;
 mod query;
@@ -79,6 +80,17 @@ impl Jobs {
         service.actors().register(Arc::new(|service, view| {
             job::JobEntry::all(view).map(|job| job.ownership(service, view)).collect()
         }));
+        // A simulated node has no decoders, so none of its jobs reads by a schema.
+        if cfg!(not(madsim)) {
+            let service = service.clone();
+            tokio::spawn(async move {
+                tokio::select! {
+                    biased;
+                    () = service.shutting_down() => {}
+                    () = missing_readers::revise_older_jobs(&service) => {}
+                }
+            });
+        }
         let state = Arc::new(JobsState {
             extensions,
             slots: Default::default(),

@@ -16,6 +16,7 @@ use super::functions::check_room;
 use super::history::PartitionCursor;
 use super::job::JobEntry;
 use super::job_creation::{check_job, creation};
+use super::missing_readers::completed_plan;
 use crate::Jobs;
 use crate::restored_entry::{EntryOutcome, RestoredEntry, StartOffset};
 
@@ -64,7 +65,13 @@ impl Jobs {
             cursors.extend(self.open_cursors(topic).await?);
         }
         let starts = cursors.iter().map(|one| (one.id, start_of(backup, &old.definition, one)));
-        let definition = JobDefinition { starts: starts.collect(), ..(*old.definition).clone() };
+        let mut definition =
+            JobDefinition { starts: starts.collect(), ..(*old.definition).clone() };
+        if JobDefinition::is_older(backup, &old.topic)
+            && let Some(plan) = completed_plan(&self.service, &self.service.view(), old)
+        {
+            definition.plan = plan;
+        }
         let control = JobControl { is_paused: true, resumes: 0, ..old.control };
         let mut new = JobEntry { definition: Arc::new(definition), control, ..old.clone() };
         // Its tasks start without state, so they have nothing to replace.

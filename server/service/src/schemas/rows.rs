@@ -5,7 +5,7 @@ use std::sync::Arc;
 use sprawl_core::cluster::access::Permissions;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
-use sprawl_core::streams::{DataType, Field, RowType};
+use sprawl_core::streams::{self, DataType, Field, RowType};
 use sprawl_schemas::{Column, Evolution, Format, Schema};
 
 use super::cache::{DecodeError, SchemaCache, split};
@@ -58,6 +58,43 @@ impl SchemaCache {
     ) -> Option<u32> {
         let id = self.readable_subject(view, granted, topic)?.live().next_back()?.id;
         (Registry(view).schema(id).ok()?.schema_type != Format::Json).then_some(id)
+    }
+
+    /// Like [`Self::reader_schema`], for a plan that was made at an unknown time. Chooses the
+    /// newest of the versions that have most of its columns, by name and then by type.
+    pub fn fitting_reader_schema(
+        &self,
+        view: &View,
+        granted: Option<&Permissions>,
+        topic: &TopicName,
+        planned: &[&streams::Column],
+    ) -> Option<u32> {
+        self.reader_schema(view, granted, topic)?;
+        let fit = |id: u32| {
+            let schema = self.get(Registry(view), id).ok();
+            let known = schema.and_then(|schema| schema.input_columns());
+            let columns = known.map(|known| known.columns).unwrap_or_default();
+            let mut names = 0;
+            let mut types = 0;
+            for wanted in planned {
+                let name = wanted.field_name();
+                let Some(column) = columns.iter().find(|one| Some(one.name.as_str()) == name)
+                else {
+                    continue;
+                };
+                names += 1;
+                if let streams::Column::Typed(field) = wanted
+                    && field.data_type == data_type(column)
+                {
+                    types += 1;
+                }
+            }
+            (names, types)
+        };
+        let subject = self.readable_subject(view, granted, topic)?;
+        let versions = subject.versions.iter();
+        let best = versions.max_by_key(|one| (fit(one.id), !one.is_deleted, one.number))?;
+        Some(best.id)
     }
 
     /// Like [`Self::to_exact_json`], but reads a payload of `topic` as the schema `reader`. Once

@@ -5,6 +5,7 @@ use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::cluster::metadata::{View, former_name_setting};
 use sprawl_core::ids::TopicName;
 use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
+use sprawl_core::streams::{Column, DataType, Field};
 use sprawl_schemas::Format;
 
 use super::cache::{DecodeError, SchemaCache};
@@ -353,4 +354,25 @@ fn normalize_is_kept_beside_the_level_and_needs_the_feature_level() {
     let removed = fixture.edit(|edit| policy::remove_config(edit, Some(&subject)));
     assert_eq!(removed.map(|config| config?.normalize), Ok(Some(true)));
     assert_eq!(fixture.register("a", &message("int32 b = 2; int32 a = 1;")), Ok(2));
+}
+
+#[test]
+fn older_plan_reads_by_the_newest_version_with_its_columns() {
+    let mut fixture = Fixture::default();
+    let versions = ["int32 amount = 1;", "int64 amount = 1;", "int64 amount = 1; bool paid = 2;"];
+    let mut ids = Vec::new();
+    for fields in versions.into_iter().chain(["int64 cents = 1; bool paid = 2;"]) {
+        let text = format!("syntax = \"proto3\"; message Order {{ {fields} }}");
+        ids.push(fixture.register("a-value", &schema(Format::Protobuf, &text)).expect("a version"));
+    }
+    let reader = |topic: &str, name: &str, data_type| {
+        let topic = topic.parse().expect("a valid name");
+        let column = Column::Typed(Field::new(name, data_type));
+        fixture.cache.fitting_reader_schema(&fixture.view, None, &topic, &[&column])
+    };
+    assert_eq!(reader("a", "amount", DataType::Int), Some(ids[0]));
+    assert_eq!(reader("a", "amount", DataType::BigInt), Some(ids[2]));
+    assert_eq!(reader("a", "cents", DataType::BigInt), Some(ids[3]));
+    assert_eq!(reader("a", "unknown", DataType::Text), Some(ids[3]));
+    assert_eq!(reader("b", "amount", DataType::Int), None);
 }

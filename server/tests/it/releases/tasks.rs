@@ -5,12 +5,13 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use serde::Deserialize as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::catalog::replay_all;
 use super::stored::Fixture;
 use super::{binary, fixtures, lock_fixture_ports};
-use crate::process::{Node, reserve_port, run};
+use crate::http::{expect_ok, get, request};
+use crate::process::{Node, eventually, reserve_port, run};
 
 /// An MQTT 3.1.1 CONNECT that resumes the persistent session `display`, without a keep-alive.
 const CONNECT: &[u8] = b"\x10\x13\x00\x04MQTT\x04\x00\x00\x00\x00\x07display";
@@ -42,6 +43,42 @@ fn jobs_groups_and_mqtt_sessions_continue_after_restoring_a_backup() {
         replay_all(&node.address, &exchanges(&fixture));
         assert_session_gets_backlog(&node, &fixture);
     }
+}
+
+#[test]
+fn older_job_follows_a_renamed_protobuf_field() {
+    let _ports = lock_fixture_ports();
+    for path in fixtures("tasks-") {
+        let fixture = Fixture::unpack(&path);
+        // The job `revenue` sums `price`, and was stored without a reader schema.
+        let node = start(&fixture, "node-1", "7101");
+        register_sale(&node, "price");
+        let id = register_sale(&node, "amount");
+        node.kill();
+
+        let node = start(&fixture, "node-1", "7101");
+        eventually("the job is revised", || {
+            let reply = get(&node.address, "/jobs/revenue");
+            (reply.status == 200 && reply.json()["revision"] == 2).then_some(())
+        });
+        let payload = format!("\0\0\0\0{}\0\x0a\x04west\x10\x07", char::from(id));
+        let message = json!({"topic": "sales", "payload": payload}).to_string();
+        expect_ok(&request(&node.address, "POST", "/publish", &message));
+        let query = json!({"sql": "SELECT total::int AS n FROM revenue WHERE shop = 'west'"});
+        eventually("the job counts the sale", || {
+            let reply = request(&node.address, "POST", "/sql", &query.to_string());
+            (reply.status == 200 && reply.json()["rows"] == json!([{"n": 7}])).then_some(())
+        });
+    }
+}
+
+/// Registers a schema for the topic `sales`, whose second field has this name. Returns its id.
+fn register_sale(node: &Node, name: &str) -> u8 {
+    let fields = format!("string shop = 1; int64 {name} = 2;");
+    let text = format!("syntax = \"proto3\"; message Sale {{ {fields} }}");
+    let schema = json!({"schemaType": "PROTOBUF", "schema": text}).to_string();
+    let reply = request(&node.address, "POST", "/registry/subjects/sales-value/versions", &schema);
+    u8::deserialize(&expect_ok(&reply)["id"]).expect("a small id")
 }
 
 /// Returns the recorded exchanges with one correction: release 0.2.0 counted the two aborted
