@@ -7,6 +7,7 @@ seeds, such as 0-499.
 import base64
 import json
 import os
+from concurrent.futures import ThreadPoolExecutor
 from datetime import time
 
 import pytest
@@ -20,7 +21,8 @@ from postgres_server import Postgres
 
 FIRST, LAST = map(int, os.environ.get("FORMAT_SEEDS", "0-8").split("-"))
 # A seed has six connectors, and a cluster at most 64.
-SEEDS_AT_ONCE = 10
+SEEDS_AT_ONCE = 8
+SEEDS_PER_NODE = 50
 
 
 @pytest.fixture(scope="module")
@@ -37,12 +39,11 @@ def servers(tmp_path, postgres):
             yield Servers(node, postgres, receiver, ParquetReader(tmp_path))
 
 
-@pytest.mark.parametrize("first", range(FIRST, LAST + 1, SEEDS_AT_ONCE))
+@pytest.mark.parametrize("first", range(FIRST, LAST + 1, SEEDS_PER_NODE))
 def test_values_arrive_as_the_reference_library_reads_them(servers, first):
-    flows = [Flow(servers, seed) for seed in range(first, min(first + SEEDS_AT_ONCE, LAST + 1))]
-    for flow in flows:
-        flow.start()
-    differences = [difference for flow in flows for difference in flow.check()]
+    flows = [Flow(servers, seed) for seed in range(first, min(first + SEEDS_PER_NODE, LAST + 1))]
+    with ThreadPoolExecutor(SEEDS_AT_ONCE) as pool:
+        differences = [difference for found in pool.map(Flow.run, flows) for difference in found]
     assert not differences, "\n".join(differences)
 
 
@@ -64,6 +65,29 @@ def test_binary_frames_are_not_decoded_by_the_schema_of_another_topic(servers):
 
     servers.register("frames-value", record(id="long"))
     assert servers.node.get(path)["messages"][0]["decoded"] == {"id": 1}
+
+
+def test_subject_of_a_record_decodes_what_fits_it_and_rejects_nothing(servers):
+    prefix = servers.register("shop.Row", record(id="long"))
+    servers.publish("mixed", [prefix + b"\x02", prefix + b"\xff"])
+    servers.add_bucket("mixed", "mixed", "ndjson")
+    servers.await_sink("mixed", 2)
+    row, frame = servers.receiver.envelopes("mixed")
+    assert row["payload"] == {"id": 1}
+    assert base64.b64decode(frame["payload_base64"]) == prefix + b"\xff"
+
+
+def test_protobuf_rows_keep_their_types_once_another_message_contains_them(servers):
+    order = 'syntax = "proto3"; message Order { int64 id = 1; bytes tag = 2; uint64 size = 3; }'
+    texts = [order, order + " message Batch { repeated Order orders = 1; }"]
+    prefixes = [servers.register("orders-value", text, "PROTOBUF") for text in texts]
+    bodies = [bytes([0, 0x08, number]) + b"\x12\x01\xff\x18\x07" for number in (1, 2)]
+    servers.publish("orders", [prefix + body for prefix, body in zip(prefixes, bodies, strict=True)])
+    servers.add_bucket("orders", "orders", "parquet")
+    servers.await_sink("orders", 2)
+    columns = [Column("id", "bigint"), Column("tag", "bytea"), Column("size", "numeric(20,0)")]
+    rows = servers.parquet.read("orders", servers.receiver.received("orders"), columns)
+    assert rows == [{"id": n, "tag": b"\xff", "size": 7, "sprawl_extra": None} for n in (1, 2)]
 
 
 def test_key_that_a_job_passes_on_keeps_its_schema_and_its_unit(servers):

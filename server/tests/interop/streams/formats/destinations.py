@@ -77,7 +77,7 @@ class Handler(BaseHTTPRequestHandler):
 @contextmanager
 def running_receiver() -> Iterator[Receiver]:
     with Receiver() as receiver:
-        threading.Thread(target=receiver.serve_forever, daemon=True).start()
+        threading.Thread(target=receiver.serve_forever, args=[0.05], daemon=True).start()
         yield receiver
         receiver.shutdown()
 
@@ -92,14 +92,16 @@ class ParquetReader:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.database = duckdb.connect(config={"autoinstall_known_extensions": False})
-        self.database.execute("SET TimeZone = 'UTC'")
+        self.database.execute("SET GLOBAL TimeZone = 'UTC'")
 
-    def read(self, files: list[bytes], columns: list[Column]) -> list[Fields]:
+    def read(self, sink: str, files: list[bytes], columns: list[Column]) -> list[Fields]:
         """Checks the types of the columns, and returns the rows with their other fields."""
-        paths = [self.folder / f"{number}.parquet" for number in range(len(files))]
+        paths = [self.folder / f"{sink}-{number}.parquet" for number in range(len(files))]
         for path, content in zip(paths, files, strict=True):
             path.write_bytes(content)
-        table = self.database.read_parquet([str(path) for path in paths]).order("id")
+        # Each thread needs its own cursor.
+        cursor = self.database.cursor()
+        table = cursor.read_parquet([str(path) for path in paths]).order("id")
         types = dict(zip(table.columns, map(str, table.types), strict=True))
         wanted = {column.name: parquet_type(column.sql_type) for column in columns}
         other = {

@@ -16,6 +16,7 @@ from .destinations import ParquetReader, Receiver, parse_json, table_rows
 
 GENERATORS = [avro_cases.generate, protobuf_cases.generate, json_cases.generate]
 PREFIX_BYTES = 5
+SINKS = ["hook", "lines", "files", "table", "job-files", "job-table"]
 
 
 @dataclass
@@ -56,7 +57,7 @@ class Servers:
     def await_sink(self, name: str, count: int) -> None:
         def handled() -> Fields | None:
             status = self.node.get(f"/connectors/{name}")
-            assert status["status"] != "failed", status
+            assert status["status"] not in ("failed", "retrying"), status
             total = (status["messages"] or 0) + (status["dead_letters"] or 0)
             return status if total >= count else None
 
@@ -81,6 +82,20 @@ class Flow:
         # The sink of the source writes each field under the name that its message has.
         self.all_columns = self.new + [column for column in self.old if column.name not in names]
         self.differences: list[str] = []
+
+    def run(self) -> list[str]:
+        """Returns the differences from the reference."""
+        try:
+            self.start()
+        except AssertionError as failure:
+            self.differences.append(f"{self.source} start: {failure}")
+        else:
+            self.check()
+        for sink in SINKS:
+            self.node.request("DELETE", f"/connectors/{self.source}-{sink}")
+        for job in (self.json, self.copy):
+            self.node.request("DELETE", f"/jobs/{job}")
+        return self.differences
 
     def start(self) -> None:
         servers = self.servers
@@ -108,14 +123,12 @@ class Flow:
         servers.add_bucket(f"{self.source}-job-files", self.json, "parquet")
         servers.add_table(f"{self.source}-job-table", self.json, self.new)
 
-    def check(self) -> list[str]:
-        """Returns the differences from the reference."""
+    def check(self) -> None:
         for check in (self.check_jobs, self.check_json, self.check_parquet, self.check_tables):
             try:
                 check()
-            except AssertionError as failure:
+            except (AssertionError, TimeoutError) as failure:
                 self.differences.append(f"{self.source} {check.__name__}: {failure}")
-        return self.differences
 
     def await_sink(self, sink: str) -> str:
         """Returns the full name of a sink, once it has written all rows."""
@@ -158,8 +171,9 @@ class Flow:
             direct.append(self.sink_cells(message) | {"sprawl_extra": extra or None})
         resolved = [message.resolved.cells for message in self.case.messages]
         for sink, wanted in (("files", direct), ("job-files", resolved)):
-            files = self.servers.receiver.received(self.await_sink(sink))
-            self.compare(sink, self.servers.parquet.read(files, self.new), wanted)
+            name = self.await_sink(sink)
+            files = self.servers.receiver.received(name)
+            self.compare(sink, self.servers.parquet.read(name, files, self.new), wanted)
 
     def check_tables(self) -> None:
         direct = []
