@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_core::tasks::connectors::InsertRecord;
-use sprawl_schemas::Notations;
+use sprawl_schemas::{Notations, WrittenNames};
 
 /// The maximum number of messages and dead letters in a [`SourceBatch`].
 pub const SOURCE_MESSAGES_MAX: usize = 1_000;
@@ -79,6 +79,8 @@ pub struct SinkMessage {
     pub notations: Option<Arc<Notations>>,
     /// The same for the key.
     pub key_notations: Option<Arc<Notations>>,
+    /// The payload's names for the fields of the topic's newest schema, where they differ.
+    pub written_names: WrittenNames,
 }
 
 /// A message that a sink can never write. The node dead-letters it.

@@ -1,5 +1,11 @@
 //! The relation of a reader's schema to the schema that a message was written with.
 
+use std::collections::BTreeMap;
+
+/// The reader's top-level fields that a message has under another name, or lacks, by the reader's
+/// name. The message may use that name for another field.
+pub type WrittenNames = BTreeMap<String, Option<String>>;
+
 /// Decides what becomes of the fields and symbols that only the writer's schema has.
 ///
 /// A later version has dropped them on purpose. A reader that is older than the message keeps them,

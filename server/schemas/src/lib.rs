@@ -42,7 +42,7 @@ pub mod wire;
 
 pub use columns::{Column, Columns};
 pub use error::{SchemaError, Violation};
-pub use evolution::Evolution;
+pub use evolution::{Evolution, WrittenNames};
 pub use limits::{MESSAGE_DEPTH_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX};
 pub use metadata::Metadata;
 pub use notation::{Notation, Notations, TimeUnit};

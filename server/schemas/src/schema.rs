@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::avro::AvroSchema;
 use crate::columns::{Columns, of_json_schema};
 use crate::error::{SchemaError, Violation};
-use crate::evolution::Evolution;
+use crate::evolution::{Evolution, WrittenNames};
 use crate::input::Input;
 use crate::limits::{INCOMPATIBILITIES_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX, TOTAL_BYTES_MAX};
 use crate::notation::Notations;
@@ -234,6 +234,15 @@ impl Schema {
             let columns = self.columns().into_iter().flat_map(|all| all.columns);
             Arc::new(columns.filter_map(|one| Some((one.name, one.notation?))).collect())
         })))
+    }
+
+    /// Returns the names that a Protobuf body has for the fields of `reader`, where they differ.
+    pub fn written_names(&self, reader: &Self, body: &[u8]) -> WrittenNames {
+        let (Parsed::Protobuf(writer), Parsed::Protobuf(reader)) = (&self.parsed, &reader.parsed)
+        else {
+            return WrittenNames::new();
+        };
+        writer.written_names(reader, body).unwrap_or_default()
     }
 
     fn decode(&self, body: &[u8], mut output: Output) -> Result<String, Violation> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::columns::{Column, Columns};
 use crate::error::{SchemaError, Violation};
-use crate::evolution::Evolution;
+use crate::evolution::{Evolution, WrittenNames};
 use crate::input::Input;
 use crate::notation::Notations;
 use crate::output::Output;
@@ -61,6 +61,10 @@ impl Unsupported {
     }
 
     pub(crate) fn notations(&self, _: &[u8]) -> Result<Arc<Notations>, Violation> {
+        match *self {}
+    }
+
+    pub(crate) fn written_names(&self, _: &Self, _: &[u8]) -> Option<WrittenNames> {
         match *self {}
     }
 

@@ -187,7 +187,11 @@ impl<'a> ParquetLayout<'a> {
                 cells.push(self.key_cell(message, field));
                 continue;
             }
-            let written = field.names().find_map(|name| Some((name, extra.get(name)?.get())));
+            let find = |name| Some((name, extra.get::<str>(name)?.get()));
+            let written = match message.written_names.get(&field.name) {
+                Some(name) => name.as_deref().and_then(find),
+                None => field.names().find_map(find),
+            };
             let Some((name, json)) = written else {
                 cells.push(if raw.is_none() { field.default_cell() } else { None });
                 continue;

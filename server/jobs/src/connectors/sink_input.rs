@@ -66,11 +66,14 @@ struct BatchNotations {
     topic: TopicNotations,
     /// Those of the messages that name no schema.
     plain: Option<Arc<Notations>>,
+    /// The newest schema, if its format has rules of evolution.
+    reader: Option<u32>,
 }
 
 /// A key or a payload as JSON.
 struct Decoded {
     json: String,
+    encoded: Bytes,
     notations: Option<Arc<Notations>>,
 }
 
@@ -238,6 +241,7 @@ impl Connectors {
             headers: headers.map(|(name, value)| (name, value.unwrap_or_default())).collect(),
             notations: plain.clone(),
             key_notations: plain,
+            written_names: BTreeMap::new(),
         };
         input.grow(original.bytes());
         let payload = match message.payload {
@@ -259,13 +263,20 @@ impl Connectors {
         }
         input.originals.insert(offset, original);
         match payload {
-            Ok(Some(Decoded { json, notations })) => {
+            Ok(Some(Decoded { json, encoded, notations })) => {
                 let encoded_bytes = message.payload.as_ref().map_or(0, Bytes::len);
                 input.grow(json.len().saturating_sub(encoded_bytes));
                 message.payload = Some(Bytes::from(json));
                 message.content_type = Some("application/json".to_owned());
-                message.notations =
-                    notations.map(|own| self.batch_notations(input).topic.of_message(own));
+                if let Some(own) = notations {
+                    let batch = self.batch_notations(input);
+                    message.notations = Some(batch.topic.of_message(own));
+                    if let Some(reader) = batch.reader {
+                        let schemas = self.service.schemas().cache();
+                        let names = schemas.written_names(&self.service.view(), reader, &encoded);
+                        message.written_names = names.unwrap_or_default();
+                    }
+                }
             }
             // Other binary data can start like the wire format.
             Ok(None) | Err(DecodeError::UnknownId(_) | DecodeError::OtherTopic(_)) => {}
@@ -282,9 +293,11 @@ impl Connectors {
     fn batch_notations<'a>(&self, input: &'a mut InputBatch) -> &'a BatchNotations {
         input.notations.get_or_insert_with(|| {
             let view = self.service.view();
-            let topic = topic_notations(self.service.schemas().cache(), &view, &input.topic);
+            let schemas = self.service.schemas().cache();
+            let reader = schemas.reader_schema(&view, None, &input.topic);
+            let topic = topic_notations(schemas, &view, &input.topic);
             let plain = Some(topic.of_plain_message()).filter(|all| !all.is_empty());
-            BatchNotations { topic, plain: plain.map(Arc::new) }
+            BatchNotations { topic, plain: plain.map(Arc::new), reader }
         })
     }
 
@@ -332,7 +345,7 @@ impl Connectors {
         }
         let json = converted?;
         let notations = input.is_exact.then(|| schemas.notations(&view, &encoded)).transpose()?;
-        Ok(Some(Decoded { json, notations }))
+        Ok(Some(Decoded { json, encoded, notations }))
     }
 
     pub(super) async fn sink_page(

@@ -9,6 +9,7 @@ use super::decode::wrapped_field;
 use super::model::{Field, MessageType, ProtobufSchema};
 use crate::columns::{Column, Columns, INSTANT, JSON};
 use crate::error::Violation;
+use crate::evolution::WrittenNames;
 use crate::notation::{Notation, Notations};
 
 impl ProtobufSchema {
@@ -63,6 +64,17 @@ impl ProtobufSchema {
         let named = |field: &Field| Some((field.name.clone(), self.notation(field)?));
         let find = || Arc::new(message.fields.iter().filter_map(named).collect::<Notations>());
         Ok(Arc::clone(message.notations.get_or_init(find)))
+    }
+
+    /// Matches the fields of a body by number with those of the reader's message of its name.
+    pub(crate) fn written_names(&self, reader: &Self, body: &[u8]) -> Option<WrittenNames> {
+        let (message, _) = self.select(body).ok()?;
+        let wanted = reader.messages.iter().find(|one| one.name == message.name)?;
+        let changed = wanted.fields.iter().filter_map(|read| {
+            let written = message.field(read.number).map(|field| &field.name);
+            (written != Some(&read.name)).then(|| (read.name.clone(), written.cloned()))
+        });
+        Some(changed.collect())
     }
 
     /// The only top-level message that no other contains, with its position in the file.

@@ -43,6 +43,17 @@ fn protobuf_body_has_the_notations_of_its_own_message() {
 }
 
 #[test]
+fn protobuf_names_follow_their_numbers() {
+    let message =
+        |fields: &str| parse(Protobuf, format!("syntax = 'proto3'; message M {{ {fields} }}"));
+    let old = message("int64 id = 1; int64 amount = 2;");
+    let new = message("int64 id = 1; int64 cents = 2; double amount = 3;");
+    let found: Vec<_> = old.written_names(&new, &[0]).into_iter().collect();
+    let cents = ("cents".to_owned(), Some("amount".to_owned()));
+    assert_eq!(found, [("amount".to_owned(), None), cents]);
+}
+
+#[test]
 fn count_becomes_text_and_back() {
     for (notation, count, text) in [
         (Notation::Date, -1, "1969-12-31"),

@@ -8,7 +8,9 @@ use lru::LruCache;
 use sprawl_core::cluster::metadata::{SettingValue, View};
 use sprawl_core::small_limits::Limit;
 use sprawl_schemas::wire::schema_id;
-use sprawl_schemas::{Format, Notations, REFERENCES_MAX, Reference, Schema, Violation};
+use sprawl_schemas::{
+    Format, Notations, REFERENCES_MAX, Reference, Schema, Violation, WrittenNames,
+};
 
 use super::error::RegistryError;
 use super::readers::IndexCache;
@@ -89,6 +91,23 @@ impl SchemaCache {
     pub fn notations(&self, view: &View, payload: &[u8]) -> Result<Arc<Notations>, DecodeError> {
         let (id, body) = split(payload)?;
         self.convert(view, id, |schema| schema.notations(body))
+    }
+
+    /// Returns the names that a payload in wire format has for the fields of the schema `reader`,
+    /// where they differ.
+    pub fn written_names(
+        &self,
+        view: &View,
+        reader: u32,
+        payload: &[u8],
+    ) -> Result<WrittenNames, DecodeError> {
+        let (id, body) = split(payload)?;
+        if id == reader {
+            return Ok(WrittenNames::new());
+        }
+        self.convert(view, reader, |reader| {
+            Ok(self.convert(view, id, |writer| Ok(writer.written_names(reader, body))))
+        })?
     }
 
     /// Converts JSON to a payload in wire format.

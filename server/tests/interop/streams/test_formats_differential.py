@@ -90,6 +90,18 @@ def test_protobuf_rows_keep_their_types_once_another_message_contains_them(serve
     assert rows == [{"id": n, "tag": b"\xff", "size": 7, "sprawl_extra": None} for n in (1, 2)]
 
 
+def test_parquet_follows_a_protobuf_number_whose_name_another_field_takes(servers):
+    versions = ["int64 amount = 2;", "int64 cents = 2; double amount = 3;"]
+    texts = [f'syntax = "proto3"; message Sale {{ int64 id = 1; {one} }}' for one in versions]
+    old, _ = (servers.register("sales-value", text, "PROTOBUF") for text in texts)
+    servers.publish("sales", [old + bytes([0, 0x08, 1, 0x10, 99])])
+    servers.add_bucket("sales", "sales", "parquet")
+    servers.await_sink("sales", 1)
+    columns = [Column("id", "bigint"), Column("cents", "bigint"), Column("amount", "float8")]
+    rows = servers.parquet.read("sales", servers.receiver.received("sales"), columns)
+    assert rows == [{"id": 1, "cents": 99, "amount": 0, "sprawl_extra": None}]
+
+
 def test_key_that_a_job_passes_on_keeps_its_schema_and_its_unit(servers):
     node = servers.node
     schema = record(id={"type": "int", "logicalType": "time-millis"})
