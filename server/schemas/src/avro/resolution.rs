@@ -91,9 +91,17 @@ impl<'a> Resolver<'a> {
             (Kind::Array(_), Some(Kind::Array(item))) | (Kind::Map(_), Some(Kind::Map(item))) => {
                 resolution.item = Some(*item);
             }
-            (Kind::Record(written), Some(Kind::Record(fields))) => {
+            (Kind::Record(own), Some(Kind::Record(fields))) => {
                 let has_columns = place == Place::Message && node == Some(wanted);
-                self.record(written, fields, has_columns, &mut resolution)?;
+                self.record(own, fields, has_columns, &mut resolution)?;
+                // A record of another name is no later version, and so has dropped nothing.
+                if node.is_some_and(|node| !reads(&reader.nodes[node], written)) {
+                    for field in &mut resolution.fields {
+                        if matches!(field, FieldUse::Dropped) {
+                            *field = FieldUse::Kept;
+                        }
+                    }
+                }
             }
             (
                 Kind::Enum { symbols: written, .. },

@@ -71,6 +71,9 @@ fn avro_fields_are_dropped_only_by_a_later_version() {
     assert_eq!(read(&wide, &narrow("b"), true, &[2, 4, 6]), json!({"wanted": 2, "b": 3}));
     let kept = json!({"other": 1, "wanted": 2, "a": 3});
     assert_eq!(read(&wide, &narrow("a"), false, &[2, 4, 6]), kept);
+    let unrelated = parse(Avro, record("Other", json!([int("b")])));
+    let all = json!({"other": 1, "wanted": 2, "b": 3});
+    assert_eq!(read(&wide, &unrelated, true, &[2, 4, 6]), all);
 }
 
 #[test]
