@@ -51,7 +51,8 @@ impl Step<'_> {
             return self.evaluate(&row.values, row).map(Vec::from_iter);
         };
         let array = array.value_for(&row.values, self.env);
-        let elements = match array.and_then(|all| all.array_elements().map_err(RowError::from)) {
+        let found = array.and_then(|all| all.array_elements_with_marks().map_err(RowError::from));
+        let elements = match found {
             Err(_) if self.is_excluded(Side::Left, &row.values) => return Ok(Vec::new()),
             elements => elements?,
         };

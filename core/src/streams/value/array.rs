@@ -10,13 +10,23 @@ use crate::streams::row_type::DataType;
 impl Value {
     /// The elements of a JSON array. NULL has none.
     pub(crate) fn array_elements(&self) -> Result<Vec<Self>, ValueError> {
+        let all = self.elements_json()?.into_iter();
+        all.map(|one| Self::read_as(unmarked(one.get()), DataType::Any)).collect()
+    }
+
+    /// Like [`Self::array_elements`], but a marked element keeps its mark.
+    pub(crate) fn array_elements_with_marks(&self) -> Result<Vec<Self>, ValueError> {
+        let all = self.elements_json()?.into_iter();
+        all.map(|one| Self::read_as(one.get(), DataType::Any)).collect()
+    }
+
+    fn elements_json(&self) -> Result<Vec<&RawValue>, ValueError> {
         let elements: Option<Vec<&RawValue>> = match self {
             Self::Null => Some(Vec::new()),
             Self::Json(json) => serde_json::from_str(json).ok(),
             _ => None,
         };
-        let elements = elements.ok_or_else(|| self.is_not("an array"))?;
-        elements.iter().map(|one| Self::read_as(unmarked(one.get()), DataType::Any)).collect()
+        elements.ok_or_else(|| self.is_not("an array"))
     }
 }
 

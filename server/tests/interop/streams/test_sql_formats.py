@@ -207,3 +207,24 @@ def test_column_that_no_message_of_a_schema_has_is_refused(node, name):
         found = run(node, f"SELECT a, b, extra FROM {topic} (extra INT)")
         assert found["rows"] == [{"a": 1, "b": None, "extra": 2}]
         assert run(node, f"SELECT * FROM {topic}")["rows"] == [{"a": 1, "extra": 2}]
+
+
+def test_elements_of_an_array_keep_their_branches(node, name):
+    items = {"type": "array", "items": ["bytes", "string"]}
+    schema_id = client(node).register_schema(f"{name}-value", record("R", ("parts", items)))
+    send(node, name, schema_id, b"\x04\0\x06abc\x02\x08YWJj\0")
+    run(node, f"CREATE STREAM {name}_out AS SELECT part FROM {name} r, UNNEST(r.parts) u(part)")
+    settle(node, f"{name}_out")
+    named = {"@branch": "bytes", "@value": "YWJj"}
+    assert results(node, f"{name}_out") == [{"part": named}, {"part": "YWJj"}]
+    # The mark has passed through a topic of plain JSON.
+    assert run(node, f"SELECT LENGTH(part) AS n FROM {name}_out")["rows"] == [{"n": 4}] * 2
+
+
+def test_plain_json_with_the_members_of_a_named_branch_is_not_changed(node, name):
+    rows = [{"j": {"@branch": kind, "@value": None}} for kind in ("json", "string")]
+    publish(node, name, [json.dumps(row, separators=(",", ":")) for row in rows])
+    run(node, f"CREATE STREAM {name}_out AS SELECT * FROM {name} WHERE j IS NOT NULL")
+    settle(node, f"{name}_out")
+    assert results(node, f"{name}_out") == rows
+    assert run(node, f"SELECT j FROM {name} GROUP BY j ORDER BY j ->> '@branch'")["rows"] == rows
