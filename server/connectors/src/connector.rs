@@ -150,6 +150,22 @@ pub enum WriteAudit {
     LostAfter(Bytes),
 }
 
+impl WriteAudit {
+    /// Audits a destination that stores the growing id and the checkpoint of its `latest` write.
+    /// `ids` has the id in each receipt, if that names one.
+    #[must_use]
+    pub fn by_latest_write(ids: &[Option<i64>], latest: i64, checkpoint: Bytes) -> Self {
+        if ids.last().copied().flatten().is_none_or(|last| last <= latest) {
+            return Self::Kept;
+        }
+        // The topic may no longer have the stored checkpoint's batch, so the next one is better.
+        match ids.iter().position(|id| *id == Some(latest)) {
+            Some(index) => Self::Lost(index + 1),
+            None => Self::LostAfter(checkpoint),
+        }
+    }
+}
+
 /// The identity of a connector, which is the same on every node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectorIdentity {

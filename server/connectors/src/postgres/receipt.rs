@@ -24,11 +24,17 @@ const SERVER: &str = "SELECT (pg_control_system()).system_identifier, \
 /// A committed transaction. The node stores it, as JSON.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Receipt {
-    pub(super) xid: i64,
-    /// The table of progress that the transaction wrote, in mode `insert`.
-    pub(super) progress: Option<String>,
+    /// Present in mode `insert`.
+    pub(super) progress: Option<StoredProgress>,
     /// The end of the log after the commit, if the server shows it.
     pub(super) log_end: Option<LogEnd>,
+}
+
+/// The table of progress in which a transaction has stored its id.
+#[derive(Serialize, Deserialize)]
+pub(super) struct StoredProgress {
+    pub(super) table: String,
+    pub(super) xid: i64,
 }
 
 /// The end of a server's log at some time.
@@ -65,6 +71,10 @@ impl Receipt {
     fn decode(bytes: &Bytes) -> Result<Self, ConnectorError> {
         serde_json::from_slice(bytes)
             .map_err(|_| ConnectorError::fatal("the checkpoint has an unknown format"))
+    }
+
+    fn xid_in(&self, table: &str) -> Option<i64> {
+        self.progress.as_ref().filter(|stored| stored.table == table).map(|stored| stored.xid)
     }
 }
 
@@ -132,28 +142,21 @@ pub(super) async fn audit(
     receipts: &[Bytes],
 ) -> Result<WriteAudit, ConnectorError> {
     let receipts = receipts.iter().map(Receipt::decode).collect::<Result<Vec<_>, _>>()?;
-    let Some(last) = receipts.last() else { return Ok(WriteAudit::Kept) };
     let by_log = server.map_or(WriteAudit::Kept, |server| server.audit(&receipts));
-    let Some(inserted) = inserted.filter(|one| last.progress.as_deref() == Some(one.table()))
-    else {
+    let Some(inserted) = inserted else { return Ok(by_log) };
+    let ids: Vec<Option<i64>> = receipts.iter().map(|one| one.xid_in(inserted.table())).collect();
+    // The latest write had another mode or another schema.
+    if ids.last().copied().flatten().is_none() {
         return Ok(by_log);
-    };
+    }
     let Some((xid, checkpoint)) = inserted.read_checkpoint(session).await? else {
         // Unless the log shows a loss too, someone has emptied the table of progress.
         if matches!(by_log, WriteAudit::Kept | WriteAudit::Inherited) {
             return Ok(by_log);
         }
-        let first = receipts.iter().position(|one| one.progress == last.progress);
-        return Ok(WriteAudit::Lost(first.unwrap_or_default()));
+        return Ok(WriteAudit::Lost(ids.iter().position(Option::is_some).unwrap_or_default()));
     };
-    if xid >= last.xid {
-        return Ok(WriteAudit::Kept);
-    }
-    // The topic may no longer have the batch of the stored checkpoint, so the next one is better.
-    Ok(match receipts.iter().position(|one| one.xid == xid) {
-        Some(index) => WriteAudit::Lost(index + 1),
-        None => WriteAudit::LostAfter(checkpoint),
-    })
+    Ok(WriteAudit::by_latest_write(&ids, xid, checkpoint))
 }
 
 #[cfg(test)]
@@ -163,7 +166,6 @@ mod tests {
     /// Audits writes on timeline 1 that end at 10, 20 and 30, with 200 s between them.
     fn audit_at(timeline: i64, lsn: u64, replayed: Option<u64>, was_standby: bool) -> WriteAudit {
         let receipts = [(10, 0), (20, 200), (30, 400)].map(|(lsn, time)| Receipt {
-            xid: 0,
             progress: None,
             log_end: Some(LogEnd { system: 1, timeline: 1, lsn, time }),
         });

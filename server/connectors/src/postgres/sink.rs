@@ -8,7 +8,7 @@ use sprawl_core::streams::RowType;
 
 use super::change::LSN_HEADER;
 use super::key_evidence::KeyEvidence;
-use super::receipt::{Receipt, ServerHistory, audit};
+use super::receipt::{Receipt, ServerHistory, StoredProgress, audit};
 use super::row::{RowError, RowMapping};
 use super::row_security::check_policies;
 use super::session::{Database, Session};
@@ -33,8 +33,7 @@ const END_PREDECESSOR: &str = "SELECT pg_terminate_backend(pid) FROM pg_locks \
     AND ((classid::int8 << 32) | objid::int8) = $1::int8 \
     AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
 
-/// The id of the open transaction, if it has changed anything.
-const TRANSACTION_ID: &str = "SELECT pg_current_xact_id_if_assigned()::text::int8";
+const TRANSACTION_ID: &str = "SELECT pg_current_xact_id()::text::int8";
 
 /// The options of a PostgreSQL sink.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -331,18 +330,18 @@ impl PostgresSink {
         Ok(attempt.obstacle.or(obstacle))
     }
 
-    /// Commits the open transaction, and keeps its receipt (rule F7g).
+    /// Commits the open transaction, and keeps its receipt (rule F7g). One that changed nothing
+    /// needs it too: it may repeat a deletion whose own receipt was lost.
     async fn commit(&mut self, session: &Session) -> Result<(), ConnectorError> {
-        let Some(xid) = session.query_value::<Option<i64>>(TRANSACTION_ID, &[]).await? else {
-            return session.run("COMMIT").await;
-        };
+        let mut progress = None;
         if let Some(inserted) = &self.inserted {
+            let xid: i64 = session.query_value(TRANSACTION_ID, &[]).await?;
             inserted.store_checkpoint(session, xid, &self.checkpoint).await?;
+            progress = Some(StoredProgress { table: inserted.table().to_owned(), xid });
         }
         session.run("COMMIT").await?;
         let log_end = self.server_history(session).await?.map(|server| server.end);
-        let progress = self.inserted.as_ref().map(|inserted| inserted.table().to_owned());
-        self.receipt = Some(Receipt { xid, progress, log_end });
+        self.receipt = Some(Receipt { progress, log_end });
         Ok(())
     }
 
