@@ -508,6 +508,9 @@ impl<'a> Sink<'a> {
     /// Goes back to an earlier checkpoint if the destination has lost writes (rule F7g). The worker
     /// then starts again from there.
     async fn audit_writes(&mut self, store: &mut CheckpointStore) -> Result<(), Interruption> {
+        if is_planted("sink-ignores-lost-writes") {
+            return Ok(());
+        }
         let audit = self.connector.audit(&self.positions.history.receipts()).await?;
         let checkpoint = match &audit {
             WriteAudit::Kept => return Ok(()),

@@ -631,6 +631,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     cluster("sink-ignores-delay", "F7f", "SinkWaitsUntilDue", &["few-nodes", "connectors"]),
     // A sink passes a delayed message, and keeps no note of it.
     cluster("sink-forgets-delayed", "F7f", "ConnectorsDrain", &["few-nodes", "connectors"]),
+    // A sink continues on a promoted standby that lacks some of its writes.
+    cluster("sink-ignores-lost-writes", "F7g", "ConnectorsDrain", &["few-nodes", "sink-failovers"]),
     // A sink inserts the messages that its record lists again.
     cluster("sink-repeats-inserts", "F7d", "SinkInsertsOnce", &["few-nodes", "connectors"]),
     // A sink repeats only a part of a batch that it had parked.

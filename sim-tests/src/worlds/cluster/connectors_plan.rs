@@ -24,6 +24,9 @@ pub(crate) struct ConnectorsPlan {
     /// Whether a client publishes delayed messages, which two further sinks write.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) reminders: bool,
+    /// Whether the database of one of those sinks fails over to a standby that is behind.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) sink_failovers: bool,
 }
 
 impl ClusterPlan {
@@ -36,7 +39,17 @@ impl ClusterPlan {
             aimed_percent: rng.pick(&[0, 5, 10]) * u64::from(!self.faults.is_empty()),
             chosen_redrives: false,
             reminders: true,
+            sink_failovers: false,
         });
         self
+    }
+
+    /// Adds the connectors, and lets the database of a sink lose its latest writes.
+    pub(super) fn with_sink_failovers(self) -> Self {
+        let mut plan = self.with_connectors();
+        if let Some(connectors) = &mut plan.connectors {
+            connectors.sink_failovers = true;
+        }
+        plan
     }
 }

@@ -133,6 +133,13 @@ pub(crate) const FEATURES: &[Feature] = &[
         is_on: |plan| plan.connectors.is_some(),
     },
     Feature {
+        name: "sink-failovers",
+        help: "Add the connectors, and promote a sink's standby while it is behind",
+        percent: 0,
+        enable: ClusterPlan::with_sink_failovers,
+        is_on: |plan| plan.connectors.as_ref().is_some_and(|one| one.sink_failovers),
+    },
+    Feature {
         name: "schemas",
         help: "Add clients of the schema registry, and topics that require schemas",
         percent: 25,

@@ -3,6 +3,7 @@
 
 mod database;
 mod database_operator;
+mod ledger_server;
 mod operator;
 mod redrive_chosen;
 mod redrive_race;

@@ -7,6 +7,7 @@ use serde_json::json;
 use sprawl_connectors::{SinkBatch, SinkMessage};
 use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 
+use super::ledger_server::LedgerServer;
 use super::operator::Operator;
 use super::systems::change_of;
 use crate::invariants::Findings;
@@ -35,8 +36,7 @@ pub(super) struct Reminders {
     distant: BTreeSet<u64>,
     /// The other messages that are known to be stored.
     expected: BTreeSet<u64>,
-    ledger: BTreeSet<u64>,
-    insert_records: BTreeMap<i64, Vec<i64>>,
+    pub(super) ledger: LedgerServer,
     objects: BTreeMap<u64, ObjectName>,
     /// Whether the client may still create a sink.
     is_setting_up: bool,
@@ -66,7 +66,7 @@ impl Reminders {
 
     /// Returns a number that grows whenever a destination gets a new message.
     pub(super) fn progress(&self) -> u64 {
-        (self.ledger.len() + self.objects.len()) as u64
+        (self.ledger.primary.rows.len() + self.objects.len()) as u64
     }
 
     /// Describes a due message that a destination lacks.
@@ -74,23 +74,24 @@ impl Reminders {
         if self.is_setting_up {
             return Some("the sinks of the reminders are not created yet".to_owned());
         }
-        let is_written =
-            |number: &u64| self.ledger.contains(number) && self.objects.contains_key(number);
+        let rows = &self.ledger.primary.rows;
+        let is_written = |number: &u64| rows.contains(number) && self.objects.contains_key(number);
         let number = self.expected.iter().find(|number| !is_written(number))?;
         Some(format!("the ledger or the bucket lacks reminder {number}"))
     }
 
     fn insert(&mut self, batch: &SinkBatch, ready: &[&SinkMessage], findings: &Findings) {
+        let ledger = &mut self.ledger.primary;
         let record = batch.insert_record(0);
-        let mut inserted = record.inserted(self.insert_records.entry(record.key).or_default());
+        let mut inserted = record.inserted(ledger.insert_records.entry(record.key).or_default());
         for message in ready {
             let number = change_of(message);
-            if inserted.insert(message.offset) && !self.ledger.insert(number) {
+            if inserted.insert(message.offset) && !ledger.rows.insert(number) {
                 findings
                     .violated("SinkInsertsOnce", format!("reminder {number} is inserted twice"));
             }
         }
-        self.insert_records.insert(record.key, record.to_stored(&inserted));
+        ledger.insert_records.insert(record.key, record.to_stored(&inserted));
     }
 
     fn store(&mut self, batch: &SinkBatch, findings: &Findings) {

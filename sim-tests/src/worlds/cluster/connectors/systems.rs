@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use sprawl_connectors::{
     Changes, Connector, ConnectorError, ConnectorFuture, Rejection, SinkBatch, SinkMessage,
-    SourceBatch, SourceMessage,
+    SourceBatch, SourceMessage, WriteAudit,
 };
 use sprawl_core::tasks::connectors::SourceTable;
 use tokio::time::sleep;
@@ -21,6 +22,9 @@ const LATENCY_MS_MAX: u64 = 300;
 const REJECTED_EVERY: u64 = 7;
 /// Percentage of writes in which a row waits for its parent.
 const WAITING_PERCENT: u64 = 35;
+/// Percentages of writes after which a standby catches up, and after which it is promoted.
+const REPLICATION_PERCENT: u64 = 15;
+const FAILOVER_PERCENT: u64 = 10;
 
 /// One worker's client of the source, the table, the ledger or the bucket.
 pub(super) struct SystemClient {
@@ -28,11 +32,15 @@ pub(super) struct SystemClient {
     name: String,
     session: Option<u64>,
     partial_write: Option<usize>,
+    /// The node's checkpoint before the current batch.
+    checkpoint: Bytes,
+    /// The receipt of the latest write, until the node takes it.
+    receipt: Option<Bytes>,
 }
 
 impl SystemClient {
     pub(super) fn new(shared: ConnectorsWorkload, connector: &str) -> Self {
-        Self { shared, name: connector.to_owned(), session: None, partial_write: None }
+        Self { shared, name: connector.to_owned(), session: None, partial_write: None, checkpoint: Bytes::new(), receipt: None }
     }
 
     /// Carries a request or an answer, and sometimes loses it with the connection.
@@ -56,6 +64,29 @@ impl SystemClient {
 
     fn is_database(&self) -> bool {
         [TABLE_SINK, LEDGER_SINK, REMINDER_LEDGER].contains(&self.name.as_str())
+    }
+
+    /// Only this ledger is created at a level at which nodes keep receipts.
+    fn has_standby(&self) -> bool {
+        self.shared.plan.sink_failovers && self.name == REMINDER_LEDGER
+    }
+
+    /// Returns the receipt of a write to a server with a standby, which may then be promoted.
+    fn commit_and_maybe_fail_over(&mut self) -> Option<Bytes> {
+        if !self.has_standby() {
+            return None;
+        }
+        let mut state = self.shared.state();
+        let receipt = state.reminders.ledger.commit(self.checkpoint.clone());
+        if state.rng.percent(REPLICATION_PERCENT) {
+            state.reminders.ledger.replicate();
+        }
+        if !state.is_stopped && state.rng.percent(FAILOVER_PERCENT) {
+            state.reminders.ledger.fail_over();
+            self.session = None;
+            self.shared.observer.log_world("the standby of the reminders' ledger is promoted");
+        }
+        Some(receipt)
     }
 
     /// Checks the session of a transaction. Returns the row that lacks its parent, if one does.
@@ -168,7 +199,9 @@ impl Connector for SystemClient {
                 _ => self.write_object(batch),
             }
             self.on_written(batch);
+            let receipt = self.commit_and_maybe_fail_over();
             self.travel().await?;
+            self.receipt = receipt;
             if waiting.is_some() {
                 self.partial_write = Some(ready.len());
                 return Err(ConnectorError::retryable("a row waits for its parent"));
@@ -179,6 +212,23 @@ impl Connector for SystemClient {
 
     fn take_partial_write(&mut self) -> Option<usize> {
         self.partial_write.take()
+    }
+
+    fn set_checkpoint(&mut self, checkpoint: Bytes) {
+        self.checkpoint = checkpoint;
+    }
+
+    fn take_receipt(&mut self) -> Option<Bytes> {
+        self.receipt.take()
+    }
+
+    fn audit<'a>(&'a mut self, receipts: &'a [Bytes]) -> ConnectorFuture<'a, WriteAudit> {
+        Box::pin(async move {
+            if !self.has_standby() {
+                return Ok(WriteAudit::Kept);
+            }
+            Ok(self.shared.state().reminders.ledger.audit(receipts))
+        })
     }
 
     fn read<'a>(&'a mut self, checkpoint: &'a [u8]) -> ConnectorFuture<'a, Changes> {
