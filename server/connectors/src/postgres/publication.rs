@@ -62,6 +62,13 @@ const KEY_SUFFICES: &str = "SELECT EXISTS (SELECT FROM pg_publication p \
     OR (i.indkey::int2[])[0:i.indnkeyatts - 1] @> ARRAY(\
         SELECT (regexp_matches(to_jsonb(r) ->> 'prqual', ':varattno ([0-9]+)', 'g'))[1]::int2)))";
 
+/// The statements that pass `REPLICA IDENTITY FULL` from table `$1` on to its partitions, if any.
+const INHERIT_FULL: &str = "WITH RECURSIVE tree (id) AS (\
+    SELECT oid FROM pg_class WHERE oid = $1::oid AND relkind = 'p' AND relreplident = 'f' \
+    UNION ALL SELECT inhrelid FROM tree JOIN pg_inherits ON inhparent = id) \
+    SELECT string_agg(format('ALTER TABLE %s REPLICA IDENTITY FULL', oid::regclass), '; ') \
+    FROM pg_class WHERE oid = ANY (ARRAY(TABLE tree)) AND relkind = 'r' AND relreplident = 'd'";
+
 const MEMBERS: &str = "SELECT ARRAY(SELECT r.prrelid FROM pg_publication_rel r \
     JOIN pg_publication p ON p.oid = r.prpubid WHERE p.pubname = $1::name)";
 
@@ -189,7 +196,13 @@ impl Publication<'_> {
             let alter = format!("ALTER PUBLICATION {} SET ({WITH_GENERATED})", quote(self.0));
             session.run_ddl(&format!("{BEGIN}; {alter}; COMMIT")).await?;
         }
-        let reason = match self.bad_identity(session).await? {
+        let mut worst = self.bad_identity(session).await?;
+        while let Some((root, BadIdentity::Missing(_) | BadIdentity::FilteredColumn(_))) = worst
+            && inherit_full_identity(session, root).await?
+        {
+            worst = self.bad_identity(session).await?;
+        }
+        let reason = match worst {
             None if !has_table => "the table was dropped, or left the publication".to_owned(),
             None | Some((_, BadIdentity::OtherIndex(_))) => return Ok(None),
             Some((root, problem)) => {
@@ -272,6 +285,19 @@ impl Publication<'_> {
         };
         Ok(Some((root, problem)))
     }
+}
+
+/// Gives new partitions the `REPLICA IDENTITY FULL` of their table, and returns whether it did.
+/// PostgreSQL has rejected their updates and deletes until now, so the log lacks nothing.
+async fn inherit_full_identity(session: &Session, root: u32) -> Result<bool, ConnectorError> {
+    let alter: Option<String> = session.query_value(INHERIT_FULL, &[&root.to_string()]).await?;
+    let Some(alter) = alter else { return Ok(false) };
+    if session.run_ddl(&format!("{BEGIN}; {alter}; COMMIT")).await.is_ok() {
+        return Ok(true);
+    }
+    // A partition has another owner, or is in use. The application's writes cannot wait for that.
+    session.run("ROLLBACK").await?;
+    Ok(false)
 }
 
 /// Lets the server apply its own rules, which a later version may extend. `UPDATE` has the same

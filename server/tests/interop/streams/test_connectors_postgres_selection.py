@@ -132,6 +132,23 @@ def test_table_whose_next_partition_would_break_updates_is_refused(
     shop.sql("CREATE TABLE a2 PARTITION OF a FOR VALUES IN (2); UPDATE a SET age = 1")
 
 
+@pytest.mark.long
+def test_new_partition_of_a_running_source_gets_the_full_identity(shop: Shop) -> None:
+    shop.sql(f"""DROP TABLE a; CREATE TABLE a (id int PRIMARY KEY) PARTITION BY LIST (id); {FULL}
+        CREATE TABLE a1 PARTITION OF a FOR VALUES IN (1); ALTER TABLE a1 REPLICA IDENTITY FULL;
+        INSERT INTO a VALUES (1)""")
+    shop.start({"table": "a", "full_row": True})
+    read(shop.node, f"{shop.name}.a", 1)
+    with shop.paused():
+        shop.sql("""ALTER TABLE a DROP CONSTRAINT a_pkey;
+            CREATE TABLE a2 PARTITION OF a FOR VALUES IN (2)""")
+        identity = "SELECT relreplident FROM pg_class WHERE oid = 'a2'::regclass"
+        wait_for("the identity", lambda: shop.sql(identity) == "f", 60)
+        shop.sql("UPDATE a SET id = 2")
+    copy_keyless(shop)
+    expect_copied(shop, 2)
+
+
 def test_snapshot_needs_no_privilege_on_the_whole_table(shop: Shop) -> None:
     shop.sql(f"""{PEOPLE} CREATE PUBLICATION narrow FOR TABLE a (id, age);
         REVOKE ALL ON a FROM app; GRANT SELECT (id, age) ON a TO app""")

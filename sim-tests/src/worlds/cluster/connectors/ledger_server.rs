@@ -41,7 +41,8 @@ impl LedgerServer {
     }
 
     pub(super) fn audit(&self, receipts: &[Bytes]) -> WriteAudit {
-        let id_of = |receipt: &Bytes| <[u8; 8]>::try_from(&receipt[..]).ok().map(i64::from_be_bytes);
+        let id_of =
+            |receipt: &Bytes| <[u8; 8]>::try_from(&receipt[..]).ok().map(i64::from_be_bytes);
         let ids: Vec<Option<i64>> = receipts.iter().map(id_of).collect();
         match self.primary.latest.clone() {
             Some((latest, checkpoint)) => WriteAudit::by_latest_write(&ids, latest, checkpoint),

@@ -40,7 +40,14 @@ pub(super) struct SystemClient {
 
 impl SystemClient {
     pub(super) fn new(shared: ConnectorsWorkload, connector: &str) -> Self {
-        Self { shared, name: connector.to_owned(), session: None, partial_write: None, checkpoint: Bytes::new(), receipt: None }
+        Self {
+            shared,
+            name: connector.to_owned(),
+            session: None,
+            partial_write: None,
+            checkpoint: Bytes::new(),
+            receipt: None,
+        }
     }
 
     /// Carries a request or an answer, and sometimes loses it with the connection.
