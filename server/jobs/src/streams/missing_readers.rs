@@ -18,7 +18,7 @@ use super::job::JobEntry;
 use super::slots::run_blocking;
 
 /// The pause before another attempt, while the catalog cannot be changed.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// Revises the older jobs as soon as the feature level lets their tasks keep their state.
 pub(super) async fn revise_older_jobs(service: &Service) {
@@ -30,7 +30,7 @@ pub(super) async fn revise_older_jobs(service: &Service) {
         service.node().view_after(view.version).await;
     }
     while let Err(error) = revise_all(service).await {
-        tracing::debug!(%error, "failed to add reader schemas to older jobs");
+        tracing::warn!(%error, "failed to add reader schemas to older jobs");
         sleep(RETRY_PAUSE).await;
     }
 }
