@@ -2,8 +2,9 @@
 
 import time
 
+import pytest
 from confluent_kafka import Producer
-from nodes import Node, wait_for
+from nodes import Node, running_cluster, wait_for
 from sql_jobs import publish, run
 
 PER_SECOND = "SELECT window_start, COUNT(*) AS n FROM {} GROUP BY TUMBLE(ts, INTERVAL '1' SECOND)"
@@ -14,7 +15,7 @@ def wait_for_cause(node, job, words):
         status = node.get(f"/jobs/{job}")
         return status if words in (status["waiting_for"] or "") else None
 
-    return wait_for(f"the cause {words!r}", status_with_cause)
+    return wait_for(f"the cause {words!r}", status_with_cause, 60)
 
 
 def is_in_health(node, job):
@@ -58,3 +59,21 @@ def test_open_transaction_is_named(node, name):
     producer.commit_transaction(30)
     wait_for("the row", lambda: node.get(f"/jobs/{name}")["rows_out"] == 1)
     assert node.get(f"/jobs/{name}")["waiting_for"] is None
+
+
+@pytest.mark.long
+def test_unavailable_input_and_output_are_named(tmp_path):
+    with running_cluster([Node(tmp_path, name=f"node-{number}") for number in range(3)]) as nodes:
+        node, victim = nodes[:2]
+        node.create_topic("safe")
+        node.create_topic("fragile", 6, replication=1)
+        assert victim.name in [partition["leader"] for partition in node.partitions("fragile")]
+        run(node, "CREATE STREAM writer WITH (topic = 'fragile', key = 'n') AS SELECT n FROM safe")
+        run(node, "CREATE STREAM reader AS SELECT n FROM fragile")
+        victim.kill()
+        publish(node, "safe", [{"n": number} for number in range(100)])
+        assert wait_for_cause(node, "writer", 'of "fragile" to accept')["stalled"]
+        assert wait_for_cause(node, "reader", 'of "fragile" to become available')["stalled"]
+        victim.start()
+        wait_for("all rows", lambda: node.get("/jobs/reader")["rows_out"] == 100, 60)
+        assert not node.get("/jobs/writer")["stalled"]
