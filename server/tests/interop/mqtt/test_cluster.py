@@ -1,6 +1,7 @@
 """Three nodes, of which each is killed in turn."""
 
 import contextlib
+import dataclasses
 import signal
 import time
 
@@ -16,6 +17,7 @@ from wire import (
     PUBREL,
     TAKEN_OVER,
     Will,
+    forms,
     frame,
     numbered,
 )
@@ -135,6 +137,30 @@ def test_paused_node_does_not_publish_for_a_client_that_has_moved(cluster, conne
     wait_for("full ISRs", lambda: is_in_sync(cluster[0]), RECOVERY_SECONDS_MAX)
     new.subscribe(name)
     assert new.receive().payload == b"new"
+
+
+def test_copies_of_a_message_continue_on_another_node(cluster, connect, name):
+    survivor, dying, _ = cluster
+    subscriber = connect(dying, name)
+    for identifier, topic_filter in enumerate([name, f"{name}/#"], 1):
+        subscriber.subscribe(topic_filter, 2, SubscriptionIdentifier=identifier)
+    connect(survivor).publish(name, b"both", 2)
+    received, unanswered = (subscriber.expect(PUBLISH) for _ in range(2))
+    assert forms([received, unanswered]) == [([1], 2), ([2], 2)]
+    subscriber.send_ack(PUBREC, received.id)
+    subscriber.expect(PUBREL)
+
+    dying.kill()
+    try:
+        subscriber = connect(survivor, name)
+        assert subscriber.expect(PUBREL).id == received.id
+        subscriber.send_ack(PUBCOMP, received.id)
+        assert subscriber.receive() == dataclasses.replace(unanswered, duplicate=True)
+        subscriber.assert_nothing_waits(f"{name}/marker")
+    finally:
+        dying.start()
+        dying.wait_until_ready()
+    wait_for("full ISRs", lambda: is_in_sync(survivor), RECOVERY_SECONDS_MAX)
 
 
 @pytest.mark.parametrize("victim", [0, 1, 2])

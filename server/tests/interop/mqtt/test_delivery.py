@@ -155,6 +155,22 @@ def test_each_copy_of_a_backlog_is_acknowledged_by_itself(connect, name):
     client.assert_nothing_waits(name)
 
 
+def test_subscription_that_begins_during_a_backlog_gets_no_copy_of_it(connect, name):
+    client = connect(name, True)
+    client.subscribe(f"{name}/#", 1, SubscriptionIdentifier=1)
+    client.disconnect()
+    publisher = connect()
+    # The node prepares fewer messages than these for a client that acknowledges none.
+    backlog = numbered(100)
+    for payload in backlog:
+        publisher.publish(f"{name}/a", payload)
+    client = connect(name, True, ReceiveMaximum=1)
+    client.subscribe(f"{name}/+", 1, SubscriptionIdentifier=2)
+    assert client.payloads(len(backlog)) == backlog
+    publisher.publish(f"{name}/a", b"new")
+    assert forms(client.receive() for _ in range(2)) == [([1], 1), ([2], 1)]
+
+
 def test_delayed_message_of_a_session_has_a_copy_for_each_identifier(node, connect, name):
     client = connect(name, True)
     client.subscribe(f"{name}/#", 2, SubscriptionIdentifier=1)
