@@ -105,14 +105,14 @@ mod tests {
 
     #[test]
     fn manual_names_every_field() {
-        let manual = include_str!("../../../../docs/operating/operator-resources.md");
+        let manual = include_str!("../../../../docs/reference/operator-fields.md");
         for definition in
             [SprawlCluster::crd(), SprawlTopic::crd(), SprawlUser::crd(), SprawlMirror::crd()]
         {
             let schema = json!(definition.spec.versions[0].schema);
             let fields = &schema["openAPIV3Schema"]["properties"]["spec"]["properties"];
             for field in fields.as_object().expect("fields").keys() {
-                assert!(manual.contains(&format!("`{field}")), "the manual lacks {field}");
+                assert!(manual.contains(&format!("`spec.{field}`")), "the manual lacks {field}");
             }
         }
     }

@@ -1,5 +1,9 @@
 //! The members of a share group, which draw their actions from what the protocol allows, and the
 //! member that drains the group at the end of the run.
+//!
+//! Under `--kafka-4`, two or three members consume a plain and a transactional topic. At random,
+//! they accept, release, reject and renew records, forget partitions, send wrong epochs, close
+//! sessions, leave and vanish.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -253,7 +253,9 @@ fn each_named_test_exists_in_a_file_that_reads_the_metric() {
 fn alerts_that_are_not_simulated_are_documented() {
     let page = read("docs/simulation/alerts.md");
     for (reason, AlertTest { alert, test, .. }) in NOT_SIMULATED {
-        let row = format!("| `Sprawl{alert}` | {reason} | `{test}` |");
-        assert!(page.contains(&row), "the page lacks the row {row}");
+        let name = format!("`Sprawl{alert}`");
+        let cells = format!("| {reason} | `{test}` |");
+        let has_row = page.lines().any(|row| row.contains(&name) && row.ends_with(&cells));
+        assert!(has_row, "the page lacks a row with {name} {cells}");
     }
 }
