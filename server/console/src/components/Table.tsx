@@ -1,7 +1,7 @@
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import { byName } from "../lib/cluster";
-import { count, type Format } from "../lib/format";
+import { count } from "../lib/format";
 import { Empty } from "./States";
 
 /** Rows in the document at a time, however long the list is. */
@@ -18,7 +18,7 @@ export interface Column<T> {
 export function numberColumn<T>(
   title: string,
   value: (row: T) => number | null | undefined,
-  format: Format = count,
+  format = count,
 ): Column<T> {
   return { title, value, cell: (row) => format(value(row)), isNumeric: true };
 }
