@@ -68,12 +68,16 @@ use_program() {
   fi
 }
 
+# is_at_least VERSION COMMAND... succeeds if the first version that the command prints is new enough.
+is_at_least() {
+  [[ $("${@:2}" 2>/dev/null) =~ [0-9]+(\.[0-9]+)* ]] &&
+    printf '%s\n' "$1" "${BASH_REMATCH[0]}" | sort -C -V
+}
+
 # use_cargo_tool CRATE VERSION takes a cargo subcommand from PATH, else from conda-forge, else
 # compiles it, without optimization because that is several times quicker.
 use_cargo_tool() {
-  local found
-  found=$("$1" --version 2>/dev/null | awk 'NR == 1 { print $2 }') || found=0
-  ! printf '%s\n' "$2" "$found" | sort -C -V || return 0
+  ! is_at_least "$2" "$1" --version || return 0
   install_once "$1" "$2" install_cargo_tool "$1" "$2"
   export PATH=$CACHE/$1/bin:$PATH
 }
@@ -99,17 +103,15 @@ use_python() {
 }
 
 create_environment() {
-  python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null ||
-    use_conda cpython python=3.11
+  { is_at_least 3.15 python3 --version && python3 -c 'import ensurepip' 2>/dev/null; } ||
+    use_conda cpython python=3.15
   python3 -m venv "$1" && echo "$2" >"$1/requirements.txt" &&
     "$1/bin/pip" install --quiet --requirement "$1/requirements.txt"
 }
 
-# Takes Node.js 20.19 or later from PATH, else from conda-forge.
+# Takes Node.js from PATH, else from conda-forge.
 use_nodejs() {
-  local check='const [major, minor] = process.versions.node.split(".").map(Number);
-    process.exit(major > 20 || (major == 20 && minor >= 19) ? 0 : 1)'
-  { command -v npm >/dev/null && node -e "$check"; } || use_conda nodejs nodejs=22
+  { command -v npm >/dev/null && is_at_least 26 node --version; } || use_conda nodejs nodejs=26
 }
 
 # use_npm NAME PACKAGE@VERSION... puts npm packages on NODE_PATH.

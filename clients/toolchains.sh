@@ -5,20 +5,18 @@
 source "$(dirname "${BASH_SOURCE[0]}")/../.ci/tools.sh"
 
 use_go() {
-  if [[ $(go version 2>/dev/null) =~ go1\.([0-9]+) ]] && [ "${BASH_REMATCH[1]}" -ge 23 ]; then
-    return 0
-  fi
-  use_conda go go-nocgo=1.26
+  ! is_at_least 1.27 go version || return 0
+  use_conda go go-nocgo=1.27
   unset GOROOT
   export CGO_ENABLED=0
 }
 
 use_maven() {
-  if ! [[ $(javac -version 2>/dev/null) =~ javac\ ([0-9]+) ]] || [ "${BASH_REMATCH[1]}" -lt 17 ] ||
-    ! command -v mvn >/dev/null; then
-    use_conda maven maven=3.9 openjdk=17
-    export JAVA_HOME=$CACHE/maven/lib/jvm
+  if ! is_at_least 25 javac -version; then
+    use_conda jdk openjdk=25
+    export JAVA_HOME=$CACHE/jdk/lib/jvm
   fi
+  is_at_least 3.10 mvn --batch-mode --version || use_conda maven maven=3.10 openjdk=25
 }
 
 # Runs Maven, with its output on standard error. Short runs are faster without the optimizing

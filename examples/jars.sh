@@ -8,7 +8,7 @@ use_jars() {
   local pom=$ROOT/examples/$1/pom.xml name=example-$1
   use_maven
   install_once "$name" "$(cat "$pom")" maven --quiet --file "$pom" \
-    org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies \
+    org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies \
     "-DoutputDirectory=$CACHE/$name"
   export CLASSPATH="$CACHE/$name/*"
 }

@@ -1,3 +1,3 @@
 module sprawl.dev/sprawl
 
-go 1.23
+go 1.27

@@ -3,7 +3,7 @@
 #     --build-arg SPRAWL_COMMIT="$(git rev-parse --short HEAD)" .
 
 # The runtime image must have the C and C++ libraries of the build image, or newer ones.
-ARG BUILD_IMAGE=rust:1.95-bookworm
+ARG BUILD_IMAGE=rust:1.100-bookworm
 ARG RUNTIME_IMAGE=debian:bookworm-slim
 
 FROM ${BUILD_IMAGE} AS build

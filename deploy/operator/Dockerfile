@@ -1,5 +1,5 @@
 # Build with this folder as the context: docker build -t sprawl-operator:0.3.0 deploy/operator
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY Cargo.toml Cargo.lock ./
 COPY src src
