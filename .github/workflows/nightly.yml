@@ -15,7 +15,7 @@ jobs:
     outputs:
       names: ${{ steps.list.outputs.names }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - id: list
         run: echo "names=$(.ci/test-all names | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
 
@@ -32,14 +32,14 @@ jobs:
     env:
       CARGO_INCREMENTAL: 0
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           # .ci/upgrade builds release 0.3.0 from the history.
           fetch-depth: 0
       - uses: ./.github/actions/setup
       - name: The seeds that last caught the planted bugs
         if: startsWith(matrix.part, 'planted-bugs')
-        uses: actions/cache@v4
+        uses: actions/cache@v5
         with:
           path: target/sim/planted-bug-seeds.txt
           key: ${{ matrix.part }}-${{ github.sha }}
@@ -47,7 +47,7 @@ jobs:
       - run: make test-all PART=${{ matrix.part }}
       - name: Logs, and plans of failed seeds
         if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: failures-${{ matrix.part }}
           path: |
@@ -65,12 +65,12 @@ jobs:
       matrix:
         search: [soak, zoo, coverage, determinism]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: ./.github/actions/setup
       - run: .ci/nightly ${{ matrix.search }}
       - name: Plans of failed seeds
         if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: failed-plans-${{ matrix.search }}
           path: target/sim-failures

@@ -24,7 +24,7 @@ jobs:
       version: ${{ steps.version.outputs.version }}
       registry: ${{ steps.version.outputs.registry }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - id: version
         name: The tag, the operator and the chart have the workspace's version
         env:
@@ -55,7 +55,7 @@ jobs:
     container: rust:1.100-bookworm
     timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: git config --global --add safe.directory "$PWD"
       - run: make dist
       - name: The installed package passes the self-test
@@ -75,7 +75,7 @@ jobs:
       - name: Seeds have their recorded hashes on this architecture
         if: github.event_name == 'push'
         run: sprawl-sim check-determinism --seeds 8 --golden
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: release-${{ matrix.runner }}
           path: |
@@ -102,7 +102,7 @@ jobs:
       VERSION: ${{ needs.version.outputs.version }}
       IMAGE: ${{ matrix.image }}:${{ needs.version.outputs.version }}-${{ matrix.architecture }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: |
           docker build -f ${{ matrix.dockerfile }} -t "$IMAGE" \
             --build-arg "SPRAWL_COMMIT=${GITHUB_SHA:0:8}" \
@@ -122,7 +122,7 @@ jobs:
           docker compose up --no-build --wait --wait-timeout 180
           docker compose exec -T node-1 sprawlctl test
           docker compose down --volumes
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: image-${{ matrix.image }}-${{ matrix.architecture }}
           path: image.tar
@@ -135,14 +135,14 @@ jobs:
     env:
       REGISTRY: ${{ needs.version.outputs.registry }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: azure/setup-helm@v4
       - name: Package the chart, with the published image as its default
         run: |
           yq -i '.image.repository = strenv(REGISTRY) + "/sprawl"' deploy/helm/sprawl/values.yaml
           helm lint --strict deploy/helm/sprawl
           helm package deploy/helm/sprawl --destination target/dist
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: release-chart
           path: target/dist/*.tgz
@@ -161,12 +161,12 @@ jobs:
       REGISTRY: ${{ needs.version.outputs.registry }}
     steps:
       - uses: azure/setup-helm@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           pattern: release-*
           merge-multiple: true
           path: dist
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           pattern: image-*
           path: images
