@@ -76,7 +76,7 @@ func TestUpdateSendsOnlyTheGivenSettings(t *testing.T) {
 		requests.add(r.Method + " " + string(must(io.ReadAll(r.Body))))
 		io.WriteString(w, `{"retention":null,"ttl":1.5}`)
 	}))
-	update := TopicConfig{Retention: Unlimited, TTL: fromSeconds(1.5), Compaction: Ptr(false)}
+	update := TopicConfig{Retention: Unlimited, TTL: fromSeconds(1.5), Compaction: new(false)}
 	config := must(client.UpdateTopic(testContext(t), "t", update))
 	equal(t, requests.all(), []string{`PATCH {"compaction":false,"retention":null,"ttl":"1500ms"}`})
 	equal(t, []time.Duration{config.Retention, config.TTL}, []time.Duration{Unlimited, update.TTL})

@@ -28,7 +28,7 @@ func TestPublishRequestHasTheDocumentedLayout(t *testing.T) {
 	b.add(&Message{Topic: "orders", ID: "a", Payload: []byte("hi")}, 1)
 	b.add(&Message{
 		Topic: "orders", ID: "b", Key: "k", ContentType: "c", Headers: map[string]string{"h": "v"},
-		Delay: time.Nanosecond, TTL: 2 * time.Millisecond, Priority: Ptr(0),
+		Delay: time.Nanosecond, TTL: 2 * time.Millisecond, Priority: new(0),
 	}, 2)
 	body, _ := b.encode(nil, []*entry{&b.entries[0], &b.entries[1]}, defaultBatchBytes)
 	equal(t, body, unhex(`0101 02000000 0300 060000006f7264657273 0100000061 020000006869

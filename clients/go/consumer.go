@@ -162,11 +162,11 @@ func (c *Client) Subscribe(ctx context.Context, config ConsumerConfig) (*Consume
 	pulling, stopPulling := context.WithCancel(running)
 	consumer.stop, consumer.stopPulling = stop, stopPulling
 	consumer.abandoned, consumer.abandon = context.WithCancel(context.Background())
-	spawn(&consumer.workers, func() { consumer.pullLoop(pulling) })
-	spawn(&consumer.workers, func() { consumer.settleLoop(running) })
-	spawn(&consumer.workers, func() { consumer.extendLoop(running) })
+	consumer.workers.Go(func() { consumer.pullLoop(pulling) })
+	consumer.workers.Go(func() { consumer.settleLoop(running) })
+	consumer.workers.Go(func() { consumer.extendLoop(running) })
 	if consumer.isMember() {
-		spawn(&consumer.workers, func() { consumer.heartbeatLoop(running) })
+		consumer.workers.Go(func() { consumer.heartbeatLoop(running) })
 	}
 	return consumer, nil
 }

@@ -134,8 +134,8 @@ func (d *Delivery) follows(other *Delivery) bool {
 
 func (d *Delivery) decrypt(keyring *Keyring, allowPlaintext bool) {
 	payload, err := keyring.Decrypt(d.payload, d.Key)
-	var failure *DecryptionError
-	if allowPlaintext && errors.As(err, &failure) && failure.Reason == NotEncrypted {
+	failure, ok := errors.AsType[*DecryptionError](err)
+	if allowPlaintext && ok && failure.Reason == NotEncrypted {
 		return
 	}
 	d.payload, d.err = payload, err

@@ -11,4 +11,6 @@ package sprawl
 const Version = "0.3.0"
 
 // Ptr returns a pointer to value, for optional fields such as [Message.Priority].
-func Ptr[T any](value T) *T { return &value }
+//
+//go:fix inline
+func Ptr[T any](value T) *T { return new(value) }

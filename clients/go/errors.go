@@ -155,8 +155,7 @@ func retryable(err error) bool {
 
 // untrusted reports whether the client or the node rejected the other's certificate.
 func untrusted(err error) bool {
-	var alert *net.OpError
-	if errors.As(err, &alert) && alert.Op == "remote error" {
+	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
 		// crypto/tls does not export the alerts that it receives. "error decrypting message" is the
 		// one for a bad signature, as from another CA of the same name.
 		text := alert.Err.Error()
@@ -167,8 +166,7 @@ func untrusted(err error) bool {
 
 // status returns the HTTP status of an error response, or zero.
 func status(err error) int {
-	var api *APIError
-	if errors.As(err, &api) {
+	if api, ok := errors.AsType[*APIError](err); ok {
 		return api.Status
 	}
 	return 0
@@ -184,17 +182,15 @@ func ambiguous(err error) bool {
 	if errors.Is(err, ErrTokenProvider) {
 		return false
 	}
-	var connection *ConnectionError
-	if errors.As(err, &connection) {
+	if connection, ok := errors.AsType[*ConnectionError](err); ok {
 		return connection.Sent
 	}
-	var api *APIError
-	return !errors.As(err, &api) || !api.refused
+	api, ok := errors.AsType[*APIError](err)
+	return !ok || !api.refused
 }
 
 func retryAfter(err error) time.Duration {
-	var api *APIError
-	if errors.As(err, &api) {
+	if api, ok := errors.AsType[*APIError](err); ok {
 		return api.RetryAfter
 	}
 	return 0

@@ -48,7 +48,7 @@ func (c *Consumer) Run(ctx context.Context, handler func(context.Context, *Deliv
 		if c.config.Concurrency == 1 {
 			work() // On the caller's goroutine, which can then recover from a panic.
 		} else {
-			spawn(&handlers, work)
+			handlers.Go(work)
 		}
 	}
 }

@@ -139,9 +139,7 @@ func (k *Keyring) Encrypt(payload []byte, messageKey string) ([]byte, error) {
 	out = append(append(out, envelopeMagic...), envelopeVersion, byte(len(id)))
 	out = append(out, id...)[:headerEnd+nonceBytes]
 	nonce := out[headerEnd:]
-	if _, err := rand.Read(nonce); err != nil {
-		return nil, err
-	}
+	rand.Read(nonce)
 	return k.ciphers[id].Seal(out, nonce, payload, associatedData(out[:headerEnd], messageKey)), nil
 }
 

@@ -48,7 +48,7 @@ func (l *lane) add(m *Message) Future {
 		l.open = &batch{producer: p, data: data, entries: make([]entry, 0, l.lastCount)}
 		l.queue = append(l.queue, l.open)
 		if len(l.queue) == 1 {
-			spawn(&p.workers, func() { l.run(p.running) })
+			p.workers.Go(func() { l.run(p.running) })
 		}
 	}
 	b := l.open

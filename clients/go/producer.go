@@ -95,13 +95,9 @@ func (c *Client) NewProducer(config ProducerConfig) (*Producer, error) {
 	case config.Keyring.isEmpty():
 		return nil, invalid("Keyring has no keys")
 	}
-	prefix, err := randomID()
-	if err != nil {
-		return nil, err
-	}
 	ctx, abort := context.WithCancel(context.Background())
 	p := &Producer{
-		client: c, config: config, idPrefix: prefix + "-", seed: maphash.MakeSeed(),
+		client: c, config: config, idPrefix: randomID() + "-", seed: maphash.MakeSeed(),
 		running: ctx, abort: abort,
 	}
 	p.buffers.New = func() any { return new([]byte) }
@@ -233,16 +229,8 @@ func (p *Producer) sealAll() {
 	}
 }
 
-func randomID() (string, error) {
+func randomID() string {
 	var id [12]byte
-	_, err := rand.Read(id[:])
-	return hex.EncodeToString(id[:]), err
-}
-
-func spawn(group *sync.WaitGroup, work func()) {
-	group.Add(1)
-	go func() {
-		defer group.Done()
-		work()
-	}()
+	rand.Read(id[:])
+	return hex.EncodeToString(id[:])
 }

@@ -147,7 +147,7 @@ func TestInvalidMessageFailsAlone(t *testing.T) {
 		writeResults(w, in, 422)
 	})
 	for _, message := range []Message{
-		{}, {Topic: "t", Key: "\xff"}, {Topic: "t", Priority: Ptr(256)}, {Topic: "t", TTL: -1},
+		{}, {Topic: "t", Key: "\xff"}, {Topic: "t", Priority: new(256)}, {Topic: "t", TTL: -1},
 		{Topic: "t", Headers: map[string]string{"a": "\xff"}},
 	} {
 		_, err := p.Send(testContext(t), message)

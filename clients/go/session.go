@@ -34,11 +34,7 @@ func subscribeBody(config ConsumerConfig) (map[string]any, error) {
 	if config.Group != "" {
 		// With an instance id, a retried join replaces the member that a lost response left
 		// behind, which would otherwise hold partitions until its session expired.
-		generated, err := randomID()
-		if err != nil {
-			return nil, err
-		}
-		fields["instance_id"] = cmp.Or(config.InstanceID, "go-"+generated)
+		fields["instance_id"] = cmp.Or(config.InstanceID, "go-"+randomID())
 	}
 	return fields, nil
 }

@@ -55,8 +55,7 @@ type object = map[string]any
 func main() {
 	if err := run(os.Args[1:]); err != nil {
 		fmt.Fprintln(os.Stderr, err)
-		var left *sprawl.CloseError
-		if errors.As(err, &left) {
+		if left, ok := errors.AsType[*sprawl.CloseError](err); ok {
 			_ = emit(object{"unsent": left.Unsent, "unsettled": left.Unsettled})
 		}
 		os.Exit(1)

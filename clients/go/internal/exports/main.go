@@ -54,8 +54,8 @@ func openExportData(path string) (io.ReadCloser, error) {
 func printType(name *types.TypeName, qualifier types.Qualifier) {
 	if fields, ok := name.Type().Underlying().(*types.Struct); ok {
 		fmt.Printf("type %s struct\n", name.Name())
-		for i := range fields.NumFields() {
-			if field := fields.Field(i); field.Exported() {
+		for field := range fields.Fields() {
+			if field.Exported() {
 				kind := types.TypeString(field.Type(), qualifier)
 				fmt.Printf("field %s.%s %s\n", name.Name(), field.Name(), kind)
 			}
@@ -64,8 +64,8 @@ func printType(name *types.TypeName, qualifier types.Qualifier) {
 		fmt.Println(types.ObjectString(name, qualifier))
 	}
 	methods := types.NewMethodSet(types.NewPointer(name.Type()))
-	for i := range methods.Len() {
-		if method := methods.At(i).Obj(); method.Exported() {
+	for selection := range methods.Methods() {
+		if method := selection.Obj(); method.Exported() {
 			fmt.Println(types.ObjectString(method, qualifier))
 		}
 	}
