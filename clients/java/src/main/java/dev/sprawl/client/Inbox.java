@@ -349,10 +349,10 @@ final class Inbox {
     message.settled = new CompletableFuture<>();
     leased.remove(message);
     Batch batch = new Batch(message.memberId, settlement);
-    if (settling.isEmpty() || !settling.get(settling.size() - 1).getKey().equals(batch)) {
+    if (settling.isEmpty() || !settling.getLast().getKey().equals(batch)) {
       settling.add(Map.entry(batch, new ArrayList<>()));
     }
-    settling.get(settling.size() - 1).getValue().add(message);
+    settling.getLast().getValue().add(message);
     unconfirmed.add(message);
     lastSettled = message;
     notifyAll();

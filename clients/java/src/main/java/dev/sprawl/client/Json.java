@@ -1,13 +1,13 @@
 package dev.sprawl.client;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.ObjectMapper;
-import com.fasterxml.jackson.databind.node.MissingNode;
-import java.io.IOException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.function.Function;
+import tools.jackson.core.JacksonException;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.ObjectMapper;
+import tools.jackson.databind.node.MissingNode;
 
 /** JSON helpers. */
 final class Json {
@@ -19,7 +19,7 @@ final class Json {
   static byte[] write(Object value) {
     try {
       return MAPPER.writeValueAsBytes(value);
-    } catch (IOException e) {
+    } catch (JacksonException e) {
       throw new IllegalArgumentException("a value cannot be written as JSON", e);
     }
   }
@@ -28,7 +28,7 @@ final class Json {
   static JsonNode read(byte[] body) {
     try {
       return MAPPER.readTree(body);
-    } catch (IOException e) {
+    } catch (JacksonException e) {
       return MissingNode.getInstance();
     }
   }

@@ -117,7 +117,7 @@ final class Lane {
       if (batch.isEmpty()) {
         return;
       }
-      requeue(timeLeft(batch.get(0)) <= 0 ? expire(batch) : send(batch));
+      requeue(timeLeft(batch.getFirst()) <= 0 ? expire(batch) : send(batch));
     }
   }
 
@@ -200,7 +200,7 @@ final class Lane {
     Transport.Request request = BatchWriter.request(batch, spareBody);
     spareBody = null;
     Duration timeout = Duration.ofNanos(Math.min(transport.requestTimeout().toNanos(),
-        timeLeft(batch.get(0)) + LAST_ATTEMPT_GRACE_NANOS));
+        timeLeft(batch.getFirst()) + LAST_ATTEMPT_GRACE_NANOS));
     Duration retryAfter = Duration.ZERO;
     List<BatchReader.Outcome> outcomes;
     try {

@@ -1,12 +1,12 @@
 package dev.sprawl.client;
 
-import com.fasterxml.jackson.databind.JsonNode;
 import java.time.Duration;
 import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.TimeUnit;
+import tools.jackson.databind.JsonNode;
 
 /** Extends leases and sends heartbeats, until its thread is interrupted. */
 final class LeaseKeeper implements Runnable {
@@ -49,7 +49,7 @@ final class LeaseKeeper implements Runnable {
       if (!due.isEmpty()) {
         JsonNode result = post(session, "extend", Map.of("by", Json.duration(ackWait),
             "tokens", due.stream().map(Message::token).toList()));
-        inbox.renewed(due, now, Set.copyOf(Json.list(result.path("expired"), JsonNode::asText)));
+        inbox.renewed(due, now, Set.copyOf(Json.list(result.path("expired"), JsonNode::asString)));
         heartbeatAt = now;
       } else if (session.sessionTimeout() != null
           && now - heartbeatAt >= session.sessionTimeout().toNanos() / 3) {

@@ -1,11 +1,11 @@
 package dev.sprawl.client;
 
-import com.fasterxml.jackson.databind.JsonNode;
 import java.time.Duration;
 import java.util.LinkedHashMap;
 import java.util.Map;
 import java.util.UUID;
 import java.util.concurrent.atomic.AtomicReference;
+import tools.jackson.databind.JsonNode;
 
 /** A consumer's subscription, or its membership of a group. */
 final class Membership {
@@ -76,7 +76,7 @@ final class Membership {
 
   Session join() {
     JsonNode joined = transport.call("POST", "/subscribe", request);
-    String id = joined.path("id").asText();
+    String id = joined.path("id").asString("");
     joinedId = id;
     if (!joined.path("ignored").isEmpty()) {
       Threads.LOG.log(System.Logger.Level.WARNING, "the existing group " + name() + " ignored "

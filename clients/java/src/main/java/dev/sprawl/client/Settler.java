@@ -1,9 +1,9 @@
 package dev.sprawl.client;
 
-import com.fasterxml.jackson.databind.JsonNode;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import tools.jackson.databind.JsonNode;
 
 /** Sends settlements. Those that arrive during a request form the next batch. */
 final class Settler implements Runnable {
@@ -53,7 +53,7 @@ final class Settler implements Runnable {
     try {
       String path = Membership.path(batch.memberId()) + "/" + action;
       JsonNode result = transport.call("POST", path, batch.settlement().body(messages));
-      Set<String> expired = Set.copyOf(Json.list(result.path("expired"), JsonNode::asText));
+      Set<String> expired = Set.copyOf(Json.list(result.path("expired"), JsonNode::asString));
       messages.forEach(message -> message.settled.complete(!expired.contains(message.token())));
     } catch (SprawlException e) {
       if (membership.checkLost(batch.memberId(), e.status())) {

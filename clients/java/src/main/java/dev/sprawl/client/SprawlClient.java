@@ -96,10 +96,10 @@ public final class SprawlClient implements AutoCloseable {
     transport.disconnect();
     failures.addAll(unreportedFailures.take());
     if (unsent + unsettled > 0) {
-      failures.add(0, new CloseException(unsent, unsettled));
+      failures.addFirst(new CloseException(unsent, unsettled));
     }
     if (!failures.isEmpty()) {
-      RuntimeException first = failures.remove(0);
+      RuntimeException first = failures.removeFirst();
       failures.forEach(first::addSuppressed);
       throw first;
     }

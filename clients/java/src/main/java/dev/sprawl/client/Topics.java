@@ -1,7 +1,7 @@
 package dev.sprawl.client;
 
-import com.fasterxml.jackson.databind.JsonNode;
 import java.util.List;
+import tools.jackson.databind.JsonNode;
 
 /** Topic administration. Each method blocks, and throws {@link SprawlException} on failure. */
 public final class Topics {
@@ -32,17 +32,17 @@ public final class Topics {
   /** Returns the configuration of a topic and the state of its partitions. */
   public TopicDescription describe(String name) {
     JsonNode topic = transport.call("GET", path(name), null);
-    return new TopicDescription(topic.path("name").asText(), config(topic.path("config")),
+    return new TopicDescription(topic.path("name").asString(""), config(topic.path("config")),
         Json.optionalLong(topic.path("message_count")),
-        Json.list(topic.path("subscribers"), JsonNode::asText),
+        Json.list(topic.path("subscribers"), JsonNode::asString),
         Json.list(topic.path("partitions"), Topics::partition));
   }
 
   /** Returns all topics. */
   public List<TopicSummary> list() {
     return Json.list(transport.call("GET", "/topics", null).path("topics"),
-        topic -> new TopicSummary(topic.path("name").asText(), topic.path("partitions").asInt(),
-            Json.optionalLong(topic.path("message_count"))));
+        topic -> new TopicSummary(topic.path("name").asString(""),
+            topic.path("partitions").asInt(0), Json.optionalLong(topic.path("message_count"))));
   }
 
   /** Deletes a topic with all its messages. */
@@ -56,21 +56,23 @@ public final class Topics {
 
   private static TopicConfig config(JsonNode config) {
     JsonNode minInSync = config.path("min_in_sync");
-    return new TopicConfig(config.path("partitions").asInt(), config.path("replication").asInt(),
+    return new TopicConfig(config.path("partitions").asInt(0),
+        config.path("replication").asInt(0),
         minInSync.isNumber() ? Integer.valueOf(minInSync.asInt()) : null,
-        config.path("durability").asText(), Json.duration(config.path("retention")),
+        config.path("durability").asString(""), Json.duration(config.path("retention")),
         Json.optionalLong(config.path("retention_bytes")), Json.duration(config.path("ttl")),
         Json.optionalLong(config.path("max_message_bytes")),
-        config.path("dead_letter_topic").textValue(), config.path("compaction").asBoolean(),
-        config.path("tier").textValue(), config.path("routing").asText(),
-        Json.list(config.path("warnings"), JsonNode::asText));
+        config.path("dead_letter_topic").stringValue(null),
+        config.path("compaction").asBoolean(false),
+        config.path("tier").stringValue(null), config.path("routing").asString(""),
+        Json.list(config.path("warnings"), JsonNode::asString));
   }
 
   private static TopicDescription.Partition partition(JsonNode partition) {
-    return new TopicDescription.Partition(partition.path("partition").asInt(),
-        partition.path("leader").textValue(),
-        Json.list(partition.path("replicas"), JsonNode::asText),
-        Json.list(partition.path("in_sync"), JsonNode::asText),
+    return new TopicDescription.Partition(partition.path("partition").asInt(0),
+        partition.path("leader").stringValue(null),
+        Json.list(partition.path("replicas"), JsonNode::asString),
+        Json.list(partition.path("in_sync"), JsonNode::asString),
         Json.optionalLong(partition.path("start_offset")),
         Json.optionalLong(partition.path("end_offset")));
   }

@@ -2,8 +2,6 @@ package dev.sprawl.client;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.node.MissingNode;
 import java.net.ConnectException;
 import java.net.URI;
 import java.net.URLEncoder;
@@ -28,6 +26,8 @@ import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicInteger;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.SSLHandshakeException;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.node.MissingNode;
 
 /** HTTP requests to a list of nodes, with failover. */
 final class Transport {
@@ -94,9 +94,12 @@ final class Transport {
     return outage;
   }
 
-  /** Drops the HttpClient. Java 17 cannot close one, but ends its thread once it is collected. */
+  /** Closes the connections once their requests have ended. A later request opens new ones. */
   synchronized void disconnect() {
-    http = null;
+    if (http != null) {
+      http.shutdown();
+      http = null;
+    }
   }
 
   /** Sends an idempotent JSON request, with retries. */
@@ -238,19 +241,19 @@ final class Transport {
       return new Response(node, response.body(), retryAfter(wait), null);
     }
     JsonNode document = Json.read(response.body());
-    Duration retryAfter = retryAfter(Math.max(wait, document.path("retry_after").asLong()));
-    String type = document.path("type").asText("");
+    Duration retryAfter = retryAfter(Math.max(wait, document.path("retry_after").asLong(0)));
+    String type = document.path("type").asString("");
     // A node omits `stored` when it rejects a request before it reads the messages.
     boolean refused = document.hasNonNull("stored")
-        ? "no".equals(document.get("stored").asText())
+        ? "no".equals(document.get("stored").asString(""))
         : status == Problem.TOO_LARGE || status / 100 == 4 && type.startsWith("urn:sprawl:");
-    String detail = document.path("detail").asText("the response is not a problem document");
+    String detail = document.path("detail").asString("the response is not a problem document");
     return new Response(
         node, null, retryAfter, new Problem(status, type, detail, refused, retryAfter, null));
   }
 
   private static Duration retryAfter(long seconds) {
-    return Duration.ofSeconds(Math.max(0, Math.min(seconds, MAX_RETRY_AFTER_SECONDS)));
+    return Duration.ofSeconds(Math.clamp(seconds, 0, MAX_RETRY_AFTER_SECONDS));
   }
 
   private static long seconds(String header) {

@@ -6,7 +6,6 @@ import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
-import com.fasterxml.jackson.databind.JsonNode;
 import java.io.IOException;
 import java.time.Duration;
 import java.util.Arrays;
@@ -23,6 +22,7 @@ import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
+import tools.jackson.databind.JsonNode;
 
 @Timeout(60)
 class ConsumerTest {
@@ -73,7 +73,8 @@ class ConsumerTest {
 
   private List<String> tokens(String action) {
     return node.calls("/" + action).stream()
-        .flatMap(call -> Json.list(call.json().path("tokens"), JsonNode::asText).stream()).toList();
+        .flatMap(call -> Json.list(call.json().path("tokens"), JsonNode::asString).stream())
+        .toList();
   }
 
   private static Message next(Consumer consumer) {
@@ -90,7 +91,7 @@ class ConsumerTest {
     consumer.close();
     assertEquals(List.of("a"), tokens("ack"));
     assertEquals(List.of(), tokens("nack"));
-    assertEquals("DELETE", node.calls.get(node.calls.size() - 1).method());
+    assertEquals("DELETE", node.calls.getLast().method());
     assertFalse(consumer.iterator().hasNext());
   }
 
@@ -116,7 +117,7 @@ class ConsumerTest {
       ackGate.complete(null);
     }
     assertEquals(List.of("b", "a1", "a2"),
-        node.calls("ack").stream().map(call -> call.json().at("/tokens/0").asText()).toList());
+        node.calls("ack").stream().map(call -> call.json().at("/tokens/0").asString()).toList());
   }
 
   @Test
@@ -130,7 +131,7 @@ class ConsumerTest {
       assertTrue(next(consumer).deadLetter().join());
       assertFalse(next(consumer).ack().join());
     }
-    assertEquals("2000ms", node.calls("/nack").get(0).json().path("delay").asText());
+    assertEquals("2000ms", node.calls("/nack").get(0).json().path("delay").asString());
     assertTrue(node.calls("/nack").get(1).json().path("dead_letter").asBoolean());
     assertEquals(List.of("c"), tokens("ack"));
     assertTrue(node.calls.stream().noneMatch(call -> "DELETE".equals(call.method())));
@@ -212,7 +213,7 @@ class ConsumerTest {
     });
     assertEquals(List.of("a"), tokens("nack"));
     assertEquals(List.of("b"), tokens("ack"));
-    assertEquals("DELETE", node.calls.get(node.calls.size() - 1).method());
+    assertEquals("DELETE", node.calls.getLast().method());
   }
 
   @Test
@@ -251,7 +252,7 @@ class ConsumerTest {
       throw new IOException("no database");
     });
     assertEquals(List.of("2000ms", ""),
-        node.calls("/nack").stream().map(call -> call.json().path("delay").asText()).toList());
+        node.calls("/nack").stream().map(call -> call.json().path("delay").asString()).toList());
   }
 
   @Test
@@ -317,7 +318,7 @@ class ConsumerTest {
     next(consumer).ack();
     consumer.seek(StartPosition.offset(7), "t", 0);
     assertEquals(List.of("b"), tokens("release"));
-    assertEquals("/subscriptions/g/seek", node.calls.get(node.calls.size() - 1).path());
+    assertEquals("/subscriptions/g/seek", node.calls.getLast().path());
     assertEquals("c", next(consumer).text());
   }
 

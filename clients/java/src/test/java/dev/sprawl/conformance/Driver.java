@@ -2,8 +2,6 @@ package dev.sprawl.conformance;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.ObjectMapper;
 import dev.sprawl.client.CloseException;
 import dev.sprawl.client.Consumer;
 import dev.sprawl.client.Keyring;
@@ -30,11 +28,13 @@ import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.ExecutorCompletionService;
-import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.Semaphore;
+import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicLong;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.ObjectMapper;
 
 /** The conformance driver: {@code Driver COMMAND JSON}. It uses only the public interface. */
 public final class Driver {
@@ -48,9 +48,9 @@ public final class Driver {
   private Driver(JsonNode options, SprawlClient client) throws IOException {
     this.options = options;
     this.client = client;
-    topic = options.get("topic").asText();
+    topic = options.get("topic").asString();
     keyring = options.hasNonNull("keyring")
-        ? Keyring.load(Path.of(options.get("keyring").asText())) : null;
+        ? Keyring.load(Path.of(options.get("keyring").asString())) : null;
   }
 
   /** Runs one command, and exits with 0 only if it succeeded. */
@@ -58,23 +58,23 @@ public final class Driver {
     require(arguments.length == 2, "usage: Driver COMMAND JSON");
     JsonNode options = MAPPER.readTree(arguments[1]);
     List<String> nodes = new ArrayList<>();
-    options.get("nodes").forEach(node -> nodes.add(node.asText()));
+    options.get("nodes").forEach(node -> nodes.add(node.asString()));
     SprawlClient.Builder builder = SprawlClient.builder(nodes);
     if (options.hasNonNull("token")) {
-      builder.token(options.get("token").asText());
+      builder.token(options.get("token").asString());
     }
     if (options.hasNonNull("ca_cert")) {
-      builder.caFile(Path.of(options.get("ca_cert").asText()));
+      builder.caFile(Path.of(options.get("ca_cert").asString()));
     }
     if (options.hasNonNull("client_cert")) {
-      builder.clientCertificate(Path.of(options.get("client_cert").asText()),
-          Path.of(options.get("client_key").asText()));
+      builder.clientCertificate(Path.of(options.get("client_cert").asString()),
+          Path.of(options.get("client_key").asString()));
     }
     if (options.hasNonNull("tokens")) {
       JsonNode tokens = options.get("tokens");
       AtomicInteger calls = new AtomicInteger();
       builder.tokenProvider(
-          () -> tokens.get(Math.min(calls.getAndIncrement(), tokens.size() - 1)).asText());
+          () -> tokens.get(Math.min(calls.getAndIncrement(), tokens.size() - 1)).asString());
     }
     if (options.hasNonNull("close_timeout")) {
       builder.closeTimeout(seconds(options.get("close_timeout")));
@@ -121,7 +121,7 @@ public final class Driver {
       builder.keyring(keyring);
     }
     if (options.hasNonNull("traceparent")) {
-      String traceparent = options.get("traceparent").asText();
+      String traceparent = options.get("traceparent").asString();
       builder.traceInjector(carrier -> carrier.put("traceparent", traceparent));
     }
     return builder.build();
@@ -129,7 +129,7 @@ public final class Driver {
 
   private void produce() throws InterruptedException {
     int keys = options.path("keys").asInt(1);
-    double rate = options.path("rate").asDouble();
+    double rate = options.path("rate").asDouble(0);
     AtomicInteger failures = new AtomicInteger();
     Semaphore printed = new Semaphore(0);
     int sent = 0;
@@ -167,7 +167,7 @@ public final class Driver {
   }
 
   private void unobserved() {
-    String payload = options.get("payload").asText();
+    String payload = options.get("payload").asString();
     Producer producer = producer();
     producer.send(topic, payload);
     boolean flush = isReported(producer::flush);
@@ -186,7 +186,7 @@ public final class Driver {
   }
 
   private void manage() {
-    String id = options.get("subscription").asText();
+    String id = options.get("subscription").asString();
     client.topics().create(
         topic, TopicSettings.empty().partitions(options.get("partitions").asInt()));
     client.subscriptions().update(
@@ -211,7 +211,7 @@ public final class Driver {
   private void post(HttpClient http, Message message) throws IOException, InterruptedException {
     String body = MAPPER.createObjectNode().put("key", message.key())
         .put("payload", message.text()).put("attempt", message.attempt()).toString();
-    HttpRequest request = HttpRequest.newBuilder(URI.create(options.get("handler").asText()))
+    HttpRequest request = HttpRequest.newBuilder(URI.create(options.get("handler").asString()))
         .POST(HttpRequest.BodyPublishers.ofString(body)).build();
     var response = http.send(request, HttpResponse.BodyHandlers.ofString());
     require(response.statusCode() == 200, response.body());
@@ -219,8 +219,8 @@ public final class Driver {
 
   private Consumer consumer() {
     Consumer.Builder builder = options.hasNonNull("group")
-        ? client.group(options.get("group").asText(), topic)
-        : client.subscription(options.get("subscription").asText(), topic);
+        ? client.group(options.get("group").asString(), topic)
+        : client.subscription(options.get("subscription").asString(), topic);
     option("ack_wait").map(Driver::seconds).ifPresent(builder::ackWait);
     option("session_timeout").map(Driver::seconds).ifPresent(builder::sessionTimeout);
     option("retry_delay").map(Driver::seconds).ifPresent(builder::retryDelay);
