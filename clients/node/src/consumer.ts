@@ -239,7 +239,7 @@ export class Consumer implements AsyncIterable<Message> {
    * out, and leaves the group. Rejects with a `CloseError` if handlers or acks remain after
    * `timeoutMs`. A handler may call it, but not await it.
    */
-  close(timeoutMs: number = this.closeTimeoutMs): Promise<void> {
+  close(timeoutMs = this.closeTimeoutMs): Promise<void> {
     this.#closing ??= this.#close(inRange("timeoutMs", timeoutMs, 0, TIMER_MS_MAX));
     return this.#closing;
   }

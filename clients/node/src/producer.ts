@@ -77,7 +77,7 @@ export class Producer {
   readonly #idPrefix = randomBytes(12).toString("hex");
   #sequence = 0;
   #bufferedBytes = 0;
-  #room: { promise: Promise<void>; resolve: () => void } | undefined;
+  #room: PromiseWithResolvers<void> | undefined;
   /** The lane in which messages without a key are filling a batch. */
   #keyless: { lane: Lane; messages: number; bytes: number } | undefined;
   #isClosed = false;
@@ -145,9 +145,7 @@ export class Producer {
   ready(): Promise<void> {
     if (this.#hasRoom()) return Promise.resolve();
     if (!this.#room) {
-      let resolve = () => {};
-      const promise = new Promise<void>((done) => (resolve = done));
-      this.#room = { promise, resolve };
+      this.#room = Promise.withResolvers();
       // No further sends will fill the batches, so there is no reason to linger.
       void this.drain();
     }
