@@ -63,7 +63,8 @@ def items() -> Iterator[str]:
         value = getattr(sprawl, name)
         yield name
         if isinstance(value, type):
-            yield from class_items(name, value)
+            # `Self` is another way to write the name of the class.
+            yield from (re.sub(r"\bSelf\b", name, item) for item in class_items(name, value))
         elif callable(value):
             yield from function_items(name, value)
 

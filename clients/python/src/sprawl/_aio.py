@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from typing import Self
 
 from ._client import CLOSE_TIMEOUT_SECONDS, RETRY_TIMEOUT_SECONDS, TIMEOUT_SECONDS, Client, FilePath
 from ._codec import Receipt
@@ -98,14 +99,14 @@ class AsyncProducer(ProcessLocal):
         self._enter_process()
         deadline = deadline_after(timeout, self._producer._close_timeout)
         # Sends that wait for buffer space come first.
-        with contextlib.suppress(asyncio.TimeoutError):
+        with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._await_outcomes(), deadline - time.monotonic())
         try:
             await asyncio.to_thread(self._producer._close, deadline)
         finally:
             self._mailbox.resolve_futures()
 
-    async def __aenter__(self) -> AsyncProducer:  # noqa: PYI034 - Self needs Python 3.11.
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -238,7 +239,7 @@ class AsyncConsumer:
         self._consumer._begin_close(deadline, asyncio.current_task())
         await asyncio.to_thread(self._consumer._close, deadline)
 
-    async def __aenter__(self) -> AsyncConsumer:  # noqa: PYI034 - Self needs Python 3.11.
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -326,7 +327,7 @@ class AsyncClient:
             consumer._begin_close(deadline, asyncio.current_task())
         await asyncio.to_thread(self._client.close, timeout)
 
-    async def __aenter__(self) -> AsyncClient:  # noqa: PYI034 - Self needs Python 3.11.
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -7,7 +7,7 @@ import ssl
 import threading
 import weakref
 from collections.abc import Callable, Sequence
-from typing import TypeVar
+from typing import Self
 
 from . import _subscription
 from ._consumer import Consumer
@@ -28,7 +28,6 @@ from ._subscription import Json, Position
 from ._transport import Transport, segment
 
 FilePath = str | os.PathLike[str]
-Child = TypeVar("Child", Producer, Consumer)
 
 TIMEOUT_SECONDS = 15
 RETRY_TIMEOUT_SECONDS = 30
@@ -150,7 +149,7 @@ class Client(ProcessLocal):
             producer._begin_flush()
         errors: list[SprawlError] = []
 
-        def close_all(kind: type[Child]) -> None:
+        def close_all[Child: (Producer, Consumer)](kind: type[Child]) -> None:
             for child in self._children_of(kind):
                 try:
                     child._close(deadline)
@@ -173,13 +172,13 @@ class Client(ProcessLocal):
         if errors:
             raise errors[0]
 
-    def __enter__(self) -> Client:  # noqa: PYI034 - Self needs Python 3.11.
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _children_of(self, kind: type[Child]) -> list[Child]:
+    def _children_of[Child: (Producer, Consumer)](self, kind: type[Child]) -> list[Child]:
         self._enter_process()
         with self._lock:
             return [child for child in self._children if isinstance(child, kind)]
@@ -203,7 +202,7 @@ class Client(ProcessLocal):
             Consumer(self._transport, topics, name, is_group, options, self._close_timeout)
         )
 
-    def _adopt(self, child: Child) -> Child:
+    def _adopt[Child: (Producer, Consumer)](self, child: Child) -> Child:
         self._enter_process()
         with self._lock:
             self._children.add(child)

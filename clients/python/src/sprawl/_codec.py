@@ -4,7 +4,7 @@ import functools
 import math
 import struct
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ._errors import ApiError, api_error, transport_error
 from ._message import Message
@@ -28,8 +28,6 @@ _POSITION = struct.Struct("<IQ")
 _STATUS_STORED = _U16.pack(200)
 #: The result of a stored message up to its id: status (skipped), flags, partition, offset, length.
 _STORED = struct.Struct("<2xHIQI")
-
-T = TypeVar("T")
 
 
 class Receipt(NamedTuple):
@@ -197,7 +195,7 @@ class _Reader:
         return self.number(_U64) / 1000
 
 
-def _decode(body: bytes, read: Callable[[_Reader], T]) -> T:
+def _decode[T](body: bytes, read: Callable[[_Reader], T]) -> T:
     reader = _Reader(body)
     try:
         value = read(reader)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator, Sequence
+from typing import Self
 
 from . import _subscription
 from ._dispatch import Dispatcher
@@ -88,7 +89,7 @@ class Consumer:
         """
         self._close(deadline_after(timeout, self._close_timeout))
 
-    def __enter__(self) -> Consumer:  # noqa: PYI034 - Self needs Python 3.11.
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -11,7 +11,7 @@ _MADV_WIPEONFORK = 18
 _MADV_INVALID = -1
 
 # A lock that the parent held during the fork stays locked in the child, so each has its own.
-_locks: dict[int, "threading.RLock"] = {}
+_locks: dict[int, threading.RLock] = {}
 
 
 class ProcessLocal:

@@ -20,7 +20,7 @@ ATTEMPT_SECONDS_MIN = 1.0
 class _Resolving(threading.local):
     """The lane whose callbacks the current thread is running."""
 
-    lane: "Lane | None" = None
+    lane: Lane | None = None
 
 
 resolving = _Resolving()
@@ -34,7 +34,7 @@ class Lane:
         transport: Transport,
         senders: Senders,
         options: ProducerOptions,
-        lock: "threading.RLock",
+        lock: threading.RLock,
         on_done: Callable[[int, int], None],
         first_failure: FirstFailure,
     ) -> None:

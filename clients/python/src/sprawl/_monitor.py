@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 
 class Monitor(threading.Condition):
-    def __init__(self, lock: "threading.RLock | None" = None) -> None:
+    def __init__(self, lock: threading.RLock | None = None) -> None:
         super().__init__(lock)
         self._events: dict[asyncio.Event, asyncio.AbstractEventLoop] = {}
 

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from datetime import datetime
+from typing import Self
 
 from ._codec import Receipt, decode_id, encode_head, encode_id
 from ._errors import ClosedError, NotStored, close_error
@@ -115,7 +116,7 @@ class Producer(ProcessLocal):
         """
         self._close(deadline_after(timeout, self._close_timeout))
 
-    def __enter__(self) -> Producer:  # noqa: PYI034 - Self needs Python 3.11.
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -25,7 +25,7 @@ class Senders(ProcessLocal):
             self._threads += 1
         try:
             threading.Thread(target=self._run, name="sprawl-producer", daemon=True).start()
-        except RuntimeError:  # Python 3.12 starts no threads in an `atexit` function.
+        except RuntimeError:  # The system has no thread left, or the interpreter is exiting.
             self._run()
 
     def _run(self) -> None:

@@ -106,6 +106,6 @@ class Settler:
             if not self._ends_membership(session, error):
                 log.warning("could not %s %d messages: %s", route, len(messages), error)
                 return error
-        except (ClosedError, KeyError, TypeError):
+        except ClosedError, KeyError, TypeError:
             return SprawlError(f"the {route} was not confirmed")
         return None

@@ -42,7 +42,7 @@ class Case:
     # Whether a message replaces the earlier ones with its key.
     is_keyed: bool = False
     # Queries of the single expressions.
-    parts: list["Case"] = field(default_factory=list)
+    parts: list[Case] = field(default_factory=list)
 
 
 @dataclass
