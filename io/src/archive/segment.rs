@@ -255,7 +255,7 @@ impl SegmentIndex {
         {
             return Err(corrupt("index checksum mismatch"));
         }
-        let row = |bytes: &[u8]| IndexRow {
+        let row = |bytes: &[u8; ROW_BYTES]| IndexRow {
             at: read_u64(bytes, 0),
             bytes: read_u32(bytes, 8),
             raw: read_u32(bytes, 12),
@@ -264,7 +264,7 @@ impl SegmentIndex {
             offset: Offset(read_u64(bytes, 28)),
             to: WallTime(read_u64(bytes, 36)),
         };
-        let rows: Vec<IndexRow> = index.chunks_exact(ROW_BYTES).map(row).collect();
+        let rows: Vec<IndexRow> = index.as_chunks().0.iter().map(row).collect();
         let mut next = MAGIC.len() as u64 + 8;
         for row in &rows {
             if row.at != next {

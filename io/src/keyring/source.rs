@@ -182,7 +182,7 @@ fn parse(text: &[u8]) -> Result<RootKeys, LoadError> {
 fn decode(text: &str) -> Option<[u8; KEY_BYTES]> {
     let bytes: Vec<u8> = if text.len() == 2 * KEY_BYTES {
         let digit = |byte: u8| char::from(byte).to_digit(16).map(|digit| digit as u8);
-        let pairs = text.as_bytes().chunks_exact(2);
+        let pairs = text.as_bytes().as_chunks::<2>().0.iter();
         pairs.map(|pair| Some(digit(pair[0])? << 4 | digit(pair[1])?)).collect::<Option<_>>()?
     } else {
         let text = text.trim_end_matches('=');

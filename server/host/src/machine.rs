@@ -10,6 +10,7 @@ use sprawl_core::broker::ShardOptions;
 use sprawl_io::cgroup;
 use sysinfo::{Networks, Pid, ProcessRefreshKind, ProcessesToUpdate, System};
 
+use super::process::SUPPORTED_SYSTEM;
 use super::sampler::{DataDirectory, MachineSampler};
 use super::{CpuAllowance, Host, HostSampler, Reading, file_system};
 
@@ -42,7 +43,7 @@ impl Machine {
         data_bytes_max: Option<u64>,
         cpu_allowance: Option<CpuAllowance>,
     ) -> Self {
-        let mut system = System::new();
+        let mut system = System::new().expect(SUPPORTED_SYSTEM);
         // CPU usage is measured between two readings, so take the first one now.
         system.refresh_cpu_usage();
         let data = fs::canonicalize(data).unwrap_or_else(|_| data.to_owned());
@@ -59,14 +60,14 @@ impl Host for Machine {
         let refresh = ProcessRefreshKind::nothing().with_cpu().with_memory();
         system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), true, refresh);
         let process = system.process(pid);
-        let networks = Networks::new_with_refreshed_list();
+        let networks = Networks::new_with_refreshed_list().expect(SUPPORTED_SYSTEM);
         let (disk_total_bytes, disk_available_bytes) = file_system::space(&self.data);
         let cgroup = cgroup::memory().filter(|memory| memory.limit < system.total_memory());
         let processors = std::thread::available_parallelism();
         Reading {
             cpu_percent: f64::from(system.global_cpu_usage()),
             cpu_count: processors.map_or(system.cpus().len(), NonZero::get) as u64,
-            load_one_minute: System::load_average().one,
+            load_one_minute: System::load_average().map_or(0.0, |load| load.one),
             memory_total_bytes: cgroup.map_or(system.total_memory(), |memory| memory.limit),
             memory_used_bytes: cgroup.map_or(system.used_memory(), |memory| memory.used),
             process_resident_bytes: process.map_or(0, sysinfo::Process::memory),

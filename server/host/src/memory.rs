@@ -18,7 +18,7 @@ const RELEASE_INTERVAL: Duration = Duration::from_millis(500);
 /// Returns the cgroup limit or the physical memory, whichever is less, if either is known.
 #[must_use]
 pub fn available_memory() -> Option<u64> {
-    let mut system = System::new();
+    let mut system = System::new().ok()?;
     system.refresh_memory();
     let physical = Some(system.total_memory()).filter(|bytes| *bytes > 0);
     physical.into_iter().chain(cgroup::memory().map(|group| group.limit)).min()
@@ -32,7 +32,7 @@ pub fn available_memory() -> Option<u64> {
 ///
 /// Fails if the thread cannot be started.
 pub fn watch_memory() -> std::io::Result<()> {
-    let mut system = System::new();
+    let mut system = System::new().expect(process::SUPPORTED_SYSTEM);
     memory::set_used(process::used_bytes(&mut system) as usize);
     let watch = move || {
         let mut released_at = Instant::now();

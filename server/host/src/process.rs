@@ -6,6 +6,9 @@ use sysinfo::{Pid, ProcessRefreshKind, ProcessesToUpdate, System};
 use super::allowance::CpuAllowance;
 use super::details::ProcessSample;
 
+/// The constructors of sysinfo fail only on an operating system that it does not support.
+pub(super) const SUPPORTED_SYSTEM: &str = "sysinfo supports this operating system";
+
 /// Measures the CPU and memory of this process against what it may use.
 pub(super) struct ProcessMeter {
     system: System,
@@ -16,7 +19,7 @@ pub(super) struct ProcessMeter {
 
 impl ProcessMeter {
     pub(super) fn new(allowance: Option<CpuAllowance>) -> Self {
-        let mut system = System::new();
+        let mut system = System::new().expect(SUPPORTED_SYSTEM);
         let (cpu_millis, _) = read(&mut system).unwrap_or_default();
         Self { system, allowance, cpu_millis }
     }

@@ -1,6 +1,7 @@
 //! Samples the host through sysinfo. It never lists processes, which is slow and takes memory.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::path::PathBuf;
 
 use sprawl_io::cgroup::{self, CgroupCpu};
@@ -9,7 +10,7 @@ use sysinfo::{DiskRefreshKind, Disks, Networks, System};
 use super::allowance::CpuAllowance;
 use super::details::{HostDetails, PacketSample};
 use super::file_system;
-use super::process::ProcessMeter;
+use super::process::{ProcessMeter, SUPPORTED_SYSTEM};
 use super::sample::{DiskSample, HostSample, HostSampler, InterfaceSample, percent};
 use super::tcp::TcpMeter;
 
@@ -53,13 +54,14 @@ impl MachineSampler {
         interfaces: &[String],
         allowance: Option<CpuAllowance>,
     ) -> Self {
-        let mut system = System::new();
+        let mut system = System::new().expect(SUPPORTED_SYSTEM);
         system.refresh_cpu_usage();
-        let networks = Networks::new_with_refreshed_list();
-        for name in interfaces.iter().filter(|name| !networks.contains_key(*name)) {
+        let networks = Networks::new_with_refreshed_list().expect(SUPPORTED_SYSTEM);
+        for name in interfaces.iter().filter(|name| !networks.contains_key(OsStr::new(name))) {
             tracing::warn!(interface = name, "a selected network interface does not exist");
         }
-        let disks = Disks::new_with_refreshed_list_specifics(disk_statistics());
+        let disks =
+            Disks::new_with_refreshed_list_specifics(disk_statistics()).expect(SUPPORTED_SYSTEM);
         let interfaces = interfaces.to_vec();
         let quota = cgroup::cpu();
         Self {
@@ -125,18 +127,20 @@ impl MachineSampler {
     /// Returns the total byte rate of the selected interfaces, and those with the most traffic.
     fn interfaces(&mut self, seconds: f64) -> (f64, Vec<InterfaceSample>) {
         self.networks.refresh(true);
-        let mut selected: Vec<_> = self.networks.iter().collect();
+        let named =
+            self.networks.iter().map(|(name, one)| (name.to_string_lossy().into_owned(), one));
+        let mut selected: Vec<_> = named.collect();
         selected.retain(|(name, _)| self.interfaces.is_empty() || self.interfaces.contains(name));
         let bytes: u64 = selected.iter().map(|(_, one)| one.received() + one.transmitted()).sum();
         selected.sort_by_key(|(_, one)| std::cmp::Reverse(one.total_received()));
         selected.truncate(INTERFACES_MAX);
-        selected.sort_by_key(|(name, _)| *name);
+        selected.sort_by(|(left, _), (right, _)| left.cmp(right));
         let listed = selected.into_iter().map(|(name, one)| InterfaceSample {
-            name: name.clone(),
             received_byte_rate: one.received() as f64 / seconds,
             sent_byte_rate: one.transmitted() as f64 / seconds,
             errors: one.total_errors_on_received() + one.total_errors_on_transmitted(),
-            drops: dropped_packets(name),
+            drops: dropped_packets(&name),
+            name,
         });
         (bytes as f64 / seconds, listed.collect())
     }
@@ -147,7 +151,7 @@ impl MachineSampler {
         let before = std::mem::replace(&mut self.drops, drops.collect());
         let rate = |count: u64| count as f64 / seconds;
         let sample = |one: &InterfaceSample| {
-            let counts = self.networks.get(&one.name)?;
+            let counts = self.networks.get(OsStr::new(&one.name))?;
             let drops = one.drops.zip(before.get(&one.name).copied());
             Some(PacketSample {
                 interface: one.name.clone(),
@@ -186,7 +190,7 @@ impl HostSampler for MachineSampler {
         let cores = system.cpus().iter().take(CORES_MAX);
         HostSample {
             cpu,
-            cpu_cores: cores.map(|core| f64::from(core.cpu_usage())).collect(),
+            cpu_cores: cores.map(|core| f64::from(core.usage())).collect(),
             memory_total_bytes,
             memory_used_bytes: cgroup.map_or(system.used_memory(), |memory| memory.used),
             swap_total_bytes: system.total_swap(),
