@@ -82,7 +82,7 @@ def test_protobuf_rows_keep_their_types_once_another_message_contains_them(serve
     texts = [order, order + " message Batch { repeated Order orders = 1; }"]
     prefixes = [servers.register("orders-value", text, "PROTOBUF") for text in texts]
     bodies = [bytes([0, 0x08, number]) + b"\x12\x01\xff\x18\x07" for number in (1, 2)]
-    servers.publish("orders", [prefix + body for prefix, body in zip(prefixes, bodies, strict=True)])
+    servers.publish("orders", [prefixes[0] + bodies[0], prefixes[1] + bodies[1]])
     servers.add_bucket("orders", "orders", "parquet")
     servers.await_sink("orders", 2)
     columns = [Column("id", "bigint"), Column("tag", "bytea"), Column("size", "numeric(20,0)")]
