@@ -8,7 +8,8 @@
   <packaging>pom</packaging>
 
   <properties>
-    <flink.version>2.1.0</flink.version>
+    <!-- The Kafka connector does not support releases after 2.2. -->
+    <flink.version>2.2.0</flink.version>
   </properties>
 
   <dependencies>
@@ -52,12 +53,17 @@
     <dependency>
       <groupId>org.apache.flink</groupId>
       <artifactId>flink-connector-kafka</artifactId>
-      <version>5.0.0-2.1</version>
+      <version>5.0.0-2.2</version>
     </dependency>
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-simple</artifactId>
-      <version>1.7.36</version>
+      <version>2.0.20</version>
+    </dependency>
+    <dependency>
+      <groupId>org.slf4j</groupId>
+      <artifactId>slf4j-api</artifactId>
+      <version>2.0.20</version>
     </dependency>
   </dependencies>
 </project>

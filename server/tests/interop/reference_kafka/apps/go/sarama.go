@@ -34,8 +34,7 @@ func (s saramaGo) send(topic string, keys []string, size int) (int, error) {
 		})
 	}
 	err = producer.SendMessages(records)
-	var refused sarama.ProducerErrors
-	if errors.As(err, &refused) {
+	if refused, ok := errors.AsType[sarama.ProducerErrors](err); ok {
 		log.Print(refused[0])
 		return len(keys) - len(refused), nil
 	}
