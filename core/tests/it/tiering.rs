@@ -629,7 +629,7 @@ pub(crate) fn restore(node: &mut Node, cluster: ClusterId) -> RestorePoint {
         .remote_checkpoints
         .iter()
         .filter(|(name, _)| name.starts_with(&cluster.to_string()));
-    let (name, state) = checkpoints.last().expect("checkpoint exists");
+    let (name, state) = checkpoints.next_back().expect("checkpoint exists");
     let partition = name.split('/').nth(2).and_then(|id| u64::from_str_radix(id, 16).ok());
     let home =
         RemotePartition { cluster, partition: PartitionId(partition.expect("valid partition id")) };

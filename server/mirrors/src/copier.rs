@@ -63,7 +63,7 @@ pub(crate) async fn copy(worker: Arc<Worker>, partitions: Vec<MirroredPartition>
     let mut backoff = BACKOFF.min;
     let mut blocked = BlockedPartitions::new();
     let mut charge = MIRRORS.charge(0);
-    for round in 0_usize.. {
+    for round in 0..=usize::MAX {
         let unknown = partitions.iter().zip(&positions).filter(|(_, position)| position.is_none());
         let ends = worker.mirrors.local_ends(unknown.map(|(one, _)| one.local).collect()).await;
         for (partition, position) in partitions.iter().zip(&mut positions) {

@@ -33,7 +33,7 @@ pub(super) async fn start(client: &Client) -> Result<(), RequestError> {
 }
 
 async fn produce(client: Client) {
-    for number in 1_usize.. {
+    for number in 1..=usize::MAX {
         let customer = CUSTOMERS[number % CUSTOMERS.len()];
         let amount = (!number.is_multiple_of(INVALID_EVERY)).then_some(5 + number * 37 % 200);
         let order = json!({"order": number, "customer": customer, "amount": amount});
