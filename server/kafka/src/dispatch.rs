@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kafka_protocol::messages::ApiKey;
 
 use crate::codec::{self, CodecError, RequestHead};
-use crate::context::{RequestContext, millis};
+use crate::context::RequestContext;
 use crate::{admin, cluster, fetch, groups, list_offsets, metadata, offsets, share, transactions};
 
 /// A request whose body is not decoded yet.
@@ -64,25 +64,18 @@ pub(crate) async fn handle(
         ApiKey::EndTxn => call!(input, transactions::end_txn),
         ApiKey::ShareGroupHeartbeat => call!(input, share::share_group_heartbeat),
         ApiKey::ShareGroupDescribe => call!(input, share::share_group_describe),
-        ApiKey::DescribeShareGroupOffsets => {
-            let request = codec::decode_body(head, input.body)?;
-            let described = Box::pin(share::describe_share_group_offsets(ctx, request)).await;
-            codec::encode_share_offsets(head, &described.0, &described.1)
-        }
+        ApiKey::DescribeShareGroupOffsets => call!(input, share::describe_share_group_offsets),
         ApiKey::AlterShareGroupOffsets => call!(input, share::alter_share_group_offsets),
         ApiKey::DeleteShareGroupOffsets => call!(input, share::delete_share_group_offsets),
         ApiKey::ShareFetch => {
             let request = codec::decode_body(head, input.body)?;
             let response = Box::pin(share::share_fetch(ctx, request, &reader, share)).await;
-            codec::encode_response(&RequestHead { version: 1, ..head.clone() }, &response)
+            codec::encode_response(head, &response)
         }
         ApiKey::ShareAcknowledge => {
             let request = codec::decode_body(head, input.body)?;
             let response = Box::pin(share::share_acknowledge(ctx, request, share)).await;
-            let frame =
-                codec::encode_response(&RequestHead { version: 1, ..head.clone() }, &response)?;
-            let lock = share.as_ref().map_or(0, |session| millis(session.lock_duration));
-            Ok(if head.version > 1 { codec::add_lock_timeout(&frame, lock) } else { frame })
+            codec::encode_response(head, &response)
         }
         _ => administer(key, input).await,
     };

@@ -265,8 +265,11 @@ async fn commit_in_transaction(
             )
         }));
     }
-    let committer =
-        committer(request.generation_id, &request.member_id, &request.group_instance_id);
+    let committer = committer(
+        request.generation_id_or_member_epoch,
+        &request.member_id,
+        &request.group_instance_id,
+    );
     let commit = NewOffsets { committer, producer: Some(producer), offsets };
     Ok(Outcome::new(ctx.kafka.commit_kafka_offsets(ctx.caller, &request.group_id, commit).await))
 }

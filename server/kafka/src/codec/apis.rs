@@ -43,11 +43,7 @@ impl Api {
 
 /// Decodes a request that has passed the bounds check.
 pub(super) fn decode_checked<R: Request>(body: &mut Bytes, version: i16) -> Result<R, CodecError> {
-    if version > R::VERSIONS.max {
-        *body = super::share::downgrade(R::KEY, body)?;
-    }
-    R::decode(body, version.min(R::VERSIONS.max))
-        .map_err(|error| CodecError::Invalid(error.to_string()))
+    R::decode(body, version).map_err(|error| CodecError::Invalid(error.to_string()))
 }
 
 fn validate<R: Request>(body: &mut Bytes, version: i16) -> Result<(), CodecError> {

@@ -11,7 +11,6 @@ mod request;
 mod response;
 mod sample;
 mod schema;
-mod share;
 #[cfg(all(test, not(madsim)))]
 mod tests;
 mod writer;
@@ -26,6 +25,5 @@ pub use request::{RequestHead, decode_head, decode_request};
 pub use response::encode_unsupported;
 pub(crate) use response::{api_versions, encode_fetch, encode_response};
 pub use sample::sample_requests;
-pub(crate) use share::{add_lock_timeout, encode_share_offsets};
 pub use sprawl_core::records::Compression;
 pub use writer::{BatchWriter, TimestampType};

@@ -169,6 +169,6 @@ fn reject_produce(version: i16, body: &[u8]) -> Option<Vec<u8>> {
     Some(response)
 }
 
-pub(super) fn encode_error(error: impl Display) -> CodecError {
+fn encode_error(error: impl Display) -> CodecError {
     CodecError::Encode(error.to_string())
 }

@@ -130,6 +130,7 @@ pub(crate) async fn share_acknowledge(
     if epoch == FINAL_EPOCH {
         close(ctx, slot).await;
     }
+    response.acquisition_lock_timeout_ms = slot.as_ref().map_or(0, |it| millis(it.lock_duration));
     response
 }
 

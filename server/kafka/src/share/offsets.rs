@@ -28,17 +28,15 @@ use crate::error::{Scope, classify};
 use crate::groups::group_error;
 use crate::topic_ids::topic_id;
 
-/// Returns the response of version 0, and the lag of each partition in it.
 pub(crate) async fn describe_share_group_offsets(
     ctx: &RequestContext<'_>,
     request: DescribeShareGroupOffsetsRequest,
-) -> (DescribeShareGroupOffsetsResponse, Vec<i64>) {
+) -> DescribeShareGroupOffsetsResponse {
     let mut groups = Vec::new();
-    let mut lags = Vec::new();
     for group in request.groups {
-        groups.push(describe_group(ctx, group, &mut lags).await);
+        groups.push(describe_group(ctx, group).await);
     }
-    (DescribeShareGroupOffsetsResponse::default().with_groups(groups), lags)
+    DescribeShareGroupOffsetsResponse::default().with_groups(groups)
 }
 
 pub(crate) async fn alter_share_group_offsets(
@@ -102,7 +100,6 @@ pub(crate) async fn delete_share_group_offsets(
 async fn describe_group(
     ctx: &RequestContext<'_>,
     request: query::DescribeShareGroupOffsetsRequestGroup,
-    lags: &mut Vec<i64>,
 ) -> DescribedGroup {
     let found = ctx.kafka.share_group(ctx.caller, &request.group_id, Operation::Describe).await;
     let mut response = DescribedGroup::default().with_group_id(request.group_id);
@@ -123,10 +120,10 @@ async fn describe_group(
             };
             let found = found.await;
             let position = found.as_ref().ok().and_then(Option::as_ref);
-            lags.push(position.map_or(-1, |position| signed(position.lag)));
             let partition = DescribedPartition::default()
                 .with_partition_index(index)
                 .with_leader_epoch(-1)
+                .with_lag(position.map_or(-1, |position| signed(position.lag)))
                 .with_start_offset(position.map_or(-1, |position| signed(position.committed.0)));
             own.partitions.push(partition.with_error_code(found.err().map_or(0, |it| it.code())));
         }

@@ -44,7 +44,7 @@ impl Mqtt {
         let allowance = &self.state.retained_allowance;
         let spend = |left: u64| left.checked_sub(bytes);
         if writes.is_empty()
-            || allowance.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
+            || allowance.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
         {
             return Ok(admissions);
         }

@@ -242,7 +242,7 @@ impl Client {
             .with_producer_id(ProducerId(session.producer.id))
             .with_producer_epoch(session.producer.epoch)
             .with_group_id(GroupId(text(group)))
-            .with_generation_id(from.generation)
+            .with_generation_id_or_member_epoch(from.generation)
             .with_member_id(from.member.clone())
             .with_group_instance_id(from.instance.clone())
             .with_topics(vec![topic]);
