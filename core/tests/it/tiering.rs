@@ -624,7 +624,7 @@ pub(crate) fn only_objects(disk: Disk) -> Disk {
 
 /// Restores the topic from the latest checkpoint that `cluster` uploaded for its only partition.
 pub(crate) fn restore(node: &mut Node, cluster: ClusterId) -> RestorePoint {
-    let checkpoints = node
+    let mut checkpoints = node
         .disk
         .remote_checkpoints
         .iter()
