@@ -371,8 +371,10 @@ impl Acceptor<'_> {
 
 /// Runs the accept loop of a listener that is on, and otherwise never completes.
 async fn if_on(accepting: Option<impl Future<Output = Infallible>>) -> Infallible {
-    let Some(accepting) = accepting else { return std::future::pending().await };
-    accepting.await
+    match accepting {
+        Some(accepting) => accepting.await,
+        None => std::future::pending().await,
+    }
 }
 
 fn spawn_plain(stream: TcpStream, permit: ConnectionPermit, ctx: ConnectionContext) {

@@ -105,7 +105,7 @@ pub(super) fn start(node: &NodeHandle, data: PathBuf, scrub_rate: Option<NonZero
     let node = node.clone();
     tokio::spawn(async move {
         let mut updated = None;
-        for count in 1_u64.. {
+        for count in 1..=u64::MAX {
             sleep(UPDATE_INTERVAL).await;
             let version = Some(node.view().version);
             if updated != version || count.is_multiple_of(POSITION_UPDATES) {
