@@ -177,8 +177,11 @@ final class Transport {
   }
 
   private Response exchange(int node, HttpRequest request, Duration timeout) {
-    // HttpRequest's own timeout does not cover the response body.
-    var pending = http().sendAsync(request, HttpResponse.BodyHandlers.ofByteArray());
+    // HttpRequest's own timeout does not cover the response body, and sendAsync completes on the
+    // common pool, whose threads may all be waiting for this request.
+    HttpClient client = http();
+    var pending =
+        Threads.POOL.submit(() -> client.send(request, HttpResponse.BodyHandlers.ofByteArray()));
     Response response;
     try {
       response = interpret(node, pending.get(timeout.toNanos(), TimeUnit.NANOSECONDS));

@@ -18,6 +18,7 @@ import java.util.Random;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutionException;
+import java.util.concurrent.ForkJoinPool;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.Test;
@@ -178,6 +179,22 @@ class ProducerTest {
       gate.release(2);
       second.join();
       assertTrue(blocked && first.isDone());
+    }
+  }
+
+  @Test
+  void messageIsStoredWhileTheCommonPoolIsBlocked() throws IOException {
+    int threads = ForkJoinPool.getCommonPoolParallelism();
+    Semaphore gate = new Semaphore(0);
+    for (int index = 0; index < threads; index++) {
+      ForkJoinPool.commonPool().execute(gate::acquireUninterruptibly);
+    }
+    try (MockNode node = MockNode.storingAfter()) {
+      MockNode.eventually(() -> gate.getQueueLength() == threads);
+      batch(node, "a").getFirst().join();
+      assertEquals(1, node.calls.size());
+    } finally {
+      gate.release(threads);
     }
   }
 
