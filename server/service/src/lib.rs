@@ -49,8 +49,8 @@ pub mod settings;
 #[cfg_attr(madsim, path = "spans/simulated.rs")]
 pub(crate) mod spans;
 pub mod statistics;
-#[cfg(not(madsim))]
 pub mod text_filter;
+#[cfg(not(madsim))]
 pub mod tls;
 pub mod tls_options;
 pub mod topics;
