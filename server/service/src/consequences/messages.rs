@@ -1,6 +1,7 @@
 //! Counts the messages that a purge or a lower limit removes, and those of them that are unread.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,8 +63,15 @@ impl Consequences<'_> {
                 cuts.push(self.cut_partition(topic, partition, removal));
             }
         }
-        let cuts = stream::iter(cuts).buffered(CONCURRENT_COMMANDS_MAX).collect::<Vec<_>>();
-        timeout(REPORT_WAIT, cuts).await.ok()?.into_iter().collect()
+        let mut pending = pin!(stream::iter(cuts).buffered(CONCURRENT_COMMANDS_MAX));
+        let all = async {
+            let mut cuts = Vec::new();
+            while let Some(cut) = pending.next().await {
+                cuts.push(cut?);
+            }
+            Some(cuts)
+        };
+        timeout(REPORT_WAIT, all).await.ok()?
     }
 
     async fn cut_partition<'t>(
