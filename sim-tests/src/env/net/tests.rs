@@ -371,7 +371,7 @@ fn bypass_of_a_congested_link_is_faster_and_loses_and_reorders_nothing() {
         });
         sender.report_latencies(latencies.into());
         tokio::spawn(async move {
-            for number in 0_u64.. {
+            for number in 0..=u64::MAX {
                 tokio::time::sleep_until(started + ms(10 * number)).await;
                 sender.tell(address(3), Lane::Data, number.to_string().into());
             }

@@ -97,7 +97,7 @@ impl Client {
     /// Acts as a producer and its coordinator. Each transaction has a new producer, so a delayed
     /// batch cannot join a later one.
     async fn run_transactions(mut self) {
-        for id in 1.. {
+        for id in 1..=u64::MAX {
             self.pause(TRANSACTION_MS).await;
             if self.world.state().is_publishing_paused {
                 continue;

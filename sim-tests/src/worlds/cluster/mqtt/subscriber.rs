@@ -63,7 +63,7 @@ impl Client {
     /// sessions are persistent.
     pub(super) async fn run_watcher(mut self) {
         let name = self.id.clone();
-        for number in 0.. {
+        for number in 0..=u64::MAX {
             let is_persistent = self.rng.percent(50);
             // A reused client id would make the session resume.
             self.id = if is_persistent { format!("{name}-{number}") } else { name.clone() };
