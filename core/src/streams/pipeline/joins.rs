@@ -31,6 +31,8 @@ pub(super) struct Matches {
     pub(super) evaluated: Vec<Evaluated>,
     /// The stored left rows that have their first match.
     first_matched: Vec<(Bytes, SourceRow)>,
+    /// The error to report if the row lacks a partner only because of the type of its key.
+    mismatch: Option<RowError>,
 }
 
 impl Step<'_> {
@@ -56,10 +58,16 @@ impl Step<'_> {
             None => Some(Matches::default()),
         };
         let time = row.time;
-        if let Some(matches) = matches {
-            row.is_matched = matches.count > 0;
+        if let Some(mut matches) = matches {
+            // A row with a mismatch still waits for partners of its own type, so that the results
+            // do not depend on the order of arrival. A LEFT JOIN must not claim that it has none.
+            let mismatch = matches.mismatch.take();
+            row.is_matched = matches.count > 0 || mismatch.is_some();
             self.finish_row(join, side, key.as_deref(), &row).map_err(failed)?;
             self.apply_matches(join, matches, time);
+            if let Some(error) = mismatch {
+                return Err(failed(error));
+            }
         } else {
             self.defer_row(side, key.unwrap_or_default(), row);
         }
@@ -150,6 +158,7 @@ impl Step<'_> {
         row: &SourceRow,
     ) -> Result<Option<Vec<Evaluated>>, RowError> {
         Ok(match self.find_matches(join, Side::Left, key, row)? {
+            Some(Matches { mismatch: Some(error), .. }) => return Err(error),
             Some(matches) if matches.count > 0 => Some(matches.evaluated),
             Some(_) => Some(Vec::from_iter(self.evaluate_unmatched(join, row)?)),
             None => None,
@@ -240,7 +249,7 @@ impl Step<'_> {
             }
         }
         if seen == 0 && self.is_revised {
-            self.check_key_types(join, side, key, row)?;
+            matches.mismatch = self.check_key_types(join, side, key, row).err();
         }
         match self.check_state_rows(&matches.evaluated) {
             Ok(()) => Ok(Some(matches)),

@@ -126,6 +126,8 @@ fn join_notices_a_key_of_another_type_after_many_of_one() {
     assert_eq!(run(sql, &messages), Ok((String::new(), 0)));
     messages.extend([row("payments", r#""4""#), row("t", "4"), row("payments", r#""3""#)]);
     assert_eq!(run(sql, &messages), Ok((String::new(), 2)));
+    messages.push(row("payments", "4"));
+    assert_eq!(run(sql, &messages), Ok((r#"{"id":4}"#.to_owned(), 2)));
 }
 
 #[test]

@@ -214,7 +214,8 @@ def test_untyped_keys_are_equal_as_jsonb(node, name):
     assert answer(node, name, "COUNT(DISTINCT k)") == "4"
     assert len(run(node, f"SELECT DISTINCT k FROM {name}")["rows"]) == 4
     join = f"{name} a JOIN {name} b ON a.k = b.k AND b.ts BETWEEN a.ts AND a.ts + 1"
-    assert run(node, f"SELECT COUNT(*) AS n FROM {join}")["rows"] == [{"n": 10}]
+    pairs = run(node, f"SELECT COUNT(*) AS n FROM {join}")
+    assert (pairs["rows"], pairs["skipped"]) == ([{"n": 10}], 1)
 
 
 def test_comparison_fails_where_keys_and_sorting_would_disagree(node, name):
