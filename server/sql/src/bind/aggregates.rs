@@ -151,6 +151,12 @@ impl Binder<'_> {
         }
         // A direct cast of a REAL would keep only six digits.
         let value = if own == T::Real { cast(value, T::Double) } else { value };
+        // The cast would count TRUE as 1. Arithmetic takes only numbers, as SUM and AVG do.
+        let value = if own.is_number() {
+            value
+        } else {
+            self.typed_arithmetic(Arithmetic::Multiply, vec![value, Expr::Literal(Value::Int(1))])?
+        };
         let value = cast(value, T::Decimal(None));
         let square = self.typed_arithmetic(Arithmetic::Multiply, vec![value.clone(); 2])?;
         let operands = vec![

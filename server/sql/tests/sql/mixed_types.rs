@@ -148,6 +148,7 @@ fn expressions_reject_values_without_a_common_type() {
             "LEAST(?, a)",
             "SUM(?)",
             "AVG(?)",
+            "STDDEV(?)",
         ] {
             let sql =
                 format!("SELECT {} AS v FROM t", template.replace('?', &format!("t.{other}")));
