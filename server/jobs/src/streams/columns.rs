@@ -66,6 +66,7 @@ impl TopicColumns {
             };
             for field in inherited.fields {
                 if row.field(&field.name).is_none() {
+                    let field = in_unit_of_former_name(field, &row);
                     row.fields.push(field);
                 }
             }
@@ -99,4 +100,16 @@ impl TopicColumns {
         }
         Some(row)
     }
+}
+
+/// A job goes on writing a renamed field with its former type. If only one of the two types is a
+/// time, the same number would mean something else in the other.
+fn in_unit_of_former_name(field: Field, written: &RowType) -> Field {
+    let Some(former) = field.aliases.iter().find_map(|alias| written.field(alias)) else {
+        return field;
+    };
+    if former.data_type.is_time() == field.data_type.is_time() {
+        return field;
+    }
+    Field { data_type: former.data_type, default: former.default.clone(), ..field }
 }

@@ -228,3 +228,21 @@ def test_plain_json_with_the_members_of_a_named_branch_is_not_changed(node, name
     settle(node, f"{name}_out")
     assert results(node, f"{name}_out") == rows
     assert run(node, f"SELECT j FROM {name} GROUP BY j ORDER BY j ->> '@branch'")["rows"] == rows
+
+
+@pytest.mark.parametrize("former", ["at", "sent"])
+def test_copy_keeps_the_unit_in_which_its_job_reads_a_time(node, name, former):
+    def send_version(field):
+        text = json.dumps({"type": "record", "name": "R", "fields": [field]})
+        schema_id = client(node).register_schema(f"{name}-value", Schema(text, "AVRO"))
+        send(node, name, schema_id, b"\xd0\x0f")
+
+    send_version({"name": former, "type": "long"})
+    run(node, f"CREATE STREAM {name}_out AS SELECT * FROM {name}")
+    micros = {"type": "long", "logicalType": "timestamp-micros"}
+    send_version({"name": "at", "aliases": ["sent"], "type": micros})
+    wait_for("both rows", lambda: results(node, f"{name}_out") == [{former: 1000}] * 2)
+    # As a time, the job's number would count as milliseconds.
+    assert run(node, f"SELECT at::text AS at FROM {name}_out")["rows"] == [{"at": "1000"}] * 2
+    time = {"at": "1970-01-01 00:00:00.001+00"}
+    assert run(node, f"SELECT at::text AS at FROM {name}")["rows"] == [time] * 2
