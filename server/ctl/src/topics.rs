@@ -258,7 +258,8 @@ pub(crate) async fn topics(
             if announce(client, &report, &path).await {
                 consent.ask()?;
             }
-            (Method::DELETE, topic, format!("/messages?{partition}{before}"), None, "purged")
+            let query = if partition.is_empty() { "" } else { "?" };
+            (Method::DELETE, topic, format!("/messages{query}{partition}{before}"), None, "purged")
         }
         Command::Delete { topic, consent } => {
             let topic = topic.name()?;

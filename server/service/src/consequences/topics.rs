@@ -292,7 +292,8 @@ fn describe_unread(unread: Option<Unread>, plan: Plan) -> Option<String> {
     if removed > 0 && plan.is_exact() {
         Some(format!("loses {all}"))
     } else if removed > 0 {
-        Some(format!("loses up to {removed} of its {all}"))
+        let scope = if plan.removal.partition.is_some() { " in this partition" } else { "" };
+        Some(format!("loses up to {removed} of its {all}{scope}"))
     } else if plan.deletes_topic {
         Some("has read every message, and loses its position".to_owned())
     } else if total > 0 && (plan.lowers_limit || plan.starts_compaction) {
