@@ -61,6 +61,7 @@ pub(super) fn objects(text: &str, options: &CsvOptions) -> anyhow::Result<Vec<(u
         header::check(&first, &rows)?;
     }
     rows.iter().try_for_each(|row| check_width(row, &names))?;
+    forget_uniform_quotes(&mut rows);
     let columns = header::columns(&names, &rows);
     let kinds = kinds(&columns, &rows, delimiter, options)?;
 
@@ -89,6 +90,15 @@ fn skip_repeated_headers(rows: &mut Vec<Row>, names: &[String]) {
         }
         !is_header
     });
+}
+
+/// Programs that quote every field, such as PowerShell, also write a missing value as `""`.
+fn forget_uniform_quotes(rows: &mut [Row]) {
+    if rows.iter().flat_map(|row| &row.fields).all(|field| field.is_quoted) {
+        for field in rows.iter_mut().flat_map(|row| &mut row.fields) {
+            field.is_quoted = false;
+        }
+    }
 }
 
 fn check_width(Row { line, fields }: &Row, names: &[String]) -> anyhow::Result<()> {
@@ -218,6 +228,16 @@ mod tests {
             let objects: Vec<String> =
                 expected.split(' ').map(|it| format!(r#"{{"a":{it},"b":"x"}}"#)).collect();
             assert_eq!(read(&format!("a;b\n{}", rows.join("\n")), flags), Ok(objects.join(" ")));
+        }
+    }
+
+    #[test]
+    fn quoted_empty_field_is_null_only_if_all_fields_are_quoted() {
+        for (text, expected) in [
+            ("a,b\n\"x\",\"\"\n", r#"{"a":"x","b":null}"#),
+            ("a,b\nx,\"\"\n", r#"{"a":"x","b":""}"#),
+        ] {
+            assert_eq!(read(text, "").expect(text), expected);
         }
     }
 
