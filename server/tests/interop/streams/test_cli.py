@@ -166,7 +166,7 @@ def test_script_stops_at_an_error_and_points_at_it(cli, orders):
 
 
 def test_bad_input_is_explained(cli, tmp_path):
-    assert "--encoding" in cli.error("sql", stdin="SHOW JOBS;".encode("utf-16-le"))
+    assert "--encoding" in cli.error("sql", stdin="SHOW JOBS /* café */;".encode("cp1252"))
     assert "longer than 1 MiB" in cli.error("sql", stdin="SELECT '" + ("x" * 999 + "\n") * 1100)
     assert "inside a comment" in cli.error("sql", "/* SHOW JOBS;")
     assert "is empty" in cli.error("sql", " ")
