@@ -48,12 +48,11 @@ impl Modify for RegistryRules {
 
 fn complete(operation: &mut Operation) {
     for parameter in operation.parameters.iter_mut().flatten() {
-        let RefOr::T(parameter) = parameter else { continue };
         if let Some((_, usual)) = PARAMETERS.iter().find(|(name, _)| *name == parameter.name) {
             parameter.description.get_or_insert_with(|| (*usual).to_owned());
         }
     }
-    if let Some(RefOr::T(body)) = &mut operation.request_body {
+    if let Some(body) = &mut operation.request_body {
         let content = body.content.get(JSON).cloned();
         body.content.extend(content.map(|content| (MEDIA_TYPE.to_owned(), content)));
     }
@@ -61,7 +60,7 @@ fn complete(operation: &mut Operation) {
     if let Some(RefOr::T(success)) = responses.get_mut("200") {
         // The text of an Avro or JSON schema is any JSON value.
         let any = || Content::new(Some(ObjectBuilder::new().schema_type(SchemaType::AnyValue)));
-        let content = success.content.swap_remove(JSON).unwrap_or_else(|| RefOr::T(any()));
+        let content = success.content.swap_remove(JSON).unwrap_or_else(any);
         success.content.insert(MEDIA_TYPE.to_owned(), content);
     }
     let named = |name| Content::new(Some(Ref::from_schema_name(name)));

@@ -17,7 +17,7 @@ impl Modify for BinaryBatches {
                 _ => None,
             };
             let Some(operation) = operation else { continue };
-            if let Some(RefOr::T(body)) = &mut operation.request_body {
+            if let Some(body) = &mut operation.request_body {
                 body.content.insert(MEDIA_TYPE.to_owned(), content());
             }
             for status in ["200", "207"] {
@@ -29,10 +29,10 @@ impl Modify for BinaryBatches {
     }
 }
 
-fn content() -> RefOr<Content> {
+fn content() -> Content {
     let schema = ObjectBuilder::new()
         .schema_type(Type::String)
         .format(Some(SchemaFormat::KnownFormat(KnownFormat::Binary)))
         .description(Some("A binary batch, as specified in docs/reference/binary-batches.md"));
-    RefOr::T(ContentBuilder::new().schema(Some(schema)).build())
+    ContentBuilder::new().schema(Some(schema)).build()
 }

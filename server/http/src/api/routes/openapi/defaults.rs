@@ -6,7 +6,7 @@
 //! - The body of an error response, if it is a problem document.
 //! - The description of a response with the status 503, 504 or 5XX.
 
-use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn};
+use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
 use utoipa::openapi::schema::{ObjectBuilder, Schema, Type};
 use utoipa::openapi::{Content, OpenApi, Ref, RefOr, Required, Response};
 use utoipa::{Modify, PartialSchema as _};
@@ -101,8 +101,7 @@ fn add_path_parameters(path: &str, operation: &mut Operation) {
         let (before, name) = start.rsplit_once('{').expect("a parameter ends the start");
         let name = name.trim_end_matches('}');
         let parameters = operation.parameters.get_or_insert_default();
-        let is_same = |it: &Parameter| it.name == name && it.parameter_in == ParameterIn::Path;
-        if parameters.iter().any(|it| matches!(it, RefOr::T(it) if is_same(it))) {
+        if parameters.iter().any(|it| it.name == name && it.parameter_in == ParameterIn::Path) {
             continue;
         }
         let parameter = ParameterBuilder::new()
@@ -111,7 +110,7 @@ fn add_path_parameters(path: &str, operation: &mut Operation) {
             .required(Required::True)
             .description(Some(*description))
             .schema(Some(schema()));
-        parameters.insert(before.matches('{').count(), RefOr::T(parameter.build()));
+        parameters.insert(before.matches('{').count(), parameter.build());
     }
 }
 
@@ -132,7 +131,7 @@ fn add_response(operation: &mut Operation, status: &str, description: String) {
 fn complete_error(status: &str, response: &mut Response) {
     if status.starts_with(['4', '5']) && response.content.is_empty() {
         let problem = Content::new(Some(Ref::from_schema_name(PROBLEM)));
-        response.content.insert("application/json".to_owned(), RefOr::T(problem));
+        response.content.insert("application/json".to_owned(), problem);
     }
     let usual = match status {
         "503" | "5XX" => "Temporarily unavailable; retry",

@@ -73,10 +73,9 @@ impl Modify for CommonRules {
         });
         for operation in operations.flatten() {
             for parameter in operation.parameters.iter_mut().flatten() {
-                let RefOr::T(parameter) = parameter else { continue };
                 parameter.schema = parameter.schema.take().map(remove_null);
             }
-            if let Some(RefOr::T(body)) = &mut operation.request_body {
+            if let Some(body) = &mut operation.request_body {
                 let is_optional = |one| OPTIONAL_BODIES.iter().any(|name| refers_to(one, name));
                 let optional = body.content.values().any(is_optional);
                 body.required = Some(if optional { Required::False } else { Required::True });
@@ -139,8 +138,7 @@ fn remove_null(schema: RefOr<Schema>) -> RefOr<Schema> {
 }
 
 /// Returns whether `content` refers to the schema `name`.
-fn refers_to(content: &RefOr<Content>, name: &str) -> bool {
-    let RefOr::T(content) = content else { return false };
+fn refers_to(content: &Content, name: &str) -> bool {
     match &content.schema {
         Some(RefOr::Ref(schema)) => schema.ref_location.ends_with(&format!("/{name}")),
         Some(RefOr::T(_)) | None => false,
