@@ -39,7 +39,8 @@ fn topic_report_has_the_messages_and_everything_that_reads_them() {
     let (_folder, node) = start();
     let at = &node.address;
     fill(at);
-    post(at, "/sql", json!({"sql": "CREATE STREAM copied AS SELECT 1 AS one FROM t"}));
+    let sql = json!({"sql": "CREATE STREAM copied AS SELECT 1 AS one FROM t"});
+    assert_eq!(request(at, "POST", "/sql", &sql.to_string()).status, 201);
     succeeds(at, "topics create source --dead-letter-topic t");
     let job = json!(["job", "copied", null]);
     let path = |query: &str| format!("/topics/t/consequences?{query}");

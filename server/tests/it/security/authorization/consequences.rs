@@ -15,7 +15,7 @@ fn report_names_only_what_the_caller_may_see_and_says_that_there_is_more() {
     let settings = json!({"dead_letter_topic": "shown", "schema": {"subject": "shown-value"}});
     admin.expect(200, "PUT /topics/hidden", settings);
     let sql = "CREATE STREAM hidden_job AS SELECT 1 AS one FROM shown";
-    admin.expect(200, "POST /sql", json!({"sql": sql}));
+    admin.expect(201, "POST /sql", json!({"sql": sql}));
     let group = json!({"id": "own-group", "topics": ["shown", "hidden"]});
     admin.expect(201, "POST /consumer-groups", group);
     let client = Client::with_grants(&node, "app", &[grant("manage", "shown", "own own-group")]);
@@ -64,7 +64,7 @@ fn report_of_a_token_user_or_role_has_the_actors_that_need_it() {
     let session = Client { node: &node, token: text(&session["token"]) };
     for (client, job) in [(&token, "of_token"), (&session, "of_user")] {
         let sql = format!("CREATE STREAM {job} AS SELECT 1 AS one FROM \"in\"");
-        client.expect(200, "POST /sql", json!({"sql": sql}));
+        client.expect(201, "POST /sql", json!({"sql": sql}));
     }
     let names = |path: &str| -> Vec<String> {
         let report = admin.get(&format!("/auth/{path}/consequences"));
