@@ -17,17 +17,21 @@ from formats.case import Column
 from formats.destinations import ParquetReader, running_receiver, table_rows
 from formats.flow import Flow, Servers
 from nodes import Node, wait_for
-from postgres_server import Postgres
+from postgres_server import PASSWORD, Postgres
 
 FIRST, LAST = map(int, os.environ.get("FORMAT_SEEDS", "0-8").split("-"))
 # A seed has six connectors, and a cluster at most 64.
 SEEDS_AT_ONCE = 8
 SEEDS_PER_NODE = 50
+# 120,000 milliseconds in Avro, which PostgreSQL would read as noon.
+TWO_MINUTES = b"\x80\xd3\x0e"
 
 
 @pytest.fixture(scope="module")
 def postgres():
     with Postgres() as server:
+        # Each sink signs in, and hashing the password would take much of its time.
+        server.run(f"SET scram_iterations = 1; ALTER USER app PASSWORD '{PASSWORD}'")
         yield server
 
 
@@ -35,7 +39,9 @@ def postgres():
 def servers(tmp_path, postgres):
     with running_receiver() as receiver:
         flags = connector_flags(tmp_path, [postgres.address, receiver.address])
-        with Node(tmp_path, flags) as node:
+        # Each sink would parse all of the system's authorities.
+        trusted = {"SSL_CERT_FILE": str(postgres.folder / "data/server.crt"), "SSL_CERT_DIR": ""}
+        with Node(tmp_path, flags, variables=trusted) as node:
             yield Servers(node, postgres, receiver, ParquetReader(tmp_path))
 
 
@@ -102,6 +108,20 @@ def test_parquet_follows_a_protobuf_number_whose_name_another_field_takes(server
     assert rows == [{"id": 1, "cents": 99, "amount": 0, "sprawl_extra": None}]
 
 
+def test_key_that_is_no_record_has_the_unit_of_its_field(servers):
+    kind = {"type": "int", "logicalType": "time-millis"}
+    key = servers.register("slots-key", json.dumps(kind)) + TWO_MINUTES
+    servers.register("slots-value", record(id=kind))
+    servers.node.create_topic("slots", compaction=True)
+    columns = [Column("id", "time")]
+    servers.add_table("slots", "slots", columns)
+    servers.postgres.run("INSERT INTO slots VALUES ('00:02:00'), ('12:00:00')")
+    tombstone = {"key_base64": base64.b64encode(key).decode(), "payload": None}
+    servers.node.call("POST", "/topics/slots/partitions/0/append", {"messages": [tombstone]})
+    servers.await_sink("slots", 1)
+    assert table_rows(servers.postgres, "slots", columns) == [{"id": time(12)}]
+
+
 def test_key_that_a_job_passes_on_keeps_its_schema_and_its_unit(servers):
     node = servers.node
     schema = record(id={"type": "int", "logicalType": "time-millis"})
@@ -130,9 +150,7 @@ def test_key_that_a_job_passes_on_keeps_its_schema_and_its_unit(servers):
                 lambda table=table: table_rows(servers.postgres, table, columns) == rows,
             )
 
-    # 120,000 milliseconds, which PostgreSQL would read as noon.
-    two_minutes = b"\x80\xd3\x0e"
-    write(two_minutes, b"\x02")
+    write(TWO_MINUTES, b"\x02")
     await_rows([{"id": time(0, 2), "n": 1}])
-    write(two_minutes, None)
+    write(TWO_MINUTES, None)
     await_rows([])

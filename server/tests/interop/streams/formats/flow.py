@@ -4,6 +4,7 @@ import base64
 import random
 from collections.abc import Iterable
 from dataclasses import dataclass
+from datetime import datetime
 
 import sql_jobs
 from connector_calls import create, table_config
@@ -81,6 +82,10 @@ class Flow:
         names = {column.name for column in self.new}
         # The sink of the source writes each field under the name that its message has.
         self.all_columns = self.new + [column for column in self.old if column.name not in names]
+        self.selected = {
+            job: self.generator.choice(["*", ", ".join(column.name for column in self.new)])
+            for job in (self.json, self.copy)
+        }
         self.differences: list[str] = []
 
     def run(self) -> list[str]:
@@ -110,12 +115,8 @@ class Flow:
             prefixes[one.version] * one.has_schema_id + one.body for one in self.case.messages
         ]
         servers.publish(self.source, payloads)
-        for output in (self.json, self.copy):
-            listed = self.generator.choice(["*", ", ".join(one.name for one in self.new)])
-            sql_jobs.run(
-                self.node,
-                f"CREATE STREAM {output} AS SELECT {listed} FROM {self.source}",
-            )
+        for job, listed in self.selected.items():
+            sql_jobs.run(self.node, f"CREATE STREAM {job} AS SELECT {listed} FROM {self.source}")
         servers.add_webhook(f"{self.source}-hook", self.source)
         servers.add_bucket(f"{self.source}-lines", self.source, "ndjson")
         servers.add_bucket(f"{self.source}-files", self.source, "parquet")
@@ -145,9 +146,22 @@ class Flow:
                 raise AssertionError((job, reasons))
         resolved = [message.resolved for message in self.case.messages]
         rows = [parse_json(one["payload"]) for one in sql_jobs.messages(self.node, self.json)]
-        self.compare("job", rows, [one.exact for one in resolved])
+        wanted = [one.exact for one in resolved]
+        self.compare("job", self.as_selected(self.json, rows), self.as_selected(self.json, wanted))
         copies = [payload_of(one)[PREFIX_BYTES:] for one in sql_jobs.messages(self.node, self.copy)]
-        self.compare("copy", map(self.case.read, copies), [one.value for one in resolved])
+        found = self.as_selected(self.copy, map(self.case.read, copies))
+        self.compare("copy", found, self.as_selected(self.copy, [one.value for one in resolved]))
+
+    def as_selected(self, job: str, rows: Iterable[Fields]) -> list[Fields]:
+        """A time that a statement names is an instant, without the offset of its text."""
+        times = [one.name for one in self.new if one.sql_type == "timestamptz"]
+        named = [] if self.selected[job] == "*" else times
+
+        def instants(row: Fields) -> Fields:
+            texts = [name for name in named if isinstance(row.get(name), str)]
+            return {name: datetime.fromisoformat(row[name]) for name in texts}
+
+        return [row | instants(row) for row in rows]
 
     def check_json(self) -> None:
         plain = [message.written.plain for message in self.case.messages]
