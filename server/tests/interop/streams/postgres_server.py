@@ -97,19 +97,31 @@ class Postgres:
 
     def upgrade(self) -> None:
         """Moves to the version on the PATH, once the slots have passed all changes."""
+        options = ["-N", "-E", "UTF8", "--no-locale", "--no-data-checksums", "-U", "postgres"]
+        self._run("initdb", *options, "new")
+        for name in ("postgresql.conf", "pg_hba.conf", "server.key", "server.crt"):
+            shutil.copy(self.folder / "data" / name, self.folder / "new")
+        wait_for("pg_upgrade to accept the slots", self._try_upgrade, 180)
+        (self.folder / "data").rename(self.folder / "old")
+        (self.folder / "new").rename(self.folder / "data")
+        self.programs = Path()
+        self.start()
+
+    def _try_upgrade(self) -> bool:
+        """Any late commit makes pg_upgrade refuse a slot, even one of autovacuum or of a reload."""
         end = self.run("SELECT pg_current_wal_flush_lsn()")
         behind = f"SELECT 1 FROM pg_replication_slots WHERE confirmed_flush_lsn < '{end}'"
         wait_for("the slots to advance", lambda: not self.run(behind), 90)
         self.stop("fast")
-        (self.folder / "data").rename(self.folder / "old")
-        options = ["-N", "-E", "UTF8", "--no-locale", "--no-data-checksums", "-U", "postgres"]
-        self._run("initdb", *options, "data")
-        for name in ("postgresql.conf", "pg_hba.conf", "server.key", "server.crt"):
-            shutil.copy(self.folder / "old" / name, self.folder / "data")
         options = ["-N", "-U", "postgres", "-p", str(self.port), "-P", str(self.port)]
-        self._run("pg_upgrade", *options, "-b", self.programs, "-d", "old", "-D", "data")
-        self.programs = Path()
-        self.start()
+        try:
+            self._run("pg_upgrade", *options, "-b", self.programs, "-d", "data", "-D", "new")
+        except AssertionError as error:
+            if "consume the pending WAL" not in str(error):
+                raise
+            self.start()
+            return False
+        return True
 
     def limit_sessions(self, limit: str) -> None:
         """Sets every timeout that the server has, for all sessions but those of the tests."""
