@@ -6,7 +6,9 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-from nodes import reserve_port
+from nodes import reserve_port, wait_for
+
+START_SECONDS = 120
 
 
 @contextlib.contextmanager
@@ -36,8 +38,11 @@ def running_flows(home: Path, port: int, routes: dict[str, str]) -> Iterator[Non
     (home / "settings.js").write_text(f"module.exports = {json.dumps(settings)}")
     find = ["node", "--print", "require.resolve('node-red/red.js')"]
     program = subprocess.check_output(find, text=True).strip()
-    with subprocess.Popen(["node", program, "-u", home, "-s", home / "settings.js"]) as process:
+    command = ["node", program, "-u", home, "-s", home / "settings.js"]
+    log = home / "node-red.log"
+    with log.open("w") as output, subprocess.Popen(command, stdout=output) as process:
         try:
+            wait_for("Node-RED", lambda: "Connected to broker" in log.read_text(), START_SECONDS)
             yield
         finally:
             process.kill()

@@ -18,7 +18,7 @@ from generated_steps import Generator, Step
 from mqtt_nodes import MqttNode
 from node_red import running_flows
 from nodes import reserve_port, running_cluster, wait_for
-from wire import MALFORMED, PUBLISH, Client, Packet, forms, numbered
+from wire import MALFORMED, NO_MATCHING_SUBSCRIBERS, PUBLISH, Client, Packet, forms, numbered
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
@@ -117,7 +117,7 @@ def test_node_red_flows_with_overlapping_filters_each_get_a_message(
 ) -> None:
     device = connect(to=broker)
     device.subscribe("seen/+")
-    device.publish("home/door", b"ready", retain=True)
+    assert device.try_publish("home/door", b"ready", retain=True) in (0, NO_MATCHING_SUBSCRIBERS)
     routes = {"home/door": "seen/door", "home/#": "seen/log"}
     with running_flows(tmp_path / "node-red", broker.mqtt_port, routes):
         # Each flow gets the retained message once it has subscribed.

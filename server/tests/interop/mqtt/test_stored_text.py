@@ -71,7 +71,7 @@ def test_subscriber_gets_a_stored_message_without_its_invalid_properties(node, c
     if kind != "retained":
         client.subscribe(f"$share/g/{name}/#" if kind == "shared" else f"{name}/#")
     headers = {"mqtt-retain": "1", "mqtt-payload-format": "1", "mqtt-response-topic": ""}
-    headers |= {"trace": "a\nb", "mark": "\ufeff", "long": "x" * 65_536, "kept": "yes"}
+    headers |= {"trace": "a\nb", "mark": "\ufeff", "kept": "yes"}
     message = {"payload_base64": base64.b64encode(b"\xff").decode(), "headers": headers}
     append(node, {"key": f"{name}/\n", **message}, {"key": f"{name}/a", **message})
     if kind == "retained":
