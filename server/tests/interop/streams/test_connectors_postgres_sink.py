@@ -629,7 +629,7 @@ def test_key_that_changes_its_spelling_keeps_its_row(
     wait_until(node, name, messages=140, dead_letters=0)
     assert postgres.run(f"TABLE {name} ORDER BY n") == postgres.run(f"TABLE {origin} ORDER BY n")
     assert len(postgres.rows(f"TABLE {name}_child")) == 20 * has_references
-    node.call("DELETE", f"/connectors/{origin}")
+    node.request("DELETE", f"/connectors/{origin}")
 
 
 def test_sink_ends_the_session_of_its_predecessor(node, postgres, name):
