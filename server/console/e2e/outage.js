@@ -33,7 +33,7 @@ export function outageScenarios() {
       await row(/^mail Publishes fail/).waitFor();
       assert.equal(await row("Publishes fail").count(), 1);
       await ui.visit("topics/mail?tab=partitions");
-      await row("Commits blocked").waitFor();
+      await row(/Commits blocked.*n\d \(down\)/).waitFor();
 
       await ui.page.route(/\/offsets\?/, (route) => route.fulfill({ json: { offsets } }));
       await ui.visit("subscriptions/replay");

@@ -2,11 +2,15 @@ import type { ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { toError } from "../api/client";
 import { describeConsequences } from "../api/consequences";
+import { count } from "../lib/format";
 import { refreshAll } from "../lib/poll";
 import { closeDialog } from "./Dialog";
 import { Prose } from "./Prose";
 import { Notice } from "./States";
 import { toast } from "./Toast";
+
+/** A longer list may scroll, so it says how long it is. */
+const UNCOUNTED_LOSSES_MAX = 4;
 
 /** Returns the text of the form's field with this name. */
 export type Read = (name: string) => string;
@@ -49,6 +53,9 @@ export function Losses({ sentences }: { sentences: string[] }) {
   if (sentences.length === 0) return null;
   return (
     <Notice tone="bad">
+      {sentences.length > UNCOUNTED_LOSSES_MAX && (
+        <strong>{count(sentences.length)} consequences</strong>
+      )}
       <ul class="losses" tabIndex={0} aria-label="Consequences">
         {sentences.map((text) => (
           <li key={text}>

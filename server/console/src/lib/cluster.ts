@@ -13,9 +13,13 @@ export function isUp(node: ClusterNode): boolean {
   return node.state === "healthy" && node.down_since === null;
 }
 
+export function isDown(node: ClusterNode): boolean {
+  return node.down_since !== null || node.state === "failed";
+}
+
 /** The partitions that a node leads. Without a controller, the metadata still names dead leaders. */
 export function leadCount(node: ClusterNode): number | null {
-  if (node.down_since !== null || node.state === "failed" || node.state === "left") return 0;
+  if (isDown(node) || node.state === "left") return 0;
   return isUp(node) ? node.leads : null;
 }
 
@@ -34,7 +38,7 @@ export function topicOf(partition: string): string {
 }
 
 export function nodeState(node: ClusterNode): { label: string; tone: Tone } {
-  if (node.down_since !== null || node.state === "failed") return { label: "Down", tone: "bad" };
+  if (isDown(node)) return { label: "Down", tone: "bad" };
   if (node.leaving !== null) return { label: "Leaving", tone: "warn" };
   if (node.state === "healthy") return { label: "Healthy", tone: "good" };
   if (node.state === "left") return { label: "Stopped", tone: "warn" };

@@ -3,7 +3,7 @@ import { Badge } from "../../components/Badge";
 import { Card } from "../../components/Card";
 import { numberColumn, Table } from "../../components/Table";
 import { useActions } from "../../lib/actions";
-import { useUnwritable } from "../../lib/cluster";
+import { cluster, isDown, useUnwritable } from "../../lib/cluster";
 import { byteRate, bytes, UNKNOWN } from "../../lib/format";
 import { unlistedRate, useRates } from "../../lib/metrics";
 import { href } from "../../lib/route";
@@ -26,6 +26,26 @@ function State({ topic, partition }: { topic: string; partition: Partition }) {
   ) : (
     <Badge tone="warn">Under-replicated</Badge>
   );
+}
+
+/** Without a controller, the metadata still has dead nodes among the replicas in sync. */
+function Replicas({ of: { replicas, in_sync } }: { of: Partition }) {
+  const down = cluster.use().data?.nodes.filter(isDown) ?? [];
+  const badge = (node: string) => {
+    if (down.some(({ node_id }) => node_id === node))
+      return (
+        <Badge key={node} tone="bad">
+          {node} (down)
+        </Badge>
+      );
+    if (in_sync.includes(node)) return <Badge key={node}>{node}</Badge>;
+    return (
+      <Badge key={node} tone="warn">
+        {node} (out of sync)
+      </Badge>
+    );
+  };
+  return <span class="links">{replicas.map(badge)}</span>;
 }
 
 /** Marks a partition that is hot, takes part in a move, or has no keys. */
@@ -89,19 +109,7 @@ export function Partitions({ topic }: { topic: Topic }) {
           },
           {
             title: "Replicas",
-            cell: ({ replicas, in_sync }) => (
-              <span class="links">
-                {replicas.map((node) =>
-                  in_sync.includes(node) ? (
-                    <Badge key={node}>{node}</Badge>
-                  ) : (
-                    <Badge key={node} tone="warn">
-                      {node} (out of sync)
-                    </Badge>
-                  ),
-                )}
-              </span>
-            ),
+            cell: (row) => <Replicas of={row} />,
           },
           numberColumn("Start offset", (row) => row.start_offset),
           numberColumn("End offset", (row) => row.end_offset),
