@@ -351,15 +351,19 @@ impl World {
             };
             other.state() == MachineState::Up && other.handle().is_some_and(is_known)
         };
+        // The controller removes a member that is down as soon as enough others are up.
+        let members_up = known.members().filter(|disk| view.nodes.is_up(*disk)).count();
+        let keeps_members_down = members_up < known.min_in_sync as usize;
         let holds = |other: &Machine| {
             let node =
                 self.observer.raft_id(other.number).filter(|id| !self.destroyed.contains(id));
             let stays =
                 |disk: &DiskId| view.nodes.get(disk).is_some_and(|one| one.leaving.is_none());
-            let is_noticed = |disk| is_responsive(other) || !view.nodes.is_up(disk);
-            let stays_in_isr = |disk: &DiskId| {
-                !self.observer.is_leaving_isr(partition, *disk) && is_noticed(*disk)
+            let is_kept = |disk| {
+                if view.nodes.is_up(disk) { is_responsive(other) } else { keeps_members_down }
             };
+            let stays_in_isr =
+                |disk: &DiskId| !self.observer.is_leaving_isr(partition, *disk) && is_kept(*disk);
             let disk =
                 node.and_then(|node| view.nodes.disk_of(node)).filter(stays).filter(stays_in_isr);
             let member = disk.and_then(|disk| known.member(disk));
