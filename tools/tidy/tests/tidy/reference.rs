@@ -11,13 +11,15 @@ const METRICS: &str = "docs/reference/metrics.md";
 const BUG_TABLE: &str = "sim-tests/src/search/zoo/bugs.rs";
 const MARK_TABLE: &str = "sim-tests/src/coverage/marks.rs";
 
-/// Finds string literals that begin with `start`, and returns their leading identifier.
+/// Finds string literals that begin with `start`, and returns their leading identifier. A path,
+/// as in an attribute of serde, is not such a literal.
 fn literals<'a>(text: &'a str, start: &str) -> BTreeSet<&'a str> {
     let from = |(at, _): (usize, &str)| {
         let rest = &text[at + 1..];
-        &rest[..rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len())]
+        let end = rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len());
+        (!rest[end..].starts_with("::")).then_some(&rest[..end])
     };
-    text.match_indices(&format!("\"{start}")).map(from).collect()
+    text.match_indices(&format!("\"{start}")).filter_map(from).collect()
 }
 
 /// Reports the names that `document` does not mention in backticks.
