@@ -18,7 +18,15 @@ from generated_steps import Generator, Step
 from mqtt_nodes import MqttNode
 from node_red import running_flows
 from nodes import reserve_port, running_cluster, wait_for
-from wire import MALFORMED, NO_MATCHING_SUBSCRIBERS, PUBLISH, Client, Packet, forms, numbered
+from wire import (
+    MALFORMED,
+    NO_MATCHING_SUBSCRIBERS,
+    PUBLISH,
+    Client,
+    Packet,
+    forms,
+    numbered,
+)
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
