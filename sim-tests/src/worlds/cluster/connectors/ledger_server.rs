@@ -12,7 +12,7 @@ pub(super) struct LedgerServer {
     standby: LedgerData,
 }
 
-/// What one server has committed.
+/// The committed data of the primary or the standby.
 #[derive(Clone, Default)]
 pub(super) struct LedgerData {
     pub(super) rows: BTreeSet<u64>,
