@@ -106,6 +106,10 @@ pub trait Connector: Send {
         Box::pin(async { Err(ConnectorError::fatal("this connector is not a source")) })
     }
 
+    /// Tells a source the cluster's feature level, before `read` and `protect`. What it creates in
+    /// the outside system must suit every node that may run it next.
+    fn set_feature_level(&mut self, _level: u32) {}
+
     /// Lets a source continue past a gap, after which an operator has resumed it.
     fn accept_gap(&mut self, _: Gap) {}
 

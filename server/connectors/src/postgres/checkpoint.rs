@@ -7,6 +7,7 @@ use sprawl_core::tasks::connectors::{Gap, LogPosition, PartialTransaction, Reloa
 use tokio_postgres::types::PgLsn;
 
 use super::fingerprint::Fingerprint;
+use super::followed_partitions::FollowedPartitions;
 use crate::error::ConnectorError;
 
 /// The id of the table in the option `table`.
@@ -73,6 +74,8 @@ pub(super) struct TableProgress {
     /// A hash of the options that chose the columns and rows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) selection: Option<u64>,
+    #[serde(default, skip_serializing_if = "FollowedPartitions::is_empty")]
+    pub(super) partitions: FollowedPartitions,
 }
 
 /// The version of a publication's catalog row. Freezing, failovers and added tables preserve it.
@@ -157,6 +160,7 @@ impl Checkpoint {
         self.log.advance(lsn);
         for table in self.tables.values_mut() {
             table.overlap.take_if(|overlap| overlap.lsn <= lsn);
+            table.partitions.advance(lsn);
         }
     }
 
@@ -232,6 +236,11 @@ impl TableProgress {
     /// Returns whether the table has a snapshot that waits for nothing.
     pub(super) fn can_load(&self) -> bool {
         self.is_loading() && self.reload.is_none_or(|stage| stage == Reload::Loading)
+    }
+
+    /// Returns whether a reload will replace all rows, and not only add those of new partitions.
+    pub(super) fn is_reloading_all(&self) -> bool {
+        self.reload.is_some() && self.partitions.loading.is_empty()
     }
 
     pub(super) fn has_due_reload(&self, lsn: u64) -> bool {

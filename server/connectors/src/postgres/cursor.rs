@@ -10,6 +10,7 @@ use tokio_postgres::types::PgLsn;
 use super::change::{BatchBuilder, ChangeContext};
 use super::checkpoint::Checkpoint;
 use super::fingerprint::{Fingerprint, Impact};
+use super::followed_partitions::PartitionChanges;
 use super::log_reader::{LogProgress, LogReader};
 use super::publication::Publication;
 use super::published_table::{PublishedTable, catalog_version, identify, publication_version};
@@ -35,6 +36,12 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// The time after which a stream that must not confirm positions is closed, to advance the slot.
 const UNCONFIRMED_STREAM_AGE_MAX: Duration = Duration::from_secs(60);
+
+const LOG_END: &str = "SELECT pg_current_wal_insert_lsn()";
+
+const LATE_PARTITION: &str = "a new partition was written before the source could publish it; its \
+    rows are loaded, but the topic may lack events, such as those of a row that was inserted and \
+    deleted meanwhile; create partitions ahead of their use";
 
 /// The parts of a source that never change.
 pub(super) struct Origin {
@@ -89,8 +96,10 @@ impl Cursor {
         let mut replication = Replication::connect(&origin.database, &control).await?;
         follow_timeline(&mut replication, &mut position).await?;
         replication.close().await?;
+        let server = origin.slot.verify(&control, position.log.lsn).await?;
+        origin.slot.add_new_partitions(&control).await?;
         let mut cursor = Self {
-            server: origin.slot.verify(&control, position.log.lsn).await?,
+            server,
             tables: PublishedTable::describe_all(
                 &control,
                 origin.slot.publication(),
@@ -160,6 +169,7 @@ impl Cursor {
             SnapshotReader::give_way(&self.control).await?;
         }
         self.server = origin.slot.verify(&self.control, self.returned_lsn).await?;
+        origin.slot.add_new_partitions(&self.control).await?;
         let silence = self.log.as_ref().map_or(Duration::ZERO, |log| log.stream.silence());
         // A server that skips a large transaction of other tables answers no heartbeats either.
         if silence >= SILENCE_MAX && !origin.slot.is_decoding(&self.control).await? {
@@ -185,15 +195,57 @@ impl Cursor {
             if !origin.takes_snapshots
                 && self.tables.iter().any(|one| one.table.stream_ignores_attach)
             {
-                let lsn: PgLsn =
-                    self.control.query_value("SELECT pg_current_wal_insert_lsn()", &[]).await?;
+                let lsn: PgLsn = self.control.query_value(LOG_END, &[]).await?;
                 self.restart_lsn = Some(lsn.into());
             }
             self.catalog_version = version;
             self.should_describe = true;
-            return self.reload_outdated(origin).await;
+            let has_partition_reload = self.follow_partitions(origin).await?;
+            if self.reload_outdated(origin).await? || has_partition_reload {
+                // The readers may hold rows from before the change.
+                self.snapshot = None;
+                self.bulk = None;
+                self.log = None;
+                return Ok(true);
+            }
         }
         Ok(false)
+    }
+
+    /// Gives the checkpoint the current partitions of split tables, and returns whether that
+    /// started a reload (rule F6k).
+    async fn follow_partitions(&mut self, origin: &Origin) -> Result<bool, ConnectorError> {
+        let mut has_started = false;
+        for published in &self.tables {
+            let progress = self.position.table_mut(&published.id);
+            let earlier = progress.partitions.clone();
+            let PartitionChanges { left, late, was_interrupted } =
+                progress.partitions.update(&published.partitions);
+            for &oid in &left {
+                // A detached partition is still published, and may be a table of the source now.
+                if self.tables.iter().all(|one| one.table.oid != oid) {
+                    Publication(origin.slot.publication()).remove(&self.control, oid).await?;
+                }
+                let lsn: PgLsn = self.control.query_value(LOG_END, &[]).await?;
+                progress.partitions.keep_until(oid, lsn.into());
+            }
+            if progress.partitions != earlier {
+                self.returned_at = None;
+            }
+            let is_outdated = was_interrupted || !left.is_empty();
+            if is_outdated && origin.takes_snapshots {
+                reload::start(&self.control, progress).await?;
+                has_started = true;
+                continue;
+            }
+            progress.needs_report |= is_outdated;
+            // These rows are new, so even a source without snapshots loads them.
+            if !late.is_empty() {
+                reload::start_partitions(&self.control, progress, late).await?;
+                has_started = true;
+            }
+        }
+        Ok(has_started)
     }
 
     /// Starts a new snapshot of each table whose published rows are outdated, and returns whether
@@ -236,12 +288,6 @@ impl Cursor {
             }
         }
         self.position.condense();
-        if has_started {
-            // The readers may hold rows from before the change.
-            self.snapshot = None;
-            self.bulk = None;
-            self.log = None;
-        }
         Ok(has_started)
     }
 
@@ -251,8 +297,13 @@ impl Cursor {
         let lsn = self.position.log.lsn;
         for (index, PublishedTable { id, table, .. }) in self.tables.iter().enumerate() {
             let progress = self.position.table_mut(id);
+            let context = ChangeContext { table, operation: "alter", lsn };
+            if progress.partitions.needs_report {
+                let mut letters = vec![context.dead_letter(None, LATE_PARTITION.to_owned())];
+                progress.partitions.needs_report = !batch.try_append(index, &mut letters);
+            }
             if progress.needs_report {
-                let reason = if progress.reload.is_some() {
+                let reason = if progress.is_reloading_all() {
                     "the table's partitions changed, and PostgreSQL 13 and 14 can omit changes \
                      after ATTACH PARTITION; a reload corrects the rows, but the topic may lack \
                      events, such as those of a row that was inserted and deleted meanwhile"
@@ -261,7 +312,6 @@ impl Cursor {
                      publication, so the topic may differ from it; it is not reloaded, because \
                      snapshot is false or insert_only is true"
                 };
-                let context = ChangeContext { table, operation: "alter", lsn };
                 let mut letters = vec![context.dead_letter(None, reason.to_owned())];
                 progress.needs_report = !batch.try_append(index, &mut letters);
             }
@@ -298,9 +348,10 @@ impl Cursor {
         if progress.snapshot.is_none() {
             let lsn = progress.load_lsn.take().unwrap_or_default();
             let context = ChangeContext { table, operation: "delete", lsn };
+            progress.reload = None;
+            let is_whole = std::mem::take(&mut progress.partitions.loading).is_empty();
             // Earlier inserts stay, unless the snapshot has repeated them under other keys.
-            if !published.is_insert_only || published.row_id.is_some() {
-                progress.reload = None;
+            if is_whole && (!published.is_insert_only || published.row_id.is_some()) {
                 batch.sweeps.push(context.outdated_rows(index));
             }
             self.should_describe = true;
@@ -317,6 +368,11 @@ impl Cursor {
                 // The table may have been altered before the snapshot got its lock.
                 if self.refresh_tables(origin).await? {
                     return Ok(());
+                }
+                // The log would lack the deletion of a row that is read from such a partition.
+                if self.tables[index].partitions.iter().any(|one| one.membership.is_none()) {
+                    let reason = "the snapshot waits for a new partition to be published";
+                    return Err(ConnectorError::retryable(reason));
                 }
                 reader
             }

@@ -64,7 +64,12 @@ pub(super) struct LogReader {
 }
 
 enum Pending {
-    Messages { table: usize, messages: Vec<SourceMessage> },
+    /// `relation` is the object id that the log has: that of the table, or of its partition.
+    Messages {
+        table: usize,
+        relation: u32,
+        messages: Vec<SourceMessage>,
+    },
     Truncation(Vec<Sweep>),
 }
 
@@ -165,9 +170,9 @@ impl LogReader {
                     let identity = pgoutput::replica_identity(&bytes).map_err(malformed)?;
                     self.replica_identities.insert(relation, identity);
                     self.described = Some(relation);
-                    if tables.iter().any(|one| one.table.oid == relation) {
+                    if tables.iter().any(|one| one.table.oid == relation || one.may_be_split()) {
                         let columns = columns.into_iter().map(|(name, oid)| (name.to_owned(), oid));
-                        self.relations.insert(relation, Relation { columns: columns.collect() });
+                        self.relations.insert(relation, Relation::new(columns.collect()));
                         return Ok(LogProgress::TableDescribed);
                     }
                 }
@@ -184,18 +189,20 @@ impl LogReader {
         tables: &[PublishedTable],
         checkpoint: &mut Checkpoint,
     ) -> Result<Option<LogProgress>, ConnectorError> {
-        let (index, described) = match (&self.pending, self.described.take()) {
+        let (index, relation, described) = match (&self.pending, self.described.take()) {
             (Some(Pending::Truncation(_)), _) => {
                 checkpoint.log.depend_on(self.transaction.commit_lsn.saturating_add(1));
                 return Ok(Some(LogProgress::TruncationAhead));
             }
-            (Some(Pending::Messages { table, .. }), described) => (*table, described),
+            (Some(Pending::Messages { table, relation, .. }), described) => {
+                (*table, *relation, described)
+            }
             (None, _) => return Ok(None),
         };
         let PublishedTable { id, table, .. } = &tables[index];
         let progress = checkpoint.table_mut(id);
-        let identity = self.replica_identities.remove(&described.unwrap_or(table.oid));
-        if progress.reload.is_some() || tables[index].is_insert_only {
+        let identity = self.replica_identities.remove(&described.unwrap_or(relation));
+        if progress.is_reloading_all() || tables[index].is_insert_only {
             return Ok(None);
         }
         if self.labels.has_unchecked()
@@ -211,14 +218,14 @@ impl LogReader {
         // harmless, because PostgreSQL then rejects updates.
         if let Some(identity) = identity
             && !identity.is_empty()
-            && let Some(logged) = self.relations.get(&table.oid)
+            && let Some(logged) = self.relations.get(&relation)
             && !logged.is_identified_by(table, &identity)
         {
             return Ok(Some(LogProgress::ChangeOutdated(index)));
         }
         let Some(partition) = described else { return Ok(None) };
         // A name or a partition that came and went between two fingerprints is in neither of them.
-        if let Some(logged) = self.relations.get(&table.oid)
+        if let Some(logged) = self.relations.get(&relation)
             && let Some(fingerprint) = &progress.fingerprint
             && logged.may_be_renamed_in(lookups, table, fingerprint).await?
         {
@@ -258,7 +265,7 @@ impl LogReader {
     fn place_pending(&mut self, checkpoint: &mut Checkpoint, batch: &mut BatchBuilder) -> bool {
         let fits = match &mut self.pending {
             None => return true,
-            Some(Pending::Messages { table, messages }) => batch.try_append(*table, messages),
+            Some(Pending::Messages { table, messages, .. }) => batch.try_append(*table, messages),
             Some(Pending::Truncation(sweeps)) => {
                 batch.sweeps.append(sweeps);
                 true
@@ -284,7 +291,12 @@ impl LogReader {
         let relations = pgoutput::changed_relations(bytes).map_err(malformed)?;
         let mut changed = Vec::new();
         for (index, PublishedTable { id, table, is_insert_only, .. }) in tables.iter().enumerate() {
-            if relations.contains(&table.oid)
+            let partitions = &checkpoint.tables[id].partitions;
+            let is_in_partitions = match operation {
+                "truncate" => partitions.are_all_in(&relations),
+                _ => relations.iter().any(|oid| partitions.contains(*oid)),
+            };
+            if (relations.contains(&table.oid) || is_in_partitions)
                 && (operation == "insert" || !is_insert_only)
                 && !checkpoint.has_published(id, self.transaction, xid)
             {
@@ -292,12 +304,17 @@ impl LogReader {
             }
         }
         let Some(&(table, context)) = changed.first() else { return Ok(None) };
+        let oid = *relations.first().ok_or_else(unexpected)?;
+        if operation != "truncate" && oid != context.table.oid {
+            let relation = self.relations.get_mut(&oid).ok_or_else(unexpected)?;
+            relation.align(lookups, context.table, oid).await?;
+        }
         if is_cut_off {
             let messages = vec![context.oversized_row(None)];
-            return Ok(Some(Pending::Messages { table, messages }));
+            return Ok(Some(Pending::Messages { table, relation: oid, messages }));
         }
         let parsed = pgoutput::parse(bytes).map_err(malformed)?;
-        let Record::Change { relation, old, mut new } = parsed else {
+        let Record::Change { mut old, mut new, .. } = parsed else {
             let sweeps = changed.iter().map(|(index, context)| context.all_rows(*index));
             return Ok(Some(Pending::Truncation(sweeps.collect())));
         };
@@ -311,10 +328,13 @@ impl LogReader {
         {
             self.await_visibility(lookups).await?;
         }
-        let relation = self.relations.get(&relation).ok_or_else(unexpected)?;
+        let relation = self.relations.get(&oid).ok_or_else(unexpected)?;
+        for row in old.iter_mut().chain(&mut new) {
+            relation.arrange(row);
+        }
         if let Some(row) = &new
             && !published.is_insert_only
-            && checkpoint.tables[&published.id].reload.is_none()
+            && !checkpoint.tables[&published.id].is_reloading_all()
         {
             self.labels.on_row(published, relation, row);
         }
@@ -330,7 +350,7 @@ impl LogReader {
                 vec![context.message_with_id(&id, Some(&fields))]
             }
         };
-        Ok(Some(Pending::Messages { table, messages }))
+        Ok(Some(Pending::Messages { table, relation: oid, messages }))
     }
 }
 

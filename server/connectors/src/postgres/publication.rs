@@ -3,11 +3,14 @@
 //! PostgreSQL accepts any table into a publication, and only then rejects `UPDATE` and `DELETE` of
 //! rows that the log cannot identify. It decides that for each partition, at each statement.
 
+use std::collections::BTreeSet;
+
 use tokio_postgres::error::SqlState;
 
 use super::published_table::PublishedTable;
 use super::session::{Session, timed};
-use super::table::{Table, quote};
+use super::split_table::{SplitTable, UnsplitTable, add_new_partitions};
+use super::table::quote;
 use crate::error::ConnectorError;
 
 /// Statements that queue behind a waiting one are delayed for at most this time. It exceeds the
@@ -54,14 +57,6 @@ const WORST_IDENTITY: &str = "WITH RECURSIVE tree AS (\
         ) keys (numbers) \
     ORDER BY 2 DESC, 3 DESC, 6 DESC, 7 DESC, 4 DESC LIMIT 1";
 
-/// Whether the primary key of table `$2` is all the identity that publication `$1` needs of it.
-const KEY_SUFFICES: &str = "SELECT EXISTS (SELECT FROM pg_publication p \
-    JOIN pg_publication_rel r ON r.prpubid = p.oid AND r.prrelid = $2::oid \
-    LEFT JOIN pg_index i ON i.indrelid = r.prrelid AND i.indisprimary AND i.indimmediate \
-    WHERE p.pubname = $1::name AND (NOT (p.pubupdate OR p.pubdelete) \
-    OR (i.indkey::int2[])[0:i.indnkeyatts - 1] @> ARRAY(\
-        SELECT (regexp_matches(to_jsonb(r) ->> 'prqual', ':varattno ([0-9]+)', 'g'))[1]::int2)))";
-
 /// The statements that pass `REPLICA IDENTITY FULL` from table `$1` on to its partitions, if any.
 const INHERIT_FULL: &str = "WITH RECURSIVE tree (id) AS (\
     SELECT oid FROM pg_class WHERE oid = $1::oid AND relkind = 'p' AND relreplident = 'f' \
@@ -69,7 +64,7 @@ const INHERIT_FULL: &str = "WITH RECURSIVE tree (id) AS (\
     SELECT string_agg(format('ALTER TABLE %s REPLICA IDENTITY FULL', oid::regclass), '; ') \
     FROM pg_class WHERE oid = ANY (ARRAY(TABLE tree)) AND relkind = 'r' AND relreplident = 'd'";
 
-const MEMBERS: &str = "SELECT ARRAY(SELECT r.prrelid FROM pg_publication_rel r \
+const ENTRIES: &str = "SELECT ARRAY(SELECT r.prrelid FROM pg_publication_rel r \
     JOIN pg_publication p ON p.oid = r.prpubid WHERE p.pubname = $1::name)";
 
 /// The log names only the topmost published table of a row.
@@ -77,6 +72,8 @@ const HAS_NESTED_MEMBERS: &str = "SELECT EXISTS (SELECT FROM pg_publication p \
     JOIN pg_publication_rel r ON r.prpubid = p.oid CROSS JOIN pg_partition_ancestors(r.prrelid) a \
     JOIN pg_publication_rel above ON above.prpubid = p.oid AND above.prrelid = a.relid \
     WHERE p.pubname = $1::name AND above.oid <> r.oid)";
+
+const NESTED: &str = "a source cannot have both a table and one of its partitions";
 
 const REMOVE: &str =
     "SELECT format('ALTER PUBLICATION %I DROP TABLE ONLY %s', $1, $2::oid::regclass)";
@@ -120,12 +117,16 @@ enum BadIdentity {
 impl Publication<'_> {
     /// Creates the publication or adds tables to it, unless their writes would then fail. After an
     /// error, the caller drops the session, which rolls the transaction back.
+    ///
+    /// `may_split` says whether every node can read a split table (rule F6k).
     pub(super) async fn include(
         &self,
         session: &Session,
         tables: &[PublishedTable],
+        may_split: bool,
     ) -> Result<(), ConnectorError> {
         let name = quote(self.0);
+        add_new_partitions(session, self.0).await?;
         let members = self.members(session).await?;
         session.run(BEGIN).await?;
         if session.query(STATE, &[self.0]).await?.is_empty() {
@@ -140,49 +141,71 @@ impl Publication<'_> {
             session.run_ddl(&create).await?;
         }
         for published in tables {
-            if !members.contains(&published.table.oid) {
+            let oid = published.table.oid;
+            if !members.contains(&oid) {
+                if self.member_of(session, oid).await? != oid {
+                    return Err(ConnectorError::fatal(NESTED));
+                }
                 self.add(session, published).await?;
             } else if published.is_partial() {
                 // Both statements commit together, so the log has no gap.
-                let rows = published.table.own_rows();
-                session.run_ddl(&format!("ALTER PUBLICATION {name} DROP TABLE {rows}")).await?;
+                if let Some(removal) = self.removal(session, oid).await? {
+                    session.run_ddl(&removal).await?;
+                }
                 self.add(session, published).await?;
             }
-        }
-        for PublishedTable { table, .. } in tables.iter().filter(|one| one.table.is_partitioned) {
-            self.check_future_partitions(session, table).await?;
         }
         if let Some((_, problem)) = self.bad_identity(session).await? {
             return Err(ConnectorError::fatal(problem.to_string()));
         }
         if session.query_value::<bool>(HAS_NESTED_MEMBERS, &[self.0]).await? {
-            let reason = "a source cannot have both a table and one of its partitions";
-            return Err(ConnectorError::fatal(reason));
+            return Err(ConnectorError::fatal(NESTED));
+        }
+        for table in UnsplitTable::list(session, self.0).await? {
+            if !table.can_split {
+                return Err(ConnectorError::fatal(format!(
+                    "table {} needs REPLICA IDENTITY FULL, so its partitions are published one by \
+                     one; the user must own them all, and cannot choose columns",
+                    table.quoted
+                )));
+            }
+            if may_split {
+                table.split(session).await?;
+            }
         }
         for PublishedTable { table, .. } in tables {
-            probe_writes(session, table).await?;
+            probe_writes(session, &table.own_rows()).await?;
         }
         session.run("COMMIT").await
     }
 
-    /// Returns the object ids of the tables that were added to the publication.
+    /// Returns the object ids of the tables that were added. A split one stands for its partitions.
     pub(super) async fn members(&self, session: &Session) -> Result<Vec<u32>, ConnectorError> {
-        session.query_value(MEMBERS, &[self.0]).await
+        let entries: Vec<u32> = session.query_value(ENTRIES, &[self.0]).await?;
+        let mut members = BTreeSet::from_iter(entries);
+        for table in SplitTable::list(session, self.0).await? {
+            for partition in table.partitions(session).await? {
+                members.remove(&partition.oid);
+            }
+            members.insert(table.oid);
+        }
+        Ok(members.into_iter().collect())
     }
 
     /// Removes a table, if the publication has it.
     pub(super) async fn remove(&self, session: &Session, oid: u32) -> Result<(), ConnectorError> {
-        if !self.members(session).await?.contains(&oid) {
-            return Ok(());
-        }
-        let remove: String = session.query_value(REMOVE, &[self.0, &oid.to_string()]).await?;
-        session.run_ddl(&format!("{BEGIN}; {remove}; COMMIT")).await
+        let Some(removal) = self.removal(session, oid).await? else { return Ok(()) };
+        session.run_ddl(&format!("{BEGIN}; {removal}; COMMIT")).await
     }
 
     /// Adapts the publication to the tables as they are now. If a table's writes would fail anyway,
     /// removes it and fails, or turns the publication off if it has no other table. Returns the
     /// reason why it is off.
-    pub(super) async fn repair(&self, session: &Session) -> Result<Option<String>, ConnectorError> {
+    pub(super) async fn repair(
+        &self,
+        session: &Session,
+        may_split: bool,
+    ) -> Result<Option<String>, ConnectorError> {
         let Some(state) = session.query(STATE, &[self.0]).await?.pop() else { return Ok(None) };
         let is_on: bool = state.try_get(0)?;
         let comment: Option<String> = state.try_get(1)?;
@@ -203,11 +226,14 @@ impl Publication<'_> {
             worst = self.bad_identity(session).await?;
         }
         let reason = match worst {
-            None if !has_table => "the table was dropped, or left the publication".to_owned(),
+            None if !has_table && self.members(session).await?.is_empty() => {
+                "the table was dropped, or left the publication".to_owned()
+            }
+            None if may_split => return self.split_tables(session).await.map(|()| None),
             None | Some((_, BadIdentity::OtherIndex(_))) => return Ok(None),
-            Some((root, problem)) => {
+            Some((entry, problem)) => {
                 if self.members(session).await?.len() > 1 {
-                    self.remove(session, root).await?;
+                    self.remove(session, self.member_of(session, entry).await?).await?;
                     return Err(ConnectorError::fatal(format!(
                         "stopped publishing a table: {problem}; remove it from the connector, and \
                          add it again once it is corrected"
@@ -242,25 +268,39 @@ impl Publication<'_> {
         session.run_configured_ddl(&format!("{add}{clauses}")).await
     }
 
-    /// Fails if a table's writes depend on `REPLICA IDENTITY FULL`. A new partition has only the
-    /// primary key, and then breaks every statement that could reach it.
-    async fn check_future_partitions(
-        &self,
-        session: &Session,
-        table: &Table,
-    ) -> Result<(), ConnectorError> {
-        if session.query_value::<bool>(KEY_SUFFICES, &[self.0, &table.oid.to_string()]).await? {
-            return Ok(());
+    /// Splits the tables that an earlier release has published, or that have lost their key.
+    async fn split_tables(&self, session: &Session) -> Result<(), ConnectorError> {
+        for table in UnsplitTable::list(session, self.0).await?.iter().filter(|one| one.can_split) {
+            session.run(BEGIN).await?;
+            // A table that is in use stays published as a whole until the next check.
+            let end = if table.split(session).await.is_ok() { "COMMIT" } else { "ROLLBACK" };
+            session.run(end).await?;
         }
-        Err(ConnectorError::fatal(format!(
-            "a new partition of table {} would make UPDATE and DELETE fail, because it does not \
-             inherit REPLICA IDENTITY FULL; the table needs a primary key, and where can use only \
-             key columns; or list its partitions instead",
-            table.quoted
-        )))
+        Ok(())
     }
 
-    /// Returns the worst problem, with the object id of the member that has it.
+    /// Returns the split table that has `oid` as a partition, or else `oid`.
+    async fn member_of(&self, session: &Session, oid: u32) -> Result<u32, ConnectorError> {
+        for table in SplitTable::list(session, self.0).await? {
+            if table.partitions(session).await?.iter().any(|partition| partition.oid == oid) {
+                return Ok(table.oid);
+            }
+        }
+        Ok(oid)
+    }
+
+    /// Returns the statements that remove a table, if the publication has it.
+    async fn removal(&self, session: &Session, oid: u32) -> Result<Option<String>, ConnectorError> {
+        if let Some(table) = SplitTable::find(session, self.0, oid).await? {
+            return table.removal(session).await.map(Some);
+        }
+        if !session.query_value::<Vec<u32>>(ENTRIES, &[self.0]).await?.contains(&oid) {
+            return Ok(None);
+        }
+        session.query_value(REMOVE, &[self.0, &oid.to_string()]).await
+    }
+
+    /// Returns the worst problem, with the object id of the listed table that has it.
     async fn bad_identity(
         &self,
         session: &Session,
@@ -287,8 +327,8 @@ impl Publication<'_> {
     }
 }
 
-/// Gives new partitions the `REPLICA IDENTITY FULL` of their table, and returns whether it did.
-/// PostgreSQL has rejected their updates and deletes until now, so the log lacks nothing.
+/// Gives new partitions the `REPLICA IDENTITY FULL` of a table that is not split yet, and returns
+/// whether it did. PostgreSQL has rejected their updates and deletes, so the log lacks nothing.
 async fn inherit_full_identity(session: &Session, root: u32) -> Result<bool, ConnectorError> {
     let alter: Option<String> = session.query_value(INHERIT_FULL, &[&root.to_string()]).await?;
     let Some(alter) = alter else { return Ok(false) };
@@ -303,8 +343,8 @@ async fn inherit_full_identity(session: &Session, root: u32) -> Result<bool, Con
 /// Lets the server apply its own rules, which a later version may extend. `UPDATE` has the same
 /// ones. `EXPLAIN` checks every partition and runs nothing, whereas `WHERE false` would skip the
 /// partitions and fire statement triggers.
-async fn probe_writes(session: &Session, table: &Table) -> Result<(), ConnectorError> {
-    let probe = format!("SAVEPOINT probe; EXPLAIN DELETE FROM {}", table.own_rows());
+pub(super) async fn probe_writes(session: &Session, rows: &str) -> Result<(), ConnectorError> {
+    let probe = format!("SAVEPOINT probe; EXPLAIN DELETE FROM {rows}");
     match timed(session.client.batch_execute(&probe)).await? {
         Err(error) if error.code() != Some(&SqlState::INSUFFICIENT_PRIVILEGE) => Err(error.into()),
         // An owner may have revoked its own DELETE.

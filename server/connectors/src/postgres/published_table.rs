@@ -11,6 +11,7 @@ use super::row_id::RowId;
 use super::selection::{PublishedPart, Selection};
 use super::session::Session;
 use super::source_config::WantedTable;
+use super::split_table::{Partition, SplitTable};
 use super::table::Table;
 use crate::error::ConnectorError;
 
@@ -27,18 +28,18 @@ const COLUMN_TYPES: &str = "WITH RECURSIVE chain AS (\
     (SELECT json_agg(enumlabel ORDER BY enumsortorder)::text FROM pg_enum WHERE enumtypid = id) \
     FROM chain JOIN pg_type t ON t.oid = chain.id AND t.typbasetype = 0 ORDER BY attnum";
 
-/// For each table in `$2` whose inserts the publication has under the table's own name: whether it
-/// has the other changes too, and the catalog entry that includes the table or its schema. Another
-/// column list or row filter is another entry.
+/// For each table in `$2`, if publication `$1` has inserts: whether it has the other changes too,
+/// the catalog entry that includes the table or its schema, and whether the changes have the
+/// table's own name. Another column list or row filter is another entry.
 const MEMBERSHIPS: &str = "SELECT c.oid, \
     p.pubupdate AND p.pubdelete AND p.pubtruncate, \
     coalesce(r.oid, (SELECT min(d.objid) FROM pg_depend d JOIN pg_depend e USING (classid, objid) \
         WHERE d.refclassid = p.tableoid AND d.refobjid = p.oid \
-        AND e.refclassid = 'pg_namespace'::regclass AND e.refobjid = c.relnamespace), p.oid) \
+        AND e.refclassid = 'pg_namespace'::regclass AND e.refobjid = c.relnamespace), p.oid), \
+    c.oid IN (SELECT relid FROM pg_get_publication_tables($1)) \
     FROM pg_publication p JOIN pg_class c ON c.oid = ANY ($2::oid[]) \
     LEFT JOIN pg_publication_rel r ON r.prpubid = p.oid AND r.prrelid = c.oid \
-    WHERE p.pubname = $1::name AND p.pubinsert \
-    AND c.oid IN (SELECT relid FROM pg_get_publication_tables($1))";
+    WHERE p.pubname = $1::name AND p.pubinsert";
 
 /// A value that changes with the publication `$1` and with the definitions of the tables `$2`.
 const CATALOG_VERSION: &str = "SELECT coalesce(sum(hashtextextended(entry, 0)), 0)::text FROM (\
@@ -68,9 +69,9 @@ const UNKEYED: &str = "SELECT c.oid::regclass::text FROM pg_index i \
     AND NOT (i.indkey::int2[])[0:i.indnkeyatts - 1] @> (k.indkey::int2[])[0:k.indnkeyatts - 1] \
     LIMIT 1";
 
-/// A table among table `$1` and its partitions that does not log whole old rows.
+/// A table that does not log whole old rows, among table `$1` and, if `$2`, its partitions.
 const NOT_FULL: &str = "WITH RECURSIVE tree (id) AS (SELECT $1::oid UNION ALL \
-    SELECT inhrelid FROM tree JOIN pg_inherits ON inhparent = id) \
+    SELECT inhrelid FROM tree JOIN pg_inherits ON inhparent = id AND $2::bool) \
     SELECT oid::regclass::text FROM pg_class WHERE oid = ANY (ARRAY(TABLE tree)) \
     AND (relispartition AND relkind = 'r' OR oid = $1::oid) AND relreplident <> 'f' LIMIT 1";
 
@@ -97,6 +98,8 @@ pub(super) struct PublishedTable {
     pub(super) selection: Selection,
     /// The columns and rows that the publication has now.
     pub(super) part: PublishedPart,
+    /// The partitions, if the table is split (rule F6k).
+    pub(super) partitions: Vec<Partition>,
     /// The origin of the message keys, unless that is the primary key.
     pub(super) row_id: Option<RowId>,
     pub(super) is_insert_only: bool,
@@ -119,7 +122,15 @@ impl PublishedTable {
                 table.quoted
             )));
         }
-        let row_id = choose_key(session, &mut table, wanted).await?;
+        let mut partitions = Vec::new();
+        let mut is_split = false;
+        if table.is_partitioned
+            && let Some(split) = SplitTable::find(session, publication, table.oid).await?
+        {
+            partitions = split.partitions(session).await?;
+            is_split = true;
+        }
+        let row_id = choose_key(session, &mut table, wanted, is_split).await?;
         table.former_columns = wanted.selection.clone();
         let part = PublishedPart::read(session, publication, &table).await?;
         for column in &mut table.columns {
@@ -181,6 +192,7 @@ impl PublishedTable {
             description,
             selection: wanted.selection.clone(),
             part: part.unwrap_or_default(),
+            partitions,
             row_id,
             is_insert_only: wanted.is_insert_only,
         })
@@ -189,6 +201,13 @@ impl PublishedTable {
     /// Returns whether the options or the publication leave out columns or rows.
     pub(super) fn is_partial(&self) -> bool {
         !self.selection.is_everything() || !self.part.is_everything()
+    }
+
+    /// Returns whether the log may name the table's partitions, also after a split that another
+    /// instance of the source has made since this description.
+    pub(super) fn may_be_split(&self) -> bool {
+        let may_need_full = self.row_id.is_some() || self.part.filter.is_some();
+        self.table.is_partitioned && (may_need_full || !self.partitions.is_empty())
     }
 
     /// Describes all tables of a source. A primary key does not span the tables that inherit from
@@ -248,9 +267,18 @@ pub(super) async fn identify(
     tables: &[PublishedTable],
 ) -> Result<Vec<Option<TableIdentity>>, ConnectorError> {
     let mut found = Vec::new();
-    for row in session.query(MEMBERSHIPS, &[publication, &oid_array(tables)]).await? {
-        if row.try_get::<_, bool>(1)? || tables.iter().all(|one| one.is_insert_only) {
-            found.push(TableIdentity { oid: row.try_get(0)?, membership: row.try_get(2)? });
+    let rows = session.query(MEMBERSHIPS, &[publication, &oid_array(tables)]).await?;
+    // In this order, a table that is split meanwhile is in at least one of the results.
+    let split_tables = SplitTable::list(session, publication).await?;
+    for row in rows {
+        let oid: u32 = row.try_get(0)?;
+        if !row.try_get::<_, bool>(1)? && !tables.iter().all(|one| one.is_insert_only) {
+            continue;
+        }
+        if let Some(split) = split_tables.iter().find(|split| split.oid == oid) {
+            found.push(TableIdentity { oid, membership: split.membership });
+        } else if row.try_get::<_, bool>(3)? {
+            found.push(TableIdentity { oid, membership: row.try_get(2)? });
         }
     }
     let find = |one: &PublishedTable| found.iter().find(|it| it.oid == one.table.oid).copied();
@@ -282,10 +310,14 @@ async fn choose_key(
     session: &Session,
     table: &mut Table,
     wanted: &WantedTable,
+    is_split: bool,
 ) -> Result<Option<RowId>, ConnectorError> {
     let has_key = !table.key.is_empty() && table.key_columns().all(|column| !column.is_generated);
     let row_id = if wanted.is_full_row {
-        if let Some(row) = session.query(NOT_FULL, &[&table.oid.to_string()]).await?.pop() {
+        // The partitions of a split table get their identity when they are published.
+        let with_partitions = (!is_split).to_string();
+        let oid = table.oid.to_string();
+        if let Some(row) = session.query(NOT_FULL, &[&oid, &with_partitions]).await?.pop() {
             let name: String = row.try_get(0)?;
             return Err(ConnectorError::fatal(format!(
                 "full_row needs whole old rows in the log; run ALTER TABLE {name} REPLICA IDENTITY \

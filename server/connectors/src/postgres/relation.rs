@@ -13,13 +13,57 @@ use super::table::{Table, ValueKind, text_array};
 use crate::batch::SourceMessage;
 use crate::error::ConnectorError;
 
+/// Whether the tables `$1` and `$2` both exist, and have their columns in the same order.
+const HAVE_SAME_ORDER: &str = "SELECT count(*) = 2 AND count(DISTINCT names) = 1 FROM (\
+    SELECT array_agg(attname ORDER BY attnum) FROM pg_attribute \
+    WHERE attrelid IN ($1::oid, $2::oid) AND attnum > 0 AND NOT attisdropped \
+    GROUP BY attrelid) tables (names)";
+
 /// A table as it was at the current position of the log.
 pub(super) struct Relation {
     /// Each column's name and the object id of its type.
     pub(super) columns: Vec<(String, u32)>,
+    /// The index of each column in the logged rows, after [`Self::align`].
+    order: Option<Vec<usize>>,
 }
 
 impl Relation {
+    pub(super) fn new(columns: Vec<(String, u32)>) -> Self {
+        Self { columns, order: None }
+    }
+
+    /// Gives the columns of a partition the order of its table, on which the hash of a row depends.
+    pub(super) async fn align(
+        &mut self,
+        lookups: &Session,
+        table: &Table,
+        partition: u32,
+    ) -> Result<(), ConnectorError> {
+        if self.order.is_some() {
+            return Ok(());
+        }
+        let mut order: Vec<usize> = (0..self.columns.len()).collect();
+        let place = |index: &usize| table.position(&self.columns[*index].0).unwrap_or(usize::MAX);
+        let table_oid = table.oid.to_string();
+        let partition = partition.to_string();
+        // If the catalog has one order, the log differs by a migration, which must stay visible.
+        if !order.is_sorted_by_key(place)
+            && !lookups.query_value::<bool>(HAVE_SAME_ORDER, &[&table_oid, &partition]).await?
+        {
+            order.sort_by_key(place);
+        }
+        self.columns = order.iter().map(|index| self.columns[*index].clone()).collect();
+        self.order = Some(order);
+        Ok(())
+    }
+
+    /// Puts the values of a logged row into the order of the columns.
+    pub(super) fn arrange(&self, row: &mut Vec<Value<'_>>) {
+        if let Some(order) = self.order.as_ref().filter(|order| !order.is_sorted()) {
+            *row = order.iter().filter_map(|index| row.get(*index).copied()).collect();
+        }
+    }
+
     /// Returns whether a column may have another name in `table`. The log has no column numbers,
     /// so only the fingerprint can tell that one was dropped, and another added.
     pub(super) async fn may_be_renamed_in(

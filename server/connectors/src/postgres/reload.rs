@@ -26,6 +26,22 @@ pub(super) async fn start(
     progress.snapshot = Some(SnapshotProgress::default());
     progress.reload = Some(Reload::Detected(xid));
     progress.load_lsn = Some(lsn);
+    progress.partitions.loading.clear();
+    Ok(())
+}
+
+/// Starts a reload of only some partitions (rule F6k). One of the whole table starts again instead.
+pub(super) async fn start_partitions(
+    session: &Session,
+    progress: &mut TableProgress,
+    mut partitions: Vec<u32>,
+) -> Result<(), ConnectorError> {
+    let is_loading_all = progress.is_loading() && progress.partitions.loading.is_empty();
+    partitions.append(&mut progress.partitions.loading);
+    start(session, progress).await?;
+    if !is_loading_all {
+        progress.partitions.loading = partitions;
+    }
     Ok(())
 }
 

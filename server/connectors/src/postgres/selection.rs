@@ -15,6 +15,7 @@ use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 
 use super::session::Session;
+use super::split_table::SplitTable;
 use super::table::{Identifier, Table, list, quote};
 use crate::error::{ConfigError, ConnectorError};
 
@@ -124,13 +125,28 @@ impl Selection {
 }
 
 impl PublishedPart {
-    /// Returns `None` unless the publication lists the table.
+    /// Returns `None` unless the publication lists the table, or its partitions in its place.
     pub(super) async fn read(
         session: &Session,
         publication: &str,
         table: &Table,
     ) -> Result<Option<Self>, ConnectorError> {
-        let oid = table.oid.to_string();
+        let part = Self::read_entry(session, publication, table.oid).await?;
+        if part.is_none()
+            && table.is_partitioned
+            && let Some(split) = SplitTable::find(session, publication, table.oid).await?
+        {
+            return Self::read_entry(session, &split.anchor, table.oid).await;
+        }
+        Ok(part)
+    }
+
+    pub(super) async fn read_entry(
+        session: &Session,
+        publication: &str,
+        oid: u32,
+    ) -> Result<Option<Self>, ConnectorError> {
+        let oid = oid.to_string();
         let Some(row) = session.query(ENTRY, &[publication, &oid]).await?.pop() else {
             return Ok(None);
         };

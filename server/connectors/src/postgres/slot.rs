@@ -9,6 +9,7 @@ use super::publication::Publication;
 use super::published_table::{PublishedTable, identify};
 use super::replication::Replication;
 use super::session::{Session, timed_for};
+use super::split_table::{add_new_partitions, drop_anchors};
 use super::table::{IDENTIFIER_BYTES_MAX, Identifier, quote};
 use crate::connector::ConnectorIdentity;
 use crate::error::ConnectorError;
@@ -76,6 +77,8 @@ pub(super) struct Slot {
     own_publication: String,
     /// The publication that the user manages, if the source has none of its own.
     given_publication: Option<Identifier>,
+    /// Whether every node that may run the source can read a split table (rule F6k).
+    pub(super) may_split: bool,
 }
 
 /// The facts about a server and its slot that a reader acts on.
@@ -113,7 +116,8 @@ impl Slot {
         name.push_str(&suffix);
         let is_given = given_name.is_some();
         let own_publication = name.clone();
-        Self { name: given_name.unwrap_or(name), is_given, own_publication, given_publication }
+        let name = given_name.unwrap_or(name);
+        Self { name, is_given, own_publication, given_publication, may_split: false }
     }
 
     pub(super) fn publication(&self) -> &str {
@@ -146,7 +150,7 @@ impl Slot {
             || identify(session, &self.own_publication, tables).await?.contains(&None)
         {
             self.drop_all(session).await?;
-            Publication(&self.own_publication).include(session, tables).await?;
+            Publication(&self.own_publication).include(session, tables, self.may_split).await?;
         }
         Ok(())
     }
@@ -183,7 +187,7 @@ impl Slot {
         if !self.owns_publication() {
             return Ok(());
         }
-        let ended = Publication(&self.own_publication).repair(session).await?;
+        let ended = Publication(&self.own_publication).repair(session, self.may_split).await?;
         if self.is_given {
             let Some(reason) = ended else { return Ok(()) };
             let cause = format!(
@@ -200,6 +204,14 @@ impl Slot {
             Gap::AllTables,
             &format!("stopped publishing and dropped the replication slot: {reason}"),
         ))
+    }
+
+    /// Adds the new partitions of split tables to the source's own publication.
+    pub(super) async fn add_new_partitions(&self, session: &Session) -> Result<(), ConnectorError> {
+        if !self.owns_publication() {
+            return Ok(());
+        }
+        add_new_partitions(session, &self.own_publication).await
     }
 
     /// Checks that the slot and its publication can still be read.
@@ -311,6 +323,7 @@ impl Slot {
     }
 
     async fn drop_publication(&self, session: &Session) -> Result<(), ConnectorError> {
+        timed_for(DROP_TIMEOUT, drop_anchors(session, &self.own_publication)).await??;
         let sql = format!("DROP PUBLICATION IF EXISTS {}", quote(&self.own_publication));
         timed_for(DROP_TIMEOUT, session.run_ddl(&sql)).await?
     }

@@ -44,6 +44,8 @@ pub(super) struct SnapshotReader {
     last_key: Vec<String>,
     /// The message of that row, if the previous batch had no room for it.
     pending: Vec<SourceMessage>,
+    /// The partitions to which the snapshot is limited, if any.
+    partitions: Vec<u32>,
 }
 
 impl SnapshotReader {
@@ -86,8 +88,10 @@ impl SnapshotReader {
                 table.quoted
             )));
         }
-        let progress = checkpoint.table_mut(id).snapshot.clone().unwrap_or_default();
-        Ok(Self { page: None, page_rows: 0, last_key: progress.last_key, pending: Vec::new() })
+        let progress = checkpoint.table_mut(id);
+        let last_key = progress.snapshot.clone().unwrap_or_default().last_key;
+        let partitions = progress.partitions.loading.clone();
+        Ok(Self { page: None, page_rows: 0, last_key, pending: Vec::new(), partitions })
     }
 
     /// Ends the connector's snapshot and fails, if a statement such as `ALTER TABLE` waits for it:
@@ -173,7 +177,7 @@ impl SnapshotReader {
                     return Ok(None);
                 }
             }
-            let sql = page_query(published, self.last_key.is_empty());
+            let sql = page_query(published, &self.partitions, self.last_key.is_empty());
             let key: Vec<_> =
                 self.last_key.iter().map(|text| (TextParameter(text), Type::TEXT)).collect();
             self.page = Some(Box::pin(timed(session.client.query_typed_raw(&sql, key)).await??));
@@ -210,12 +214,10 @@ pub(super) async fn visible_transactions(
 }
 
 /// Selects each row's key, and its values unless they are far too large.
-fn page_query(published: &PublishedTable, is_first: bool) -> String {
+fn page_query(published: &PublishedTable, partitions: &[u32], is_first: bool) -> String {
     let PublishedTable { table, key_order, .. } = published;
     let columns = list(table.published_columns(), |column| column.quoted.clone());
-    let rows = table.own_rows();
     let filter = published.part.filter.as_deref().unwrap_or("true");
-    let scan = format!("SELECT {columns} FROM {rows} AS t WHERE ({filter})");
     let first_rows = match published.row_id {
         None => format!("ORDER BY {} LIMIT {PAGE_ROWS_MAX}", table.key_list()),
         // Keeps the planner from computing the fields twice.
@@ -223,8 +225,11 @@ fn page_query(published: &PublishedTable, is_first: bool) -> String {
     };
     let ranges = if is_first { vec!["true".to_owned()] } else { key_order.later_ranges() };
     // With `OR` in place of a union, each page would scan the index from its start.
-    let scans: Vec<String> =
-        ranges.iter().map(|range| format!("({scan} AND {range} {first_rows})")).collect();
+    let mut scans = Vec::new();
+    for rows in scanned_tables(published, partitions) {
+        let scan = format!("SELECT {columns} FROM {rows} AS t WHERE ({filter})");
+        scans.extend(ranges.iter().map(|range| format!("({scan} AND {range} {first_rows})")));
+    }
     format!(
         "SELECT keys, CASE WHEN pg_column_size(fields) <= {} THEN fields END \
          FROM (SELECT {} AS keys, {} AS fields FROM ({}) AS t {first_rows}) page",
@@ -233,4 +238,17 @@ fn page_query(published: &PublishedTable, is_first: bool) -> String {
         text_array(table.published_columns()),
         scans.join(" UNION ALL "),
     )
+}
+
+/// Returns the SQL for the whole table, or for each of `partitions` that it still has.
+fn scanned_tables(published: &PublishedTable, partitions: &[u32]) -> Vec<String> {
+    if partitions.is_empty() {
+        return vec![published.table.own_rows()];
+    }
+    // The table itself has no rows, and keeps the query valid if all partitions are gone.
+    let mut tables = vec![format!("ONLY {}", published.table.quoted)];
+    for partition in published.partitions.iter().filter(|one| partitions.contains(&one.oid)) {
+        tables.push(format!("ONLY {}", partition.quoted));
+    }
+    tables
 }

@@ -5,12 +5,14 @@
 
 use std::time::Duration;
 
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 use sprawl_core::tasks::connectors::{Gap, SourceTable};
 use tokio::time::timeout;
 
 use super::baseline::Baseline;
 use super::checkpoint::{Checkpoint, SnapshotProgress, TableIdentity, TableProgress};
 use super::cursor::{Cursor, Origin};
+use super::followed_partitions::FollowedPartitions;
 use super::publication::Publication;
 use super::published_table::{PublishedTable, identify};
 use super::reload;
@@ -237,7 +239,7 @@ impl PostgresSource {
             return Ok(position);
         }
         if slot.owns_publication() {
-            Publication(slot.publication()).include(&session, &tables).await?;
+            Publication(slot.publication()).include(&session, &tables, slot.may_split).await?;
         }
         let identities = require_published(&session, slot, &tables).await?;
         let baselines = Baseline::read_all(&self.origin, &session, &tables).await?;
@@ -258,7 +260,7 @@ impl PostgresSource {
         let mut tables = PublishedTable::describe_all(&session, slot.publication(), tables).await?;
         tables.retain(|one| position.tables[&one.id].selection != one.selection.digest());
         let earlier = identify(&session, slot.publication(), &tables).await?;
-        Publication(slot.publication()).include(&session, &tables).await?;
+        Publication(slot.publication()).include(&session, &tables, slot.may_split).await?;
         let identities = require_published(&session, slot, &tables).await?;
         for (index, table) in tables.iter().enumerate() {
             let progress = position.table_mut(&table.id);
@@ -318,6 +320,7 @@ impl PostgresSource {
                 reload: None,
                 needs_report: false,
                 selection: selection.digest(),
+                partitions: FollowedPartitions::default(),
             };
             position.tables.insert(id, progress);
         }
@@ -337,6 +340,10 @@ impl Connector for PostgresSource {
             }
             result
         })
+    }
+
+    fn set_feature_level(&mut self, level: u32) {
+        self.origin.slot.may_split = level >= SAFE_DEFAULTS_LEVEL;
     }
 
     fn accept_gap(&mut self, gap: Gap) {
@@ -363,6 +370,8 @@ impl Connector for PostgresSource {
             let session = database.connect_source().await?;
             slot.protect(&session).await?;
             SnapshotReader::give_way(&session).await?;
+            // A partition that cannot be added harms nobody, and is reported once the source reads.
+            drop(slot.add_new_partitions(&session).await);
             slot.lag(&session).await
         })
     }

@@ -99,6 +99,7 @@ impl<'a> Source<'a> {
         }
         let Destinations { connectors, actor, .. } = &self.destinations;
         connectors.service.actors().admit(actor).map_err(|_| Interruption::Suspended)?;
+        self.connector.set_feature_level(connectors.service.view().level);
         let committed = store.state().checkpoint.clone();
         let changes = match self.uncommitted.take() {
             Some((changes, _)) => changes,

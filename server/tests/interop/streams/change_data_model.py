@@ -18,6 +18,9 @@ SERVER_SETUP = """CREATE SCHEMA extensions; CREATE EXTENSION citext SCHEMA exten
 SECRET = "personal-data"
 CUSTOMERS = 12
 ORDERS = 30
+KEY_FILTER = "id % 5 <> 0"
+# It needs REPLICA IDENTITY FULL, which the partitions that a migration adds do not have.
+VALUE_FILTER = "product <> 3"
 MIXED_CASE = "(ARRAY['a', 'B', 'é', 'Z '])[n % 4 + 1] || n"
 # The types of a customer's key, each with the key of customer number n.
 KEY_TYPES = [
@@ -82,7 +85,8 @@ class Application:
         self.layout = self.random.choice(["plain", "partitioned", "inherited"])
         self.query, self.result_key, self.result_values = self.random.choice(QUERIES)
         self.hides_secret = self.chance(0.4) and version >= 15
-        self.order_filter = "id % 5 <> 0" if self.chance(0.3) and version >= 15 else None
+        order_filter = self.random.choice([None, None, KEY_FILTER, VALUE_FILTER, VALUE_FILTER])
+        self.order_filter = order_filter if version >= 15 else None
         self.has_visits = self.chance(0.5)
         self.has_clicks = self.chance(0.3)
         self.labels = ["new", "a, b"]
@@ -109,12 +113,16 @@ class Application:
         parent = "FOREIGN KEY (customer) REFERENCES customers ON UPDATE CASCADE ON DELETE CASCADE"
         layout = {
             "plain": "",
-            "partitioned": """PARTITION BY LIST (region);
-                CREATE TABLE spare (LIKE orders);
+            "partitioned": f"""PARTITION BY LIST (region);
+                CREATE TABLE spare (amount int, product int, customer {self.key_type},
+                    region int NOT NULL, id int NOT NULL);
                 CREATE TABLE east PARTITION OF orders FOR VALUES IN (0);
                 CREATE TABLE west PARTITION OF orders FOR VALUES IN (1, 2)""",
             "inherited": f"; CREATE TABLE archive ({key}) INHERITS (orders)",
         }[self.layout]
+        if self.order_filter == VALUE_FILTER:
+            for table in ["east", "west"] if self.layout == "partitioned" else ["orders"]:
+                layout += f"; ALTER TABLE {table} REPLICA IDENTITY FULL"
         identity = "FULL" if self.chance(0.3) and not self.hides_secret else "DEFAULT"
         unique = self.random.choice(["", "UNIQUE", "UNIQUE DEFERRABLE"])
         reference = ", FOREIGN KEY (customer) REFERENCES customers_copy" * self.chance(0.4)
@@ -163,6 +171,12 @@ class Application:
         if self.has_visits:
             tables.append({"table": "visits", "full_row": True})
         return tables
+
+    def count_unpublished_partitions(self) -> int:
+        """Returns the number of added partitions that the source had to publish itself."""
+        if self.order_filter != VALUE_FILTER:
+            return 0
+        return self.has_north + self.is_spare_attached
 
     def rows_of(self, table: str) -> str:
         """Returns a subquery for the rows that a table's topic must have."""

@@ -226,6 +226,10 @@ class Pipeline:
                 # These versions must report an attach (rule F6i). The rows are compared anyway.
                 if self.version < 15 and "ATTACH PARTITION" in "".join(self.history):
                     reasons = [one for one in reasons if "after ATTACH PARTITION" not in one]
+                # A partition that is written at once is reported, but only once (rule F6k).
+                late = [one for one in reasons if "a new partition was written" in one]
+                for reason in late[: self.application.count_unpublished_partitions()]:
+                    reasons.remove(reason)
                 found[f"{role} dead letters"] = "; ".join(reasons[:3])
         return {subject: text for subject, text in found.items() if text}
 

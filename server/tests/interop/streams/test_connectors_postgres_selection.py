@@ -119,19 +119,6 @@ def test_unsuitable_option_leaves_the_table_writable(
     assert shop.sql("UPDATE a SET age = 1; TABLE pg_replication_slots") == ""
 
 
-@pytest.mark.parametrize(
-    ("key", "option"), [("PRIMARY KEY", {"where": "age > 1"}), ("", {"full_row": True})]
-)
-def test_table_whose_next_partition_would_break_updates_is_refused(
-    shop: Shop, key: str, option: JsonObject
-) -> None:
-    shop.sql(f"""DROP TABLE a; CREATE TABLE a (id int {key}, age int) PARTITION BY LIST (id); {FULL}
-        CREATE TABLE a1 PARTITION OF a FOR VALUES IN (1); ALTER TABLE a1 REPLICA IDENTITY FULL""")
-    shop.start({"table": "a"} | option)
-    assert "a new partition" in shop.error()
-    shop.sql("CREATE TABLE a2 PARTITION OF a FOR VALUES IN (2); UPDATE a SET age = 1")
-
-
 @pytest.mark.long
 def test_new_partition_of_a_running_source_gets_the_full_identity(shop: Shop) -> None:
     shop.sql(f"""DROP TABLE a; CREATE TABLE a (id int PRIMARY KEY) PARTITION BY LIST (id); {FULL}
