@@ -126,8 +126,11 @@ impl DeadLetterQueue {
         let described = node.find(&format!("/topics/{named}")).await?;
         let config = described.as_ref().map(models::Topic::read).unwrap_or_default().config;
         let configured = models::TopicConfig::read(&config).dead_letter_topic;
-        let target =
-            configured.as_deref().map(str::parse).transpose()?.or(topic::dead_letters(&named));
+        // The node puts a placeholder, which is no valid name, in place of a hidden target.
+        let custom = configured.as_deref().map(str::parse).transpose().map_err(|_| {
+            anyhow::anyhow!("topic '{named}' sends its dead letters to one that you may not see")
+        })?;
+        let target = custom.or(topic::dead_letters(&named));
         let is_system = named.as_str().split('.').next() == Some(DEAD_LETTERS);
         let target = if is_system { None } else { target };
         if let Some(target) = &target

@@ -111,8 +111,9 @@ async fn configure(
     let action = AuditedAction::new("topic.update", format!("/topics/{topic}"));
     let detail =
         |outcome: &ConfigureOutcome| Some(Detail::Topic { config: outcome.topic.config.clone() });
-    let ConfigureOutcome { view, topic, warnings } = audited(call, action, change, detail).await?;
-    Ok((describe_settings(&view, &topic), warnings))
+    let ConfigureOutcome { view, topic, dead_letter_topic, warnings } =
+        audited(call, action, change, detail).await?;
+    Ok((describe_settings(&view, &topic, dead_letter_topic), warnings))
 }
 
 fn parse_settings(
@@ -162,14 +163,19 @@ fn describe(info: &TopicInfo) -> pb::Topic {
     };
     pb::Topic {
         name: info.topic.name.to_string(),
-        settings: Some(describe_settings(&info.view, &info.topic)),
+        settings: Some(describe_settings(&info.view, &info.topic, info.dead_letter_topic.clone())),
         partitions: info.partitions.iter().map(partition).collect(),
         message_count: info.message_count(),
         subscribers: fields::texts(info.subscribers()),
     }
 }
 
-fn describe_settings(view: &View, Topic { name, config, .. }: &Topic) -> pb::TopicSettings {
+/// `dead_letter_topic` is that setting as the caller may see it.
+fn describe_settings(
+    view: &View,
+    Topic { name, config, .. }: &Topic,
+    dead_letter_topic: Option<String>,
+) -> pb::TopicSettings {
     let durability = match config.durability {
         Durability::Fsync => pb::Durability::Fsync,
         Durability::Replicated => pb::Durability::Replicated,
@@ -194,7 +200,7 @@ fn describe_settings(view: &View, Topic { name, config, .. }: &Topic) -> pb::Top
         retention_bytes: config.retention_bytes,
         ttl: config.ttl.map(proto_duration),
         max_message_bytes: config.message_bytes_max,
-        dead_letter_topic: config.dead_letter_topic.as_ref().map(ToString::to_string),
+        dead_letter_topic,
         compaction: Some(config.compaction),
         tier: tier.into(),
         routing: routing.into(),

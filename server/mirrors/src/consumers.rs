@@ -103,10 +103,14 @@ impl Mirrors {
             .into_iter()
             .filter_map(|(id, at)| Some((view.subscriptions.get(id)?.clone(), at)));
         let exports: Vec<_> = known.map(|(one, at)| self.export_consumer(view, one, at)).collect();
-        Ok(stream::iter(exports)
-            .buffered(Limit::MirrorRequests.get(CONCURRENT_REQUESTS))
-            .collect()
-            .await)
+        let exports =
+            stream::iter(exports).buffered(Limit::MirrorRequests.get(CONCURRENT_REQUESTS));
+        let mut consumers: Vec<SourceConsumer> = exports.collect().await;
+        for consumer in &mut consumers {
+            // A wildcard names no topic, and the copy needs it to read the visible ones.
+            consumer.patterns.retain(|one| one.plain().is_none_or(|name| visible.has_topic(&name)));
+        }
+        Ok(consumers)
     }
 
     async fn export_consumer(

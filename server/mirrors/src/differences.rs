@@ -22,6 +22,9 @@ pub enum Difference {
          mirror's token consume it"
     )]
     DeadLetters(TopicName),
+    /// The token may not see the dead-letter target of a topic, so the copy lacks that setting.
+    #[error("the mirror's token may not see the dead-letter topic of '{0}'; let it consume that")]
+    HiddenDeadLetters(TopicName),
     /// The token may not see some consumers of a topic.
     #[error("the mirror's token may not see all consumers of '{0}'; give it a grant on them")]
     HiddenConsumers(TopicName),
@@ -49,7 +52,13 @@ impl Comparison {
         let taken =
             names.filter(|name| view.topics.contains_key(*name) && !mirror.owns(view, name));
         let mut all: Vec<_> = taken.cloned().map(Difference::TopicConflict).collect();
-        all.extend(survey.unlisted_dead_letters.iter().cloned().map(Difference::DeadLetters));
+        for name in survey.unlisted_dead_letters.iter().cloned() {
+            if listing.topics.iter().any(|topic| topic.name == name) {
+                all.push(Difference::HiddenDeadLetters(name));
+            } else {
+                all.push(Difference::DeadLetters(name));
+            }
+        }
         all.extend(survey.with_hidden_consumers.iter().cloned().map(Difference::HiddenConsumers));
         for consumer in &survey.consumers {
             if view.settings.is_local_consumer(&consumer.id, mirror.token) {

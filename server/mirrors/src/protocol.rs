@@ -135,7 +135,8 @@ pub(crate) struct Survey {
     pub(crate) with_hidden_consumers: Vec<TopicName>,
     /// The topics that the caller may not make read-only.
     pub(crate) unmanaged: Vec<TopicName>,
-    /// The dead-letter topics that exist, but are not offered.
+    /// The dead-letter topics that exist, but are not offered. A target that the caller may not see
+    /// goes by the name of the listed topic that sends to it.
     pub(crate) unlisted_dead_letters: Vec<TopicName>,
     pub(crate) acks: Vec<(SubscriptionId, TopicName, u32, Acknowledgements)>,
     pub(crate) barriers: Vec<(TopicName, u32, BarrierList)>,

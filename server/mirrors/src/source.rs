@@ -13,6 +13,7 @@ use futures_util::future::{join_all, select_all};
 use futures_util::{StreamExt as _, stream};
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::cluster::access::Action;
+use sprawl_core::cluster::dead_letter_route::DeadLetterRoute;
 use sprawl_core::cluster::layout::Layout;
 use sprawl_core::cluster::metadata::{
     CatalogChange, SettingKey, SettingScope, SettingUpdate, SettingValue, View, WriteMode,
@@ -200,11 +201,21 @@ impl Mirrors {
         view: &View,
         request: &SourceRequest,
     ) -> Result<Listing, ServiceError> {
-        let describe = |topic: Arc<Topic>| SourceTopic {
-            name: topic.name.clone(),
-            config: topic.config.clone(),
-            settings: offered_settings(view, &topic.name, request),
-            partitions: topic.partitions.iter().map(|range| range.partition).collect(),
+        let visible = self.service.access().visibility(caller)?;
+        let describe = |topic: Arc<Topic>| {
+            let name = topic.name.clone();
+            let mut config = topic.config.clone();
+            let mut settings = offered_settings(view, &name, request);
+            if self.service.topics().hides_dead_letter_target(caller, &visible, view, &name) {
+                config.dead_letter_topic = None;
+            }
+            // The record of a target's owner names the target too, also a former one.
+            let (ownership, _) = DeadLetterRoute::ownership(&name, &name, None, view.level);
+            if config.dead_letter_topic.is_none() && !visible.is_complete() {
+                settings.retain(|(setting, _)| *setting != ownership.name);
+            }
+            let partitions = topic.partitions.iter().map(|range| range.partition).collect();
+            SourceTopic { name, config, settings, partitions }
         };
         let topics =
             self.offered_topics(caller, view, request)?.into_iter().map(describe).collect();

@@ -55,6 +55,9 @@ impl Mirrors {
             if !self.service.access().permits(caller, Need::Topics(Action::Manage, name.as_str())) {
                 survey.unmanaged.push(name.clone());
             }
+            if self.service.topics().hides_dead_letter_target(caller, &visible, &view, name) {
+                survey.unlisted_dead_letters.push(name.clone());
+            }
             for target in dead_letters(name).iter().chain(&topic.config.dead_letter_topic) {
                 let is_listed = || listing.topics.iter().any(|one| one.name == *target);
                 if view.topics.contains_key(target) && !is_listed() {

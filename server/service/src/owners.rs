@@ -11,7 +11,7 @@ use sprawl_core::cluster::access::{AccessName, Actor, Allowance, Owner, Suspensi
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Source, TopicName};
 
-use crate::authorization::{Need, Visibility};
+use crate::authorization::{HIDDEN_NAME, Need, Visibility};
 use crate::quotas::lock;
 use crate::{Caller, Protocol, Service, ServiceError, Shared};
 
@@ -159,7 +159,8 @@ impl<'a> Actors<'a> {
     }
 
     /// Lists the actors that the caller owns, or that use a topic that it may see; with `topic`,
-    /// only those that use it. The other topics of another owner's actor stay hidden.
+    /// only those that use it. The other topics of another owner's actor stay hidden, and so does
+    /// its name if the caller could not describe it.
     pub async fn list(
         self,
         caller: &Caller,
@@ -175,6 +176,9 @@ impl<'a> Actors<'a> {
             let is_open =
                 visible.is_complete() || self.is_owner(caller, status.actor.owner.as_ref());
             if !is_open {
+                if !is_name_visible(&status.actor, &visible) {
+                    HIDDEN_NAME.clone_into(&mut status.actor.name);
+                }
                 status.redact(&visible);
             }
             let actor = &status.actor;
@@ -209,6 +213,20 @@ impl ActorStatus {
     pub fn obstacle(&self) -> Option<&Suspension> {
         if self.is_paused { None } else { self.suspension.as_ref() }
     }
+}
+
+/// Returns whether the listing of an actor's own kind shows it to a caller that is neither its
+/// owner nor a monitor.
+fn is_name_visible(actor: &Actor, visible: &Visibility) -> bool {
+    let deciding = match actor.kind {
+        // A job writes its output, and then its errors topic.
+        "job" => actor.writes.get(..1),
+        // A source writes the topics of its tables, and then its dead-letter topic.
+        "connector" if actor.reads.is_empty() => actor.writes.split_last().map(|(_, rest)| rest),
+        "connector" | "dead_letters" => Some(actor.reads.as_slice()),
+        _ => None,
+    };
+    deciding.unwrap_or_default().iter().any(|topic| visible.has_topic(topic))
 }
 
 impl std::fmt::Debug for ActorSources {

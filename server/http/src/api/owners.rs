@@ -27,7 +27,7 @@ pub(crate) struct Suspension {
 struct Actor {
     /// The kind, such as `job`, `connector` or `mirror`.
     kind: &'static str,
-    /// The name among the actors of its kind.
+    /// The name among the actors of its kind, or `[hidden]` if the client may not see it.
     name: String,
     /// The topics that it reads, as far as the client may see them.
     reads: Vec<String>,

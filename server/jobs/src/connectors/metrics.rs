@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 /// The counts of this node's connectors. The totals start with the node.
 #[derive(Debug, Default)]
 pub struct ConnectorMetrics {
-    /// Workers that are running.
+    /// Workers that are running, and are not degraded.
     pub running: u64,
+    /// Workers that are running, but whose messages end as dead letters.
+    pub degraded: u64,
     /// Workers that retry after an error.
     pub retrying: u64,
     /// Workers that have failed.
@@ -43,24 +45,14 @@ pub(super) struct WorkerFlags {
 }
 
 impl ConnectorCounters {
-    pub(super) fn read<'a>(
-        &self,
-        workers: impl Iterator<Item = &'a WorkerFlags>,
-    ) -> ConnectorMetrics {
-        let mut metrics = ConnectorMetrics {
+    /// Returns the totals, with no workers counted.
+    pub(super) fn read(&self) -> ConnectorMetrics {
+        ConnectorMetrics {
             messages: self.messages.load(Relaxed),
             dead_letters: self.dead_letters.load(Relaxed),
             errors: self.errors.load(Relaxed),
             outdated: self.outdated.load(Relaxed),
             ..ConnectorMetrics::default()
-        };
-        for flags in workers {
-            match (flags.is_failed.load(Relaxed), flags.is_retrying.load(Relaxed)) {
-                (true, _) => metrics.failed += 1,
-                (false, true) => metrics.retrying += 1,
-                (false, false) => metrics.running += 1,
-            }
         }
-        metrics
     }
 }

@@ -8,7 +8,7 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
 use sprawl_core::tasks::connectors::ConnectorState;
 use sprawl_core::time::WallTime;
-use sprawl_server_service::authorization::Visibility;
+use sprawl_server_service::authorization::{HIDDEN_NAME, Visibility};
 use sprawl_server_service::groups::commands::REPORT_WAIT;
 use sprawl_server_service::owners::ActorStatus;
 use sprawl_server_service::{Caller, Service, ServiceError};
@@ -18,7 +18,7 @@ use super::definition::{ConnectorSettings, Definition};
 use super::positions::SinkPositions;
 use crate::Connectors;
 
-/// The wait for each answer that a health check needs.
+/// The wait for each answer that a health check or a scrape needs.
 const HEALTH_WAIT: Duration = Duration::from_millis(400);
 /// The pause before a task that is not ready is asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -49,16 +49,16 @@ pub struct ConnectorInfo {
     pub name: String,
     /// The type of the connector.
     pub kind: String,
-    /// The name of the topic.
-    pub topic: TopicName,
+    /// The name of the topic, or [`HIDDEN_NAME`].
+    pub topic: String,
     /// The topic that a sink reads, or the topics of a source's tables.
     pub topics: Vec<TopicName>,
     /// The configuration as JSON, with its defaults. It holds no secrets.
     pub config: String,
     /// Whether a sink started at the end of its topic; `None` for a source.
     pub starts_at_latest: Option<bool>,
-    /// The topic that receives dead letters.
-    pub dead_letter_topic: TopicName,
+    /// The topic that receives dead letters, or [`HIDDEN_NAME`].
+    pub dead_letter_topic: String,
     /// The time of creation.
     pub created: WallTime,
     /// The state of its worker.
@@ -90,10 +90,19 @@ pub struct SinkProgress {
 
 impl ConnectorInfo {
     /// Hides the configuration and the errors, which name outside systems, from all but monitors.
+    /// Also hides the topics that the caller may not see.
     pub(super) fn seen_with(mut self, visible: &Visibility) -> Self {
         if !visible.is_complete() {
             self.ownership.redact(visible);
             self.topics.retain(|topic| visible.has_topic(topic));
+            // A source of several tables puts its `topic` in front of their names.
+            if !self.topics.iter().any(|shown| shown.as_str().starts_with(&self.topic)) {
+                HIDDEN_NAME.clone_into(&mut self.topic);
+            }
+            let mut written = self.ownership.actor.writes.iter();
+            if !written.any(|shown| shown.as_str() == self.dead_letter_topic) {
+                HIDDEN_NAME.clone_into(&mut self.dead_letter_topic);
+            }
             self.config = "{}".to_owned();
             let hidden = self.error.map(|_| "only a monitor can see the error".to_owned());
             let has_failed = self.status == ConnectorStatus::Failed;
@@ -149,6 +158,13 @@ impl Connectors {
                 None
             }
         }
+    }
+
+    /// Returns whether a running connector is degraded. One whose task does not answer is not.
+    pub(super) async fn is_degraded(&self, definition: &Definition) -> bool {
+        let state = timeout(HEALTH_WAIT, self.connector_state(&definition.log)).await;
+        let Ok(Ok(state)) = state else { return false };
+        self.degradation(definition, &state, HEALTH_WAIT).await.is_some()
     }
 
     /// Says why a running connector is degraded, if it is. A sink recovers when it writes messages
@@ -275,11 +291,11 @@ impl Connectors {
         ConnectorInfo {
             name,
             kind,
-            topic,
+            topic: topic.to_string(),
             topics,
             config,
             starts_at_latest: definition.start.map(|_| starts_at_latest),
-            dead_letter_topic,
+            dead_letter_topic: dead_letter_topic.to_string(),
             created: definition.created,
             status,
             error,

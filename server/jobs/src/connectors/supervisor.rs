@@ -88,14 +88,28 @@ impl Connectors {
     }
 
     /// Returns the counts of the connectors that this node runs.
-    pub fn connector_metrics(&self) -> ConnectorMetrics {
-        let workers = &self.state;
-        let is_admitted = |worker: &&RunningWorker| {
-            self.service.actors().status(worker.definition.actor(), false).suspension.is_none()
-        };
-        workers
-            .counters
-            .read(workers.lock().values().filter(is_admitted).map(|worker| &*worker.flags))
+    pub async fn connector_metrics(&self) -> ConnectorMetrics {
+        let mut metrics = self.state.counters.read();
+        let mut running = Vec::new();
+        for RunningWorker { definition, flags, .. } in self.state.lock().values() {
+            if self.service.actors().status(definition.actor(), false).suspension.is_some() {
+                continue;
+            }
+            match (flags.is_failed.load(Relaxed), flags.is_retrying.load(Relaxed)) {
+                (true, _) => metrics.failed += 1,
+                (false, true) => metrics.retrying += 1,
+                (false, false) => running.push(definition.clone()),
+            }
+        }
+        let checks = running.iter().map(|definition| self.is_degraded(definition));
+        for is_degraded in futures_util::future::join_all(checks).await {
+            if is_degraded {
+                metrics.degraded += 1;
+            } else {
+                metrics.running += 1;
+            }
+        }
+        metrics
     }
 
     async fn supervise_connectors(&self) {
@@ -151,6 +165,7 @@ impl Connectors {
     async fn protect_database(&self, definition: &Definition) {
         let Ok(config) = definition.config() else { return };
         let mut source = definition.open(&config, 0, &self.service.security().connectors);
+        source.set_feature_level(self.service.view().level);
         let connector = definition.name();
         let checked = timeout(PROTECT_INTERVAL, source.protect()).await.unwrap_or(Ok(None));
         let (lag, fatal) = match checked.map_err(Interruption::from) {

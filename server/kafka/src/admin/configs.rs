@@ -51,8 +51,8 @@ pub(crate) async fn list_config_resources(
     ctx.kafka.refresh_view(Vec::new()).await;
     let view = ctx.service.view();
     let wanted = request.resource_types;
-    let topics =
-        view.topics.keys().filter(|it| !it.is_internal()).map(|it| (TOPIC, it.to_string()));
+    let topics = view.topics.keys().filter(|it| !it.is_internal() && ctx.may_see(it.as_str()));
+    let topics = topics.map(|it| (TOPIC, it.to_string()));
     let brokers = ctx.kafka.brokers(&view).into_iter().map(|it| (BROKER, it.id.to_string()));
     let all =
         topics.chain(brokers).chain(view.settings.groups().map(|id| (GROUP, listed_id(&view, id))));

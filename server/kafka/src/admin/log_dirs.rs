@@ -55,7 +55,7 @@ pub(crate) async fn describe_log_dirs(
                 partitions.push(partition.with_partition_size(signed(*bytes)));
             }
         }
-        if !partitions.is_empty() {
+        if !partitions.is_empty() && ctx.may_see(name.as_str()) {
             let topic = DescribeLogDirsTopic::default().with_name(topic_name(name));
             topics.push(topic.with_partitions(partitions));
         }

@@ -42,7 +42,7 @@ pub(crate) async fn elect_leaders(
     let view = ctx.kafka.placement_view(ctx.caller).await.map_err(Failure::of_cluster);
     let topics: Vec<(messages::TopicName, Vec<i32>)> = match request.topic_partitions {
         Some(topics) => topics.into_iter().map(|one| (one.topic, one.partitions)).collect(),
-        None => view.as_deref().map(leaderless_partitions).unwrap_or_default(),
+        None => view.as_deref().map(|view| leaderless_partitions(ctx, view)).unwrap_or_default(),
     };
     let results = topics.into_iter().map(|(name, indexes)| {
         let partitions = indexes.into_iter().map(|index| {
@@ -152,10 +152,16 @@ pub(super) fn find_partition<'a>(
     }
 }
 
-fn leaderless_partitions(view: &View) -> Vec<(messages::TopicName, Vec<i32>)> {
+fn leaderless_partitions(
+    ctx: &RequestContext<'_>,
+    view: &View,
+) -> Vec<(messages::TopicName, Vec<i32>)> {
     let mut topics = BTreeMap::<_, Vec<i32>>::new();
     for partition in view.partitions.values() {
-        if partition.led_by().is_none() && !partition.topic.is_internal() {
+        if partition.led_by().is_none()
+            && !partition.topic.is_internal()
+            && ctx.may_see(partition.topic.as_str())
+        {
             topics.entry(topic_name(&partition.topic)).or_default().push(partition.number as i32);
         }
     }

@@ -12,7 +12,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use sprawl_core::tasks::groups::{
-    ClassicMember, ClassicState, MemberAssignment, encode_assignment,
+    ClassicMember, ClassicState, MemberAssignment, encode_assignment, parse_subscription,
 };
 
 use super::consumers::consumer_state;
@@ -44,7 +44,9 @@ pub(crate) async fn describe_groups(
                 .with_group_state(text(state_name(found.state)))
                 .with_protocol_type(text(found.protocol_type))
                 .with_protocol_data(text(found.protocol))
-                .with_members(found.members.into_iter().map(described_member).collect()),
+                .with_members(
+                    found.members.into_iter().map(|one| described_member(ctx, one)).collect(),
+                ),
             Ok(AnyGroup::Consumer(_) | AnyGroup::UnjoinedShare)
             | Err(ResponseError::GroupIdNotFound) => {
                 let code = if ctx.version < NOT_FOUND_VERSION {
@@ -105,9 +107,19 @@ pub(crate) async fn delete_groups(
     DeleteGroupsResponse::default().with_results(results)
 }
 
-fn described_member(member: ClassicMember) -> DescribedGroupMember {
-    let MemberAssignment { data, partitions } = member.assignment;
-    let is_encoded = !data.is_empty() || partitions.is_empty();
+/// Describes a member without the topics that the caller may not see.
+fn described_member(ctx: &RequestContext<'_>, mut member: ClassicMember) -> DescribedGroupMember {
+    let MemberAssignment { data, mut partitions } = member.assignment;
+    let assigned = partitions.len();
+    partitions.retain(|(topic, _)| ctx.may_see(topic.as_str()));
+    let subscribed = parse_subscription(&member.metadata).unwrap_or_default();
+    // The data of an assignor can repeat the names, so the client's encoding cannot be filtered.
+    let has_hidden =
+        partitions.len() < assigned || subscribed.iter().any(|topic| !ctx.may_see(topic.as_str()));
+    if has_hidden {
+        member.metadata.clear();
+    }
+    let is_encoded = !has_hidden && (!data.is_empty() || partitions.is_empty());
     DescribedGroupMember::default()
         .with_member_id(text(member.id))
         .with_group_instance_id(member.instance.map(text))

@@ -24,7 +24,7 @@ use crate::{Caller, Service, ServiceError};
 pub use revocation::AccessWatch;
 pub(crate) use rules::uses_group;
 use rules::{Denial, Rules};
-pub use visibility::Visibility;
+pub use visibility::{HIDDEN_NAME, Visibility};
 
 /// The permission that an operation needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,6 +10,10 @@ use sprawl_core::tasks::groups::MemberDescription;
 use super::{Access, Need, rules};
 use crate::{Caller, ServiceError};
 
+/// Stands for a name or a text that the caller may not see. It is not a valid name, so a request
+/// that sends it back can be told from one that sets or clears the value.
+pub const HIDDEN_NAME: &str = "[hidden]";
+
 /// A filter of names. Holds the caller's permissions, unless it may see everything.
 pub struct Visibility(Option<Permissions>);
 
@@ -40,6 +44,11 @@ impl Visibility {
     /// Returns whether the caller may see a topic.
     pub fn has_topic(&self, topic: &TopicName) -> bool {
         self.0.as_ref().is_none_or(|granted| granted.sees_topic(topic.as_str()))
+    }
+
+    /// Returns the name of a topic, or [`HIDDEN_NAME`] if the caller may not see it.
+    pub fn topic_name<'a>(&self, topic: &'a TopicName) -> &'a str {
+        if self.has_topic(topic) { topic.as_str() } else { HIDDEN_NAME }
     }
 
     /// Returns whether the caller may see a subscription or consumer group.

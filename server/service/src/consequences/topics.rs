@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join;
-use sprawl_core::cluster::access::{Action, Actor};
+use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::cluster::topic::ConfigPatch;
 use sprawl_core::error::Refused;
@@ -12,7 +12,7 @@ use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
 
 use super::messages::{PartitionCut, Removal, Unread};
 use super::{ConsequenceReport, Consequences, counted};
-use crate::authorization::Need;
+use crate::authorization::{HIDDEN_NAME, Need};
 use crate::topics::{TopicInfo, check_not_internal, check_purge_range, planned_config};
 use crate::{Caller, ServiceError};
 
@@ -125,7 +125,7 @@ impl Consequences<'_> {
             let reads = actor.reads.contains(topic);
             let detail = match (kind, reads, plan.deletes_topic) {
                 ("dead_letters", true, _) | (_, false, false) => continue,
-                _ if !self.may_name(caller, &actor) => {
+                _ if name == HIDDEN_NAME => {
                     report.omit(HIDDEN);
                     continue;
                 }
@@ -144,18 +144,6 @@ impl Consequences<'_> {
             report.add(kind, name, None, detail);
         }
         Ok(())
-    }
-
-    /// Returns whether the caller may know the name of an actor that uses one of its topics.
-    fn may_name(self, caller: &Caller, actor: &Actor) -> bool {
-        let need = match actor.kind {
-            // A job has the name of its output, and a dead-letter route that of its source.
-            "job" | "dead_letters" => Need::DescribeTopic(&actor.name),
-            "mirror" => Need::MONITOR,
-            _ => return true,
-        };
-        self.service.access().permits(caller, need)
-            || self.service.actors().is_owner(caller, actor.owner.as_ref())
     }
 
     async fn report_mqtt(

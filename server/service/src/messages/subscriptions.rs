@@ -18,6 +18,7 @@ use super::Subscriptions;
 use super::delivery_settings::DeliverySettings;
 use crate::authorization::Need;
 use crate::cluster::node::StatsByPartition;
+use crate::groups::shares::share_of;
 use crate::topics::{RESERVED_NAME, is_reserved};
 use crate::{Caller, ServiceError};
 
@@ -168,6 +169,10 @@ impl Subscriptions<'_> {
     ) -> Result<Vec<SubscriptionInfo>, ServiceError> {
         let visible = self.service.access().visibility(caller)?;
         all.retain(|one| visible.has_group(&one.id));
+        // The id of a share group's subscription contains the name of its topic.
+        all.retain(|one| {
+            share_of(view, one.id.as_str()).is_none_or(|(_, topic)| visible.has_topic(&topic))
+        });
         let partitions: BTreeSet<PartitionId> =
             all.iter().flat_map(|one| view.partitions_of(one)).map(|one| one.id).collect();
         let stats = self.service.partition_stats(partitions.into_iter().collect()).await?;

@@ -41,9 +41,15 @@ pub(super) fn overtaken_targets(
 }
 
 /// Returns a warning if a topic's dead letters are kept for less time than its messages.
-pub(super) fn shorter_retention_warning(view: &View, topic: &Topic) -> Option<String> {
+/// `shown` is its custom target as the client may see it.
+pub(super) fn shorter_retention_warning(
+    view: &View,
+    topic: &Topic,
+    shown: Option<&str>,
+) -> Option<String> {
     let target = topic.config.dead_letter_topic.clone().or_else(|| dead_letters(&topic.name))?;
     let is_shorter = age(&view.topics.get(&target)?.config) < age(&topic.config);
+    let target = shown.unwrap_or(target.as_str());
     is_shorter.then(|| {
         format!("dead letters expire sooner than messages; raise the retention of {target}")
     })

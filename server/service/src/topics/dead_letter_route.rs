@@ -1,12 +1,12 @@
 //! The owners and the state of dead-letter targets that clients have chosen (rule Z10).
 
-use sprawl_core::cluster::access::ClusterAccess;
 use sprawl_core::cluster::dead_letter_route::DeadLetterRoute;
 use sprawl_core::cluster::metadata::{SettingUpdate, View};
 use sprawl_core::cluster::topic::dead_letters;
 use sprawl_core::ids::TopicName;
 
 use super::{ConfigureMode, Topics};
+use crate::authorization::{HIDDEN_NAME, Visibility};
 use crate::owners::ActorStatus;
 use crate::{Caller, ServiceError};
 
@@ -19,12 +19,40 @@ impl Topics<'_> {
     /// Returns the reason why dead letters cannot take a route, as far as the caller may see it.
     pub fn dead_letter_pause(self, caller: &Caller, route: &DeadLetterRoute) -> Option<String> {
         let reason = self.route_status(&self.service.view(), route).suspension?;
-        let granted = self.service.access().permissions(caller).ok()?;
-        let is_open = granted.is_none_or(|granted| granted.cluster() >= ClusterAccess::Monitor)
-            || self.service.actors().is_owner(caller, route.owner.as_ref());
-        // Both topics are named in the description of the first.
-        let shown = if is_open { reason } else { reason.redact(|_| true) };
+        let visible = self.service.access().visibility(caller).ok()?;
+        let is_open =
+            visible.is_complete() || self.service.actors().is_owner(caller, route.owner.as_ref());
+        let shown = if is_open { reason } else { reason.redact(|name| visible.has_topic(name)) };
         Some(shown.to_string())
+    }
+
+    /// Returns whether a topic has a custom dead-letter target that the caller neither may see nor
+    /// has set itself.
+    pub fn hides_dead_letter_target(
+        self,
+        caller: &Caller,
+        visible: &Visibility,
+        view: &View,
+        topic: &TopicName,
+    ) -> bool {
+        DeadLetterRoute::of(view, topic).is_some_and(|route| {
+            !visible.has_topic(&route.target)
+                && !self.service.actors().is_owner(caller, route.owner.as_ref())
+        })
+    }
+
+    /// Returns the setting `dead_letter_topic` as the caller may see it.
+    pub(super) fn shown_dead_letter_target(
+        self,
+        caller: &Caller,
+        visible: &Visibility,
+        view: &View,
+        topic: &TopicName,
+    ) -> Option<String> {
+        if self.hides_dead_letter_target(caller, visible, view, topic) {
+            return Some(HIDDEN_NAME.to_owned());
+        }
+        view.topics.get(topic)?.config.dead_letter_topic.as_ref().map(ToString::to_string)
     }
 
     /// Checks that the caller may name a dead-letter target. Returns the write that makes it the

@@ -23,7 +23,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::{DiskId, NUMBER_MAX, Offset, SubscriptionId, TopicName};
 use sprawl_io::partition_stats::PartitionStats;
 
-use crate::authorization::{Need, Visibility};
+use crate::authorization::{HIDDEN_NAME, Need, Visibility};
 use crate::cluster::node::StatsByPartition;
 use crate::schemas::missing_subject_warning;
 use crate::topics::reset::Reset;
@@ -46,6 +46,8 @@ pub struct TopicInfo {
     pub view: Arc<View>,
     /// The topic that this describes.
     pub topic: Arc<Topic>,
+    /// The setting `dead_letter_topic` as the caller may see it.
+    pub dead_letter_topic: Option<String>,
     /// The partitions, ordered by number.
     pub partitions: Vec<PartitionInfo>,
     subscribers: Vec<SubscriptionId>,
@@ -86,6 +88,8 @@ pub struct ConfigureOutcome {
     pub view: Arc<View>,
     /// The topic after the change.
     pub topic: Arc<Topic>,
+    /// The setting `dead_letter_topic` as the caller may see it.
+    pub dead_letter_topic: Option<String>,
     /// Descriptions of settings that are stored but cannot take full effect at present.
     pub warnings: Vec<String>,
 }
@@ -124,7 +128,7 @@ impl<'a> Topics<'a> {
             self.service.partition_stats(partitions.map(|one| one.id).collect()).await?;
         let topics = view.topics.values().filter(|one| with_internal || !one.name.is_internal());
         let topics = topics.filter(|one| visible.has_topic(&one.name));
-        Ok(topics.map(|topic| TopicInfo::new(&view, topic, &mut stats, &visible)).collect())
+        Ok(topics.map(|topic| self.info(caller, &visible, &view, topic, &mut stats)).collect())
     }
 
     /// Describes one topic.
@@ -138,7 +142,8 @@ impl<'a> Topics<'a> {
         let topic = find_topic(&view, name)?;
         let partitions = partitions_of(&view, topic).map(|partition| partition.id).collect();
         let mut stats = self.service.partition_stats(partitions).await?;
-        Ok(TopicInfo::new(&view, topic, &mut stats, &self.service.access().visibility(caller)?))
+        let visible = self.service.access().visibility(caller)?;
+        Ok(self.info(caller, &visible, &view, topic, &mut stats))
     }
 
     /// Checks the topic name for [`configure`](Self::configure). This is a separate
@@ -166,7 +171,7 @@ impl<'a> Topics<'a> {
         self,
         caller: &Caller,
         target: ConfigureTarget,
-        settings: TopicSettings,
+        mut settings: TopicSettings,
         mut partitioning: PartitioningSettings,
         subject: Option<Option<String>>,
     ) -> Result<ConfigureOutcome, ServiceError> {
@@ -174,6 +179,11 @@ impl<'a> Topics<'a> {
             .access()
             .authorize(caller, Need::Topics(Action::Manage, target.name.as_str()))?;
         let ConfigureTarget { name, mode, compression, reset } = target;
+        let visible = self.service.access().visibility(caller)?;
+        // A client that sends back the settings that it has read keeps a target that it cannot see.
+        if self.service.view().topics.contains_key(&name) {
+            settings.dead_letter_topic.take_if(|given| given.as_deref() == Some(HIDDEN_NAME));
+        }
         let reset = Reset::new(reset)?;
         let compression = reset.resolve("compression", compression, "producer".to_owned());
         let subject = reset.resolve("schema", subject, None);
@@ -217,8 +227,10 @@ impl<'a> Topics<'a> {
         let view = self.service.view();
         let topic = find_topic(&view, &name)?.clone();
         let mut warnings = warnings(&view, &topic, self.service.limits().body_bytes_max);
-        warnings.extend(dead_letter_retention::shorter_retention_warning(&view, &topic));
-        Ok(ConfigureOutcome { view, topic, warnings })
+        let dead_letter_topic = self.shown_dead_letter_target(caller, &visible, &view, &name);
+        let shown = dead_letter_topic.as_deref();
+        warnings.extend(dead_letter_retention::shorter_retention_warning(&view, &topic, shown));
+        Ok(ConfigureOutcome { view, topic, dead_letter_topic, warnings })
     }
 
     /// Pins the messages of a topic to a storage tier. With `None`, they move by age again.
@@ -280,28 +292,31 @@ impl<'a> Topics<'a> {
         let request = Request::Trim { topic: topic.clone(), partition, below };
         response::trimmed(self.service.request(request, Duration::ZERO).await)
     }
-}
 
-impl TopicInfo {
-    fn new(
+    fn info(
+        self,
+        caller: &Caller,
+        visible: &Visibility,
         view: &Arc<View>,
         topic: &Arc<Topic>,
         stats: &mut StatsByPartition,
-        visible: &Visibility,
-    ) -> Self {
+    ) -> TopicInfo {
         let subscribers =
             view.subscriptions.by_topic().get(&topic.name).into_iter().flat_map(|ids| ids.iter());
         let subscribers = subscribers.filter(|id| visible.has_group(id)).cloned().collect();
         let partitions = partitions_of(view, topic)
             .map(|one| PartitionInfo { metadata: one.clone(), stats: stats.remove(&one.id) });
-        Self {
+        TopicInfo {
             view: view.clone(),
             topic: topic.clone(),
+            dead_letter_topic: self.shown_dead_letter_target(caller, visible, view, &topic.name),
             partitions: partitions.collect(),
             subscribers,
         }
     }
+}
 
+impl TopicInfo {
     /// Returns the number of retained messages, or `None` if a leader did not report. A follower's
     /// count is not used: it may lack messages, or still hold removed ones.
     pub fn message_count(&self) -> Option<u64> {

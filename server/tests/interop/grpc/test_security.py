@@ -127,6 +127,19 @@ def test_permissions_limit_calls_and_listings(node, client, topic):
     assert node.payloads("private") == []
 
 
+def test_hidden_dead_letter_topic_survives_a_read_modify_write(node):
+    node.call("PUT", "/topics/team", {"dead_letter_topic": "secret"})
+    grants = [{"actions": ["admin"], "topics": ["team"]}]
+    node.call("POST", "/auth/roles", {"name": "team", "grants": grants})
+    token = node.call("POST", "/auth/tokens", {"name": "team", "roles": ["team"]})["token"]
+    with Client(node, f"Bearer {token}") as client:
+        settings = client.GetTopic(topic="team").topic.settings
+        assert settings.dead_letter_topic == "[hidden]"
+        assert [one.settings for one in client.ListTopics().topics] == [settings]
+        assert client.PutTopic(topic="team", settings=settings).settings == settings
+    assert node.get("/topics/team")["config"]["dead_letter_topic"] == "secret"
+
+
 def test_revocation_ends_open_streams_and_releases_leases(node, client, topic, token):
     request = PublishStreamRequest(messages=[{"topic": topic}])
     with (

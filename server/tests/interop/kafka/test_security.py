@@ -163,6 +163,40 @@ def test_denied_group_and_transactional_id_are_rejected(node, topic):
     assert raised.value.args[0].code() == KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
 
 
+def test_description_of_a_group_omits_the_topics_that_the_client_may_not_see(node, topic):
+    secret = node.create_topic("payroll")
+    group = "shop.mixed"
+
+    def assigned(user):
+        client = admin(node, login(node, user))
+        members = result(client.describe_consumer_groups([group])).members
+        return {one.topic for member in members for one in member.assignment.topic_partitions}
+
+    with consumer(node, group, {**login(node, "root"), "group.protocol": "classic"}) as client:
+        client.subscribe([topic, secret])
+        wait_for("the assignment", lambda: client.poll(0.1) is None and client.assignment())
+        assert assigned("root") == {topic, secret}
+        assert assigned("ann") == {topic}
+
+
+def test_subscriptions_of_a_share_group_name_no_hidden_topic(node, topic):
+    secret = node.create_topic("salaries")
+    token = node.call("POST", "/auth/tokens", {"name": "lister", "roles": ["shop"]})["token"]
+    setting = ConfigEntry(
+        "share.auto.offset.reset", "earliest", incremental_operation=AlterConfigOpType.SET
+    )
+    resource = ConfigResource(ResourceType.GROUP, "shop.queue", incremental_configs=[setting])
+    client = admin(node, login(node, "root"))
+    result(client.incremental_alter_configs([resource]))
+    for name in (topic, secret):
+        node.call("POST", "/subscribe", {"id": f"shop.queue.share.{name}", "topics": [name]})
+    trust = ssl.create_default_context(cafile=node.certificate)
+    with closing(http.client.HTTPSConnection("127.0.0.1", node.http_port, context=trust)) as api:
+        api.request("GET", "/subscriptions", headers={"Authorization": f"Bearer {token}"})
+        listing = api.getresponse().read().decode()
+    assert f"shop.queue.share.{topic}" in listing and secret not in listing
+
+
 def test_acl_takes_effect_until_it_is_deleted(node, topic):
     node.create_user("bob", PASSWORD, [])
     bob = login(node, "bob")

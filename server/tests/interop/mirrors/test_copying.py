@@ -105,6 +105,20 @@ def test_tls_and_credentials(tmp_path):
         other = {"name": "x", "source": [url(east)], "topics": [">"], "token_secret": "postgres"}
         assert west.request("POST", "/mirrors", other)[0] == 422
 
+        # The token sees neither the dead-letter target nor the other topic of a consumer.
+        east.call("PATCH", "/topics/orders", {"dead_letter_topic": "secret", "ttl": "1h"})
+        wait_for("the settings", lambda: west.get("/topics/orders")["config"]["ttl"])
+        assert west.get("/topics/orders")["config"]["dead_letter_topic"] is None
+        grants = [{"actions": ["admin"], "topics": ["orders"], "groups": [">"]}]
+        east.call("PUT", "/auth/roles/reader", {"grants": grants})
+        west.create_topic("secret")
+        east.call("POST", "/subscribe", {"id": "both", "topics": ["orders", "secret"]})
+        wait_for("the consumer", lambda: west.request("GET", "/subscriptions/both")[0] == 200)
+        assert west.get("/subscriptions/both")["topics"] == ["orders"]
+        status, problem = west.request("POST", "/mirrors/dr/promote")
+        assert status == 409 and "may not see the dead-letter topic of 'orders'" in str(problem)
+        assert "secret" not in str(problem)
+
 
 def test_wrong_address_stops_only_its_mirror(pair):
     east, west = pair

@@ -98,6 +98,7 @@ def test_both_teams_see_a_suspended_job_and_its_owner_can_drop_it(node):
     grant(node, "red", "blue.data")
     [seen] = call(blue, "GET /owners")["actors"]
     assert (seen["owner"], seen["reads"], seen["writes"]) == ("token:red", ["blue.data"], [])
+    assert seen["name"] == "[hidden]"
     assert "on another topic" in seen["suspension"]["detail"]
     call(blue, "GET /owners?topic=red.copy", status=403)
     call(blue, "POST /jobs/red.copy/take-ownership", status=403)
@@ -178,6 +179,12 @@ def test_team_sees_its_sink_without_secrets_and_redrives_its_dead_letters(node, 
     assert [one["config"] for one in call(shop, "GET /connectors")["connectors"]] == [{}]
     assert call(other, "GET /connectors")["connectors"] == []
     call(other, "GET /connectors/hook", status=403)
+    assert call(shop, "GET /connectors/hook")["dead_letter_topic"] == "_dead.shop.data"
+    grant(node, "other", "shop.data")
+    assert call(other, "GET /connectors/hook")["dead_letter_topic"] == "[hidden]"
+    assert [one["name"] for one in call(other, "GET /owners")["actors"]] == ["hook"]
+    grant(node, "other", "_dead.shop.data")
+    assert [one["name"] for one in call(other, "GET /owners")["actors"]] == ["[hidden]"]
     shown = json.dumps([node.get("/connectors"), node.get("/audit")]) + node.log.read_text()
     assert API_KEY not in shown
 

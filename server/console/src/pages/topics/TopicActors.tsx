@@ -24,7 +24,8 @@ export function TopicActors({ topic }: { topic: string }) {
           <Table<Actor>
             label="jobs and connectors"
             rows={actors}
-            id={({ kind, name }) => `${kind}/${name}`}
+            // Hidden actors all have the same name.
+            id={(actor) => String(actors.indexOf(actor))}
             columns={columns}
             empty={<Empty title="No job, connector or mirror uses this topic" />}
           />

@@ -15,6 +15,8 @@ use utoipa::{PartialSchema, ToSchema};
 
 /// A topic name or subscription id.
 pub(crate) enum Name {}
+/// A topic name, or the placeholder that the client has read in its place.
+pub(crate) enum NameOrHidden {}
 /// The id of a subscription or of a group member.
 pub(crate) enum Consumer {}
 /// The id of a group member.
@@ -68,6 +70,12 @@ macro_rules! impl_schema {
 impl_schema!(
     Name,
     text(r"^[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*$")
+        .min_length(Some(1))
+        .max_length(Some(NAME_BYTES_MAX))
+);
+impl_schema!(
+    NameOrHidden,
+    text(r"^([A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*|\[hidden\])$")
         .min_length(Some(1))
         .max_length(Some(NAME_BYTES_MAX))
 );

@@ -59,7 +59,7 @@ pub(super) struct Connector {
     /// `earliest` or `latest` for a sink, and `null` for a source.
     #[schema(required = true)]
     start: Option<&'static str>,
-    /// The topic for messages that cannot be transferred.
+    /// The topic for messages that cannot be transferred, or `[hidden]` if the client may not see it.
     dead_letter_topic: String,
     /// `running`, `degraded` if its messages end as dead letters, `paused`, `suspended`,
     /// `retrying`, `failed`, or `unavailable` without a leader.
@@ -114,11 +114,11 @@ impl From<ConnectorInfo> for Connector {
         Self {
             name: info.name,
             kind: info.kind,
-            topic: info.topic.to_string(),
+            topic: info.topic,
             topics: info.topics.iter().map(ToString::to_string).collect(),
             config: RawValue::from_string(info.config).unwrap_or_default(),
             start: info.starts_at_latest.map(|latest| if latest { "latest" } else { "earliest" }),
-            dead_letter_topic: info.dead_letter_topic.to_string(),
+            dead_letter_topic: info.dead_letter_topic,
             owner,
             suspension,
             rate_quotas,

@@ -4,22 +4,25 @@ use axum::extract::{Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use serde::{Deserialize, Serialize};
+use sprawl_core::cluster::access;
 use sprawl_core::streams::{DataType, RowType};
 use sprawl_core::tasks::jobs::JobProgress;
 use sprawl_server_formats::duration;
 use sprawl_server_jobs::Jobs;
 use sprawl_server_jobs::streams::{JobInfo, JobState, TaskInfo, check_name, input_lag};
-use sprawl_server_service::{Caller, Service};
+use sprawl_server_service::authorization::HIDDEN_NAME;
+use sprawl_server_service::{Caller, Service, ServiceError};
 use utoipa::ToSchema;
 
 use crate::api::codec::query::PathParam;
-use crate::api::codec::{body, byte_size, decode};
+use crate::api::codec::{body, byte_size, decode, texts};
 use crate::api::json;
 use crate::api::owners::{Suspension, owner_fields};
 use crate::problem::Problem;
 
 /// A continuous query that writes its results to a topic. Its figures cover the tasks that
-/// responded.
+/// responded. Except for its owner, `[hidden]` replaces a text that could name a topic which the
+/// client may not see.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Job {
     /// Job name.
@@ -35,7 +38,7 @@ pub(crate) struct Job {
     /// The reason why the job has failed, is unavailable or makes no progress; otherwise `null`.
     #[schema(required = true)]
     error: Option<String>,
-    /// The topics that the job reads.
+    /// The topics that the job reads, as far as the client may see them.
     sources: Vec<String>,
     /// The topic of the results.
     topic: String,
@@ -127,8 +130,47 @@ pub(crate) struct ResumeOptions {
     state_limit: Option<Option<u64>>,
 }
 
-impl From<JobInfo> for Job {
-    fn from(info: JobInfo) -> Self {
+impl Job {
+    /// Describes a job without the topics that the caller may not see. Its owner sees them all.
+    pub(super) fn shown(
+        service: &Service,
+        caller: &Caller,
+        mut info: JobInfo,
+    ) -> Result<Self, ServiceError> {
+        let visible = service.access().visibility(caller)?;
+        let owner = info.ownership.actor.owner.as_ref();
+        if visible.is_complete() || service.actors().is_owner(caller, owner) {
+            return Ok(Self::of(&info));
+        }
+        let is_quota = |cause: &access::Suspension| matches!(cause, access::Suspension::Quota(_));
+        let names_quota = info.ownership.suspension.as_ref().is_some_and(is_quota);
+        info.ownership.redact(&visible);
+        let mut job = Self::of(&info);
+        if names_quota && info.state == JobState::Suspended {
+            // The text of a quota may name the owner's other topics.
+            job.error = info.ownership.suspension.as_ref().map(ToString::to_string);
+        }
+        let sources = job.sources.len();
+        job.sources = texts(&info.ownership.actor.reads);
+        job.inputs.retain(|input| job.sources.contains(&input.topic));
+        let errors = &info.job.definition.errors;
+        visible.topic_name(errors).clone_into(&mut job.errors_topic);
+
+        // A text can also name a source by the job that writes it, so no search could find it.
+        let hides_source = job.sources.len() < sources;
+        let hides_errors = !visible.has_topic(errors);
+        let optional = [&mut job.error, &mut job.waiting_for, &mut job.advice];
+        for text in optional.into_iter().flatten().chain([&mut job.sql, &mut job.plan]) {
+            if hides_source {
+                HIDDEN_NAME.clone_into(text);
+            } else if hides_errors {
+                *text = text.replace(errors.as_str(), HIDDEN_NAME);
+            }
+        }
+        Ok(job)
+    }
+
+    fn of(info: &JobInfo) -> Self {
         let (owner, suspension, rate_quotas) = owner_fields(&info.ownership);
         let job = &info.job;
         let definition = &info.job.definition;
@@ -174,6 +216,15 @@ impl From<JobInfo> for Job {
     }
 }
 
+/// Applies [`Job::shown`] to a listing.
+pub(super) fn shown_jobs(
+    service: &Service,
+    caller: &Caller,
+    infos: Vec<JobInfo>,
+) -> Result<Vec<Job>, ServiceError> {
+    infos.into_iter().map(|info| Job::shown(service, caller, info)).collect()
+}
+
 fn columns_of(row_type: &RowType) -> impl Iterator<Item = JobColumn> {
     row_type.fields.iter().map(|field| JobColumn {
         name: field.name.clone(),
@@ -197,10 +248,11 @@ fn inputs_of(task: &TaskInfo) -> impl Iterator<Item = JobInput> {
     responses((status = 200, description = "The jobs", body = JobList))
 )]
 pub(crate) async fn list_jobs(
+    State(service): State<Service>,
     State(jobs): State<Jobs>,
     caller: Caller,
 ) -> Result<Response, Problem> {
-    let jobs = jobs.list_jobs(&caller).await?.into_iter().map(Into::into).collect();
+    let jobs = shown_jobs(&service, &caller, jobs.list_jobs(&caller).await?)?;
     Ok(json(StatusCode::OK, &JobList { jobs }))
 }
 
@@ -210,11 +262,13 @@ pub(crate) async fn list_jobs(
     responses((status = 200, description = "The job", body = Job))
 )]
 pub(crate) async fn get_job(
+    State(service): State<Service>,
     State(jobs): State<Jobs>,
     caller: Caller,
     PathParam(name): PathParam,
 ) -> Result<Response, Problem> {
-    Ok(json(StatusCode::OK, &Job::from(jobs.describe_job(&caller, &name).await?)))
+    let info = jobs.describe_job(&caller, &name).await?;
+    Ok(json(StatusCode::OK, &Job::shown(&service, &caller, info)?))
 }
 
 /// Drops a job and its state. Its output and errors topics stay.
@@ -245,11 +299,13 @@ pub(crate) async fn drop_job(
     )
 )]
 pub(crate) async fn take_job(
+    State(service): State<Service>,
     State(jobs): State<Jobs>,
     caller: Caller,
     PathParam(name): PathParam,
 ) -> Result<Response, Problem> {
-    Ok(json(StatusCode::OK, &Job::from(jobs.take_job(&caller, &name).await?)))
+    let info = jobs.take_job(&caller, &name).await?;
+    Ok(json(StatusCode::OK, &Job::shown(&service, &caller, info)?))
 }
 
 /// Pauses a job. It keeps its state and its positions.
@@ -262,11 +318,13 @@ pub(crate) async fn take_job(
     )
 )]
 pub(crate) async fn pause_job(
+    State(service): State<Service>,
     State(jobs): State<Jobs>,
     caller: Caller,
     PathParam(name): PathParam,
 ) -> Result<Response, Problem> {
-    Ok(json(StatusCode::OK, &Job::from(jobs.pause_job(&caller, &name).await?)))
+    let info = jobs.pause_job(&caller, &name).await?;
+    Ok(json(StatusCode::OK, &Job::shown(&service, &caller, info)?))
 }
 
 /// Resumes a paused or failed job.
@@ -290,5 +348,5 @@ pub(crate) async fn resume_job(
     let buffered = body::read(&service, request).await?;
     let options: ResumeOptions = decode::parse_or_default(&buffered.bytes)?;
     let info = jobs.resume_job(&caller, &name, options.state_limit.flatten()).await?;
-    Ok(json(StatusCode::OK, &Job::from(info)))
+    Ok(json(StatusCode::OK, &Job::shown(&service, &caller, info)?))
 }

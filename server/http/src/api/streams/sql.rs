@@ -7,12 +7,12 @@ use axum::response::{IntoResponse as _, Response};
 use serde::{Deserialize, Serialize};
 use sprawl_server_jobs::Jobs;
 use sprawl_server_jobs::streams::{StatementError, StatementOutcome};
-use sprawl_server_service::{Caller, Service};
+use sprawl_server_service::{Caller, Service, ServiceError};
 use sprawl_sql::{SqlError, Start};
 use utoipa::ToSchema;
 
 use super::functions::CustomFunction;
-use super::jobs::Job;
+use super::jobs::{Job, shown_jobs};
 use super::live::live_response;
 use super::rows::{SqlRows, listing_response, rows_response};
 use crate::api::audit::record;
@@ -127,28 +127,36 @@ pub(crate) async fn run_sql(
     let pending = change.and_then(|(action, name)| {
         record::begin_action(&service, &caller, action, &format!("/jobs/{name}"))
     });
-    let response = match jobs.run_statement(&caller, statement, start).await {
-        Ok(outcome) => respond(outcome),
+    let outcome = jobs.run_statement(&caller, statement, start).await;
+    let response = match outcome.and_then(|outcome| respond(&service, &caller, outcome)) {
+        Ok(response) => response,
         Err(error) => Problem::from(error).into_response(),
     };
     let Some(pending) = pending else { return Ok(response) };
     Ok(pending.finish(response).await)
 }
 
-fn respond(outcome: StatementOutcome) -> Response {
-    let summary = |info| SqlSummary::Job { job: Box::new(Job::from(info)) };
-    match outcome {
+fn respond(
+    service: &Service,
+    caller: &Caller,
+    outcome: StatementOutcome,
+) -> Result<Response, ServiceError> {
+    let summary =
+        |info| Job::shown(service, caller, info).map(|job| SqlSummary::Job { job: Box::new(job) });
+    Ok(match outcome {
         StatementOutcome::Rows(rows) => rows_response(rows),
         StatementOutcome::Live(query) => live_response(query),
-        StatementOutcome::Jobs(jobs) => listing_response(jobs.into_iter().map(Job::from)),
+        StatementOutcome::Jobs(jobs) => {
+            listing_response(shown_jobs(service, caller, jobs)?.into_iter())
+        }
         StatementOutcome::Functions(functions) => {
             listing_response(functions.into_iter().map(CustomFunction::from))
         }
-        StatementOutcome::Created(info) => json(StatusCode::CREATED, &summary(info)),
-        StatementOutcome::Job(info) => json(StatusCode::OK, &summary(info)),
+        StatementOutcome::Created(info) => json(StatusCode::CREATED, &summary(info)?),
+        StatementOutcome::Job(info) => json(StatusCode::OK, &summary(info)?),
         StatementOutcome::Plan(plan) => json(StatusCode::OK, &SqlSummary::Plan { plan }),
         StatementOutcome::Dropped(name) => json(StatusCode::OK, &SqlSummary::Dropped { name }),
-    }
+    })
 }
 
 fn sql_problem(SqlError { message, line, column, hint }: &SqlError) -> Response {

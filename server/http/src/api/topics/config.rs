@@ -13,7 +13,7 @@ use sprawl_core::insight::partitions::AutoSplit;
 use sprawl_server_formats::duration::Span;
 use sprawl_server_service::schemas::required_subject;
 use sprawl_server_service::topics::topic_settings::{PartitioningSettings, TopicSettings};
-use sprawl_server_service::topics::{ConfigureMode, ConfigureOutcome};
+use sprawl_server_service::topics::{ConfigureMode, ConfigureOutcome, TopicInfo};
 use sprawl_server_service::{Caller, Service};
 use utoipa::ToSchema;
 
@@ -66,9 +66,10 @@ pub(crate) struct Wishes {
     #[serde(default, deserialize_with = "byte_size::size_or_null")]
     #[schema(value_type = Option<byte_size::MessageSize>, inline)]
     max_message_bytes: Option<Option<u32>>,
-    /// Topic that receives undeliverable messages. `null` means `_dead.<topic>`.
+    /// Topic that receives undeliverable messages. `null` means `_dead.<topic>`, and `[hidden]`
+    /// keeps the current one.
     #[serde(default, deserialize_with = "given")]
-    #[schema(value_type = Option<schema::Name>, inline)]
+    #[schema(value_type = Option<schema::NameOrHidden>, inline)]
     dead_letter_topic: Option<Option<String>>,
     /// Whether to compact the topic: only the newest message of each key is kept, and a key
     /// is removed if its newest message is a tombstone.
@@ -129,7 +130,8 @@ pub(crate) struct Config {
     ttl: Option<f64>,
     /// Maximum payload size in bytes. `null` means that only the node's limit applies.
     max_message_bytes: Option<u32>,
-    /// Topic that receives undeliverable messages. `null` means `_dead.<topic>`.
+    /// Topic that receives undeliverable messages. `null` means `_dead.<topic>`, and `[hidden]` one
+    /// that the client may not see.
     dead_letter_topic: Option<String>,
     /// Whether the topic is compacted to the newest message of each key.
     compaction: bool,
@@ -150,7 +152,14 @@ pub(crate) struct Config {
 }
 
 impl Config {
-    pub(crate) fn of(view: &View, topic: &Topic) -> Self {
+    /// Returns the settings for a client, which may not be allowed to see the dead-letter target.
+    pub(super) fn shown(info: &TopicInfo) -> Self {
+        let dead_letter_topic = info.dead_letter_topic.clone();
+        Self { dead_letter_topic, ..Self::of(&info.view, &info.topic) }
+    }
+
+    /// Returns all settings, as the audit log records them.
+    fn of(view: &View, topic: &Topic) -> Self {
         let config = &topic.config;
         Self {
             partitions: config.partitions,
@@ -267,10 +276,11 @@ async fn configure(
     let subject = body.schema.take().map(|schema| Some(schema?.subject));
     let earlier = service.view();
     let before = earlier.topics.get(&topic).map(|topic| Config::of(&earlier, topic));
-    let ConfigureOutcome { view, topic, warnings } =
+    let ConfigureOutcome { view, topic, dead_letter_topic, warnings } =
         service.topics().configure(caller, target, body.into(), partitioning, subject).await?;
-    let after = Config { warnings, ..Config::of(&view, &topic) };
-    let response = json(StatusCode::OK, &after);
+    let after = Config { warnings: warnings.clone(), ..Config::of(&view, &topic) };
+    let shown = Config { dead_letter_topic, warnings, ..Config::of(&view, &topic) };
+    let response = json(StatusCode::OK, &shown);
     Ok(match before {
         Some(before) => record::with_changes(response, &before, &after),
         None => record::with_detail(response, "config", &after),

@@ -54,7 +54,8 @@ pub(super) struct Summary {
     partitions: usize,
     /// Approximate bytes on disk of one replica of each partition. `null` if one is unknown.
     size_bytes: Option<u64>,
-    /// The topic that receives its undeliverable messages, if its settings name one.
+    /// The topic that receives its undeliverable messages, if its settings name one; `[hidden]` if
+    /// the client may not see it.
     #[serde(skip_serializing_if = "Option::is_none")]
     dead_letter_topic: Option<String>,
 }
@@ -203,7 +204,7 @@ pub(super) async fn one(
             .and_then(|route| service.topics().dead_letter_pause(&caller, route)),
         dead_letter_owner: route.and_then(|route| Some(route.owner?.principal().to_string())),
         name: name.to_string(),
-        config: Config::of(view, &info.topic),
+        config: Config::shown(&info),
         replication_in_effect: info.replication_in_effect(&observed),
         message_count: info.message_count(),
         subscribers: info.subscribers().iter().map(ToString::to_string).collect(),
@@ -227,7 +228,7 @@ fn summary(info: &TopicInfo) -> Summary {
         storage_tier: info.oldest_tier().name(),
         partitions: info.partitions.len(),
         size_bytes: info.partitions.iter().map(|one| Some(one.stats.as_ref()?.bytes)).sum(),
-        dead_letter_topic: info.topic.config.dead_letter_topic.as_ref().map(ToString::to_string),
+        dead_letter_topic: info.dead_letter_topic.clone(),
     }
 }
 

@@ -87,7 +87,7 @@ fn dead_letter_target_follows_a_longer_retention_if_the_client_manages_it() {
     let before = retention("failed");
     let other = Client::with_grants(&node, "other", &[grant("admin", "jobs", "")]);
     let response = other.expect(200, "PATCH /topics/jobs", json!({"retention": "90d"}));
-    assert!(response["warnings"].to_string().contains("retention of failed"), "{response}");
+    assert!(response["warnings"].to_string().contains("retention of [hidden]"), "{response}");
     assert_eq!(retention("failed"), before);
 }
 

@@ -6,8 +6,13 @@ use super::writer::{Gauge, MetricWriter};
 
 impl MetricWriter {
     pub(super) fn connectors(&mut self, metrics: &ConnectorMetrics) {
-        let ConnectorMetrics { running, retrying, failed, .. } = *metrics;
-        let counts = [("running", running), ("retrying", retrying), ("failed", failed)];
+        let ConnectorMetrics { running, degraded, retrying, failed, .. } = *metrics;
+        let counts = [
+            ("running", running),
+            ("degraded", degraded),
+            ("retrying", retrying),
+            ("failed", failed),
+        ];
         let samples = counts.into_iter().map(|(status, count)| (status, Gauge(count)));
         let help = "Connectors on this node, without the paused and suspended ones";
         self.family(("sprawl_connectors", help), "status", samples);

@@ -176,8 +176,9 @@ pub(super) async fn snapshot(
     let jobs = state.jobs.led_jobs(caller);
     let control = service.cluster().raft_status_and_moves();
     let mirrors = state.mirrors.mirror_metrics();
-    let all = Box::pin(future::join5(shards, sessions, jobs, control, mirrors));
-    let (shards, sessions, jobs, (raft, moves), mut mirrors) = all.await;
+    let actors = future::join3(jobs, state.connectors.connector_metrics(), mirrors);
+    let all = Box::pin(future::join4(shards, sessions, control, actors));
+    let (shards, sessions, (raft, moves), (jobs, connectors, mut mirrors)) = all.await;
     let (stats, groups, damage, dedup, queues) = shards;
 
     // A sum over only some shards would look like the reset of a counter, so it is left out.
@@ -214,7 +215,7 @@ pub(super) async fn snapshot(
     out.mqtt_sessions(&sessions?);
     #[cfg(not(madsim))]
     out.grpc(state);
-    out.connectors(&state.connectors.connector_metrics());
+    out.connectors(&connectors);
     out.authentication(service);
     out.identity_providers(service);
     out.insight(service);

@@ -18,9 +18,12 @@ impl MetricWriter {
 
     pub(super) fn jobs(&mut self, jobs: &[JobInfo], has_shards: bool) {
         let failed = jobs.iter().filter(|info| info.state == JobState::Failed).count();
-        let help = "Jobs with a failed task that this node leads";
+        let stalled = jobs.iter().filter(|info| info.is_stalled()).count();
         if has_shards {
+            let help = "Jobs with a failed task that this node leads";
             self.gauge("sprawl_sql_failed_jobs", help, failed as u64);
+            let help = "Running jobs with a stalled task that this node leads";
+            self.gauge("sprawl_sql_stalled_jobs", help, stalled as u64);
         }
         self.by_task(("sprawl_sql_job_failed", "1 if the task has failed"), jobs, |task| {
             Gauge(u64::from(task.progress.failure.is_some()))
