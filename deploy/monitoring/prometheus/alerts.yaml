@@ -409,6 +409,16 @@ groups:
           # Read the error in `sprawlctl jobs list`.
           #
           # **Fix.** Remove its cause, and resume the job before retention deletes its unread input.
+      - alert: SprawlSqlJobStalled
+        expr: sum by (namespace, job) (sprawl_sql_stalled_jobs) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A SQL job of {{ $labels.job }} makes no progress"
+          runbook_url: docs/operating/runbooks.md#sprawlsqljobstalled
+          # `/health` names the job, and its `waiting_for` gives the cause.
+          #
+          # **Fix.** Correct the job or its input before retention deletes the unread messages.
       - alert: SprawlActorSuspended
         expr: max by (namespace, job, kind) (sprawl_actors_suspended) > 0
         for: 5m
@@ -444,6 +454,16 @@ groups:
           #
           # **Fix.** Make the destination reachable, and give every node the same
           # `--connector-allow` and secrets. The connector continues once the cause is gone.
+      - alert: SprawlConnectorDegraded
+        expr: sum by (namespace, job) (sprawl_connectors{status="degraded"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Messages of a connector of {{ $labels.job }} end as dead letters"
+          runbook_url: docs/operating/runbooks.md#sprawlconnectordegraded
+          # `sprawlctl connectors list` names the dead-letter topic, which has the reasons.
+          #
+          # **Fix.** Remove the cause. Then redrive a sink's dead letters, or purge a source's.
 
   - name: sprawl-mirrors
     rules:

@@ -201,10 +201,14 @@ fn uptime_falls_at_a_restart_but_not_at_a_pause() {
 struct Destination(Arc<Mutex<&'static str>>);
 
 impl Connector for Destination {
-    fn write<'a>(&'a mut self, _: &'a SinkBatch) -> ConnectorFuture<'a, Vec<Rejection>> {
+    fn write<'a>(&'a mut self, batch: &'a SinkBatch) -> ConnectorFuture<'a, Vec<Rejection>> {
         let status = *self.0.lock().expect("the lock is not poisoned");
         Box::pin(async move {
             match status {
+                "degraded" => {
+                    let reject = |offset| Rejection { offset, reason: "invalid".to_owned() };
+                    Ok(batch.messages.iter().map(|message| reject(message.offset)).collect())
+                }
                 "retrying" => Err(ConnectorError::retryable("the destination is busy")),
                 "failed" => Err(ConnectorError::fatal("the destination is gone")),
                 _ => Ok(Vec::new()),
@@ -226,12 +230,30 @@ fn connector_status_follows_its_destination() {
         let config = json!({"batch_messages": 1});
         let sink = json!({"name": "c", "type": "s3_sink", "topic": "t", "config": config});
         client.post("/connectors", &sink).expect_status(201);
-        for status in ["running", "retrying", "running", "failed"] {
+        for status in ["running", "retrying", "running", "degraded", "running", "failed"] {
             *destination.0.lock().expect("the lock is not poisoned") = status;
             publish(&client).ok();
             nodes.eventually(status, || sum(nodes, "sprawl_connectors", status) == Some(1.0));
             assert_eq!(total(nodes, "sprawl_connectors"), 1.0);
         }
+    });
+}
+
+#[test]
+fn job_is_stalled_while_it_runs_and_rejects_every_row() {
+    with_cluster(1, |nodes| {
+        let client = nodes.client(0);
+        let stalled = || total(nodes, "sprawl_sql_stalled_jobs");
+        let sql = |statement: &str| client.post("/sql", &json!({"sql": statement}));
+        client.put("/topics/t", &json!({"partitions": 1})).ok();
+        sql("CREATE STREAM sums AS SELECT n + 1 AS m FROM t").expect_status(201);
+        assert_eq!(stalled(), 0.0);
+
+        // These payloads are not JSON.
+        publish_batch(&client, 10).ok();
+        nodes.eventually("the stall", || stalled() == 1.0);
+        sql("PAUSE JOB sums").ok();
+        assert_eq!(stalled(), 0.0);
     });
 }
 

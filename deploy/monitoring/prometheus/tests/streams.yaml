@@ -67,6 +67,50 @@ tests:
             exp_annotations:
               summary: "A connector of sprawl makes no progress"
               runbook_url: docs/operating/runbooks.md#sprawlconnectorretrying
+
+  - name: SprawlConnectorDegraded
+    interval: 1m
+    input_series:
+      # Leadership moves from n1 to n2, and the connector recovers after ten minutes.
+      - series: sprawl_connectors{job="sprawl", instance="n1", status="degraded"}
+        values: 1x2 0x17
+      - series: sprawl_connectors{job="sprawl", instance="n2", status="degraded"}
+        values: 0x2 1x7 0x9
+      - series: sprawl_connectors{job="other", instance="n3", status="degraded"}
+        values: 0x20
+      - series: sprawl_connectors{job="other", instance="n3", status="running"}
+        values: 2x20
+    alert_rule_test:
+      - {eval_time: 4m, alertname: SprawlConnectorDegraded, exp_alerts: []}
+      - eval_time: 6m
+        alertname: SprawlConnectorDegraded
+        exp_alerts:
+          - exp_labels: {severity: warning, job: sprawl}
+            exp_annotations:
+              summary: "Messages of a connector of sprawl end as dead letters"
+              runbook_url: docs/operating/runbooks.md#sprawlconnectordegraded
+      - {eval_time: 12m, alertname: SprawlConnectorDegraded, exp_alerts: []}
+
+  - name: SprawlSqlJobStalled
+    interval: 1m
+    input_series:
+      # Leadership moves from n1 to n2.
+      - series: sprawl_sql_stalled_jobs{job="sprawl", instance="n1"}
+        values: 1x2 0x17
+      - series: sprawl_sql_stalled_jobs{job="sprawl", instance="n2"}
+        values: 0x2 1x17
+      - series: sprawl_sql_stalled_jobs{job="other", instance="n3"}
+        values: 1x9 0x10
+    alert_rule_test:
+      - {eval_time: 14m, alertname: SprawlSqlJobStalled, exp_alerts: []}
+      - eval_time: 16m
+        alertname: SprawlSqlJobStalled
+        exp_alerts:
+          - exp_labels: {severity: warning, job: sprawl}
+            exp_annotations:
+              summary: "A SQL job of sprawl makes no progress"
+              runbook_url: docs/operating/runbooks.md#sprawlsqljobstalled
+
   - name: a consumer stalls
     interval: 1m
     input_series:

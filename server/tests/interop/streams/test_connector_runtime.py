@@ -277,6 +277,9 @@ def test_every_node_reports_a_sink_whose_messages_become_dead_letters(tmp_path, 
         def reports():
             return {f"{name} (its latest" in one.request("GET", "/health")[1] for one in nodes}
 
+        def count(status):
+            return sum(metric(one, f'sprawl_connectors{{status="{status}"}}') for one in nodes)
+
         node.create_topic(name)
         body = definition(webhook, name)
         body["config"]["max_attempts"] = 1
@@ -285,11 +288,13 @@ def test_every_node_reports_a_sink_whose_messages_become_dead_letters(tmp_path, 
         connector = wait_until(node, name, status="degraded", dead_letters=2, lag=0)
         assert f"_dead.connectors.{name}" in connector["error"]
         wait_for("the findings", lambda: reports() == {True})
+        assert (count("degraded"), count("running")) == (1, 0)
 
         del webhook.statuses[f"/{name}"]
         publish(node, name, [3])
         wait_until(node, name, status="running", error=None, messages=1)
         assert reports() == {False}
+        assert (count("degraded"), count("running")) == (0, 1)
 
 
 def test_connector_cannot_publish_to_a_topic_that_requires_a_schema(node, webhook, name):

@@ -29,6 +29,9 @@ def test_rows_ahead_of_the_clock_stall_a_job(tmp_path):
         run(node, f"CREATE STREAM counts AS {PER_SECOND.format('readings')}")
         assert wait_for_cause(node, "counts", "in the future")["stalled"]
         wait_for("the finding", lambda: is_in_health(node, "counts"))
+        assert "\nsprawl_sql_stalled_jobs 1\n" in node.request("GET", "/metrics")[1]
+        run(node, "PAUSE JOB counts")
+        assert "\nsprawl_sql_stalled_jobs 0\n" in node.request("GET", "/metrics")[1]
 
 
 def test_job_is_stalled_while_it_rejects_every_row(node, name):

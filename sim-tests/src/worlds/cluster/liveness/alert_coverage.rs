@@ -67,6 +67,18 @@ const SCRIPTED: &[AlertTest] = &[
         test: "connector_status_follows_its_destination",
     },
     AlertTest {
+        alert: "ConnectorDegraded",
+        metric: "sprawl_connectors",
+        file: SCRIPTS,
+        test: "connector_status_follows_its_destination",
+    },
+    AlertTest {
+        alert: "SqlJobStalled",
+        metric: "sprawl_sql_stalled_jobs",
+        file: SCRIPTS,
+        test: "job_is_stalled_while_it_runs_and_rejects_every_row",
+    },
+    AlertTest {
         alert: "BackupOld",
         metric: "sprawl_backup_timestamp_seconds",
         file: SCRIPTS,
