@@ -8,10 +8,13 @@ pub use encoding_rs::{Encoding, UTF_8};
 
 /// The line at which an input stops being text. It never quotes the input.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error("line {line} is not {encoding} text")]
-pub struct DecodeError {
-    line: usize,
-    encoding: &'static str,
+pub enum DecodeError {
+    /// The line has bytes that are invalid in the named encoding.
+    #[error("line {0} is not {1} text")]
+    Malformed(usize, &'static str),
+    /// The line has a NUL character. It is valid in every encoding, but text has none.
+    #[error("line {0} has a NUL byte, so it may be UTF-16 without a byte order mark")]
+    Nul(usize),
 }
 
 /// Decodes a whole file: UTF-8, or UTF-16 if a byte order mark says so.
@@ -25,7 +28,8 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
 
 /// Converts a stream to UTF-8 without a byte order mark, as its bytes arrive.
 ///
-/// No character is ever replaced: the text before an invalid byte is followed by a [`DecodeError`].
+/// No character is ever replaced: the text before an invalid byte or a NUL is followed by a
+/// [`DecodeError`].
 pub struct TextReader<R> {
     input: BufReader<R>,
     decoder: Decoder,
@@ -58,15 +62,23 @@ impl<R: Read> TextReader<R> {
             self.decoder.decode_to_utf8_without_replacement(bytes, &mut text, is_last);
         self.input.consume(read);
         text.truncate(written);
+        let nul = text.iter().position(|byte| *byte == 0);
+        if let Some(at) = nul {
+            text.truncate(at);
+            // In UTF-16LE, the NUL is the second half of a line end, and that line is invalid too.
+            text.pop_if(|byte| matches!(*byte, b'\r' | b'\n'));
+        }
 
         for &byte in &text {
             self.line += usize::from(byte == b'\r' || (byte == b'\n' && self.previous != b'\r'));
             self.previous = byte;
         }
         self.decoded = text.into();
-        if matches!(result, DecoderResult::Malformed(..)) {
+        if nul.is_some() {
+            self.end = Some(Err(DecodeError::Nul(self.line)));
+        } else if matches!(result, DecoderResult::Malformed(..)) {
             let encoding = self.decoder.encoding().name();
-            self.end = Some(Err(DecodeError { line: self.line, encoding }));
+            self.end = Some(Err(DecodeError::Malformed(self.line, encoding)));
         } else if is_last {
             self.end = Some(Ok(()));
         }
@@ -115,6 +127,19 @@ mod tests {
             (b"\xff\xfea\0\n\0\0\xd8", "line 2 is not UTF-16LE text"),
         ] {
             assert_eq!(decode(bytes).expect_err(error).to_string(), error);
+        }
+    }
+
+    #[test]
+    fn utf16_without_a_byte_order_mark_yields_no_whole_line() {
+        // The bytes of the Cyrillic letters are valid UTF-8, and none of them is NUL.
+        for text in ["a\nb\n", "\nb", "да\nb", "да\r\nb"] {
+            for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+                let bytes: Vec<u8> = text.encode_utf16().flat_map(to_bytes).collect();
+                let mut lines = BufReader::new(TextReader::new(bytes.as_slice(), UTF_8)).lines();
+                let error = lines.next().expect("a result").expect_err(text).to_string();
+                assert!(error.starts_with("line 1 has a NUL byte"), "{error}");
+            }
         }
     }
 }

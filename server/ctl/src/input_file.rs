@@ -73,7 +73,7 @@ fn with_advice(error: io::Error) -> io::Error {
     if error.kind() != io::ErrorKind::InvalidData {
         return error;
     }
-    let advice = "name the encoding, as in --encoding windows-1252";
+    let advice = "name the encoding, as in --encoding windows-1252 or --encoding utf-16le";
     io::Error::new(error.kind(), format!("{error}; {advice}"))
 }
 

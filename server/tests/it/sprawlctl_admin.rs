@@ -175,6 +175,30 @@ fn publish_sends_attributes_and_the_lines_of_a_file() {
     fails(at, &csv, "line 2 is not UTF-8");
     succeeds(at, &format!("{csv} --encoding windows-1252"));
     assert_eq!(succeeds(at, "fetch -t w"), [r#"{"who":"Zoë","sum":1.5}"#]);
+
+    for (command, text) in [
+        ("publish u --lines --file", "one\ntwo\n"),
+        ("publish u --records --file", r#"[{"a":1}]"#),
+        ("publish u --csv --file", "a,b\n1,2\n"),
+        ("publish u --csv --file", "a\tb\n1\t2\n"),
+        ("schemas register u-value --type avro", r#""int""#),
+        ("sql --file", "SHOW JOBS;\n"),
+    ] {
+        let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        std::fs::write(&file, utf16).expect("write the file");
+        let command = format!("{command} {}", file.display());
+        fails(
+            at,
+            &command,
+            "UTF-16 without a byte order mark; name the encoding, as in --encoding",
+        );
+        succeeds(at, &format!("{command} --encoding utf-16le"));
+    }
+    assert_eq!(read_all(at, "u").len(), 5);
+
+    std::fs::write(&file, "").expect("write the file");
+    let publish = format!("publish u --lines --file {}", file.display());
+    assert!(notices(at, &publish).contains("the input has no lines"));
 }
 
 #[test]

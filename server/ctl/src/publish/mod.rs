@@ -226,6 +226,9 @@ pub(crate) async fn publish(
         bar.inc(1);
     }
     bar.finish_and_clear();
+    if total == 0 && arguments.lines {
+        output::warn("the input has no lines; nothing was stored");
+    }
     if failed > 1 {
         output::warn(&format!("{failed} of {total} messages were not confirmed as stored"));
     }
