@@ -59,7 +59,8 @@ pub(super) struct Connector {
     /// `earliest` or `latest` for a sink, and `null` for a source.
     #[schema(required = true)]
     start: Option<&'static str>,
-    /// The topic for messages that cannot be transferred, or `[hidden]` if the client may not see it.
+    /// The topic for messages that cannot be transferred, or `[hidden]` if the client may not see
+    /// it.
     dead_letter_topic: String,
     /// `running`, `degraded` if its messages end as dead letters, `paused`, `suspended`,
     /// `retrying`, `failed`, or `unavailable` without a leader.
