@@ -102,3 +102,39 @@ def test_group_is_listed_described_and_deleted(node, topic):
     assert offsets() == [(topic, 0, 1)]
     result(client.delete_consumer_groups([topic]))
     assert topic not in groups()
+
+
+@pytest.mark.parametrize(
+    ("config", "value"),
+    [
+        ("retention.ms", 0),
+        ("retention.ms", 10),
+        ("retention.ms", 2**63 - 1),
+        ("retention.bytes", -2),
+        ("retention.bytes", 10),
+        ("retention.bytes", 2**63 - 1),
+        ("max.message.bytes", 0),
+        ("max.message.bytes", 2**31 - 1),
+        ("delete.retention.ms", 1),
+    ],
+)
+def test_config_outside_the_supported_range_reads_back_as_set(node, name, config, value):
+    client = admin(node)
+
+    def alter(topic, key, text):
+        entry = ConfigEntry(key, text, incremental_operation=AlterConfigOpType.SET)
+        resource = ConfigResource("topic", topic, incremental_configs=[entry])
+        result(client.incremental_alter_configs([resource]))
+
+    def read(topic):
+        return result(client.describe_configs([ConfigResource("topic", topic)]))[config].value
+
+    created, altered = f"{name}-created", f"{name}-altered"
+    result(client.create_topics([NewTopic(created, 1, config={config: str(value)})]))
+    result(client.create_topics([NewTopic(altered, 1)]))
+    alter(altered, config, str(value))
+    for topic in (created, altered):
+        assert read(topic) == str(value)
+        for policy in ("compact,delete", "compact", "delete"):
+            alter(topic, "cleanup.policy", policy)
+            assert read(topic) == str(value), policy

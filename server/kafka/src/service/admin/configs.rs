@@ -201,17 +201,20 @@ impl Kafka {
         if validate_only {
             return Ok(());
         }
-        let result = self.commit_configs(updates, is_changed.then_some(change)).await;
+        let clamped = overrides.clamped_limits(name);
+        let result = self.commit_configs(updates, is_changed.then_some(change), clamped).await;
         let names: Vec<&str> = changes.iter().map(|change| change.name.as_str()).collect();
         self.audit_topic_change(caller, api, name, Some(names.join(", ")), &result);
         Ok(result?)
     }
 
     /// Stores the text first, so that the limits that a `compact` policy suspends are never lost.
+    /// Stores that of the `clamped` limits again at the end.
     async fn commit_configs(
         &self,
         updates: Vec<SettingUpdate>,
         change: Option<TopicChange>,
+        clamped: Vec<SettingUpdate>,
     ) -> Result<(), ServiceError> {
         let has_begun = !updates.is_empty();
         if has_begun {
@@ -219,6 +222,11 @@ impl Kafka {
         }
         let Some(change) = change else { return Ok(()) };
         let changed = self.service.topics().change(change).await;
-        changed.map_err(|error| if has_begun { incomplete(&error) } else { error })
+        changed.map_err(|error| if has_begun { incomplete(&error) } else { error })?;
+        if clamped.is_empty() {
+            return Ok(());
+        }
+        let stored = self.service.change_metadata(ControlRequest::Set(clamped)).await;
+        stored.map_err(|error| incomplete(&error))
     }
 }

@@ -219,6 +219,20 @@ impl Overrides {
         texts.chain(rule).chain(election).collect()
     }
 
+    /// Returns the writes of the retention limits that are outside the supported range. They must
+    /// follow the patch, because applying it stores the values in effect as their text (rule T7).
+    pub(super) fn clamped_limits(&self, topic: &TopicName) -> Vec<SettingUpdate> {
+        let mut updates = Vec::new();
+        for name in [RETENTION_MS, RETENTION_BYTES] {
+            if let Some(text) = self.get(name)
+                && limit_in_effect(name, text).is_some_and(|limit| limit.to_string() != text)
+            {
+                updates.push((setting_key(topic, name), Some(SettingValue::Text(text.to_owned()))));
+            }
+        }
+        updates
+    }
+
     /// Sets a config to the value in effect. The default counts as set only if it was stored.
     fn correct(&mut self, name: &'static str, value: Option<String>, is_default: bool) {
         if self.get(name) != value.as_deref() {
@@ -317,6 +331,25 @@ mod tests {
         let described = text.reconcile(&changed, &ClusterDefaults::default());
         assert_eq!(described.get(MAX_MESSAGE_BYTES), Some("104857600"));
         assert_eq!(described.get(RETENTION_BYTES), Some("2097152"));
+        Ok(())
+    }
+
+    #[test]
+    fn every_number_reads_back_as_set() -> Result<(), AdminError> {
+        for definition in DEFINITIONS {
+            let catalog::ValueType::Integer(min, max) = definition.value_type else { continue };
+            let name = definition.name;
+            let max = if name == MIN_IN_SYNC { 3 } else { max };
+            let numbers = [min, -2, -1, 0, 1, 10, 999, 1_001, 1 << 20, 100 << 20, 1 << 53, max];
+            for number in numbers.into_iter().filter(|number| (min..=max).contains(number)) {
+                let value = number.to_string();
+                let topic = alter(Stored::default(), name, set(&value))?;
+                // A change of another config rewrites the stored text from the settings.
+                let (text, config) = alter(topic, "preallocate", set("true"))?;
+                let described = text.reconcile(&config, &ClusterDefaults::default());
+                assert_eq!(described.get(name), Some(value.as_str()), "{name}");
+            }
+        }
         Ok(())
     }
 
