@@ -114,8 +114,10 @@ class Postgres:
         wait_for("the slots to advance", lambda: not self.run(behind), 90)
         self.stop("fast")
         options = ["-N", "-U", "postgres", "-p", str(self.port), "-P", str(self.port)]
+        # Its sessions are not exempt from the database's timeouts.
+        program = ["env", f"PGOPTIONS={self.options}", "pg_upgrade"]
         try:
-            self._run("pg_upgrade", *options, "-b", self.programs, "-d", "data", "-D", "new")
+            self._run(*program, *options, "-b", self.programs, "-d", "data", "-D", "new")
         except AssertionError as error:
             if "consume the pending WAL" not in str(error):
                 raise
