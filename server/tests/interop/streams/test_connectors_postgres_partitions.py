@@ -176,11 +176,15 @@ def test_keyless_partition_may_have_its_own_order_of_columns(shop: Shop) -> None
     assert read(shop.node, f"{shop.name}.a", 1)[-2]["headers"]["postgres-operation"] == "update"
 
 
-@pytest.mark.parametrize("shop", [13, 18], indirect=True)
-def test_table_that_is_published_whole_continues_as_partitions(node: Node, shop: Shop) -> None:
+@pytest.mark.parametrize(
+    ("shop", "option"), [(13, {}), (18, {"where": "id < 9"})], indirect=["shop"]
+)
+def test_table_that_is_published_whole_continues_as_partitions(
+    node: Node, shop: Shop, option: dict[str, str]
+) -> None:
     """Without its key, the table is published as release 0.3.0 did."""
     create_table(shop, "PRIMARY KEY")
-    shop.start(KEYLESS)
+    shop.start(KEYLESS | option)
     expect_rows(shop)
     assert shop.sql(ENTRIES) == "a"
     node.kill()
@@ -188,6 +192,8 @@ def test_table_that_is_published_whole_continues_as_partitions(node: Node, shop:
     node.start()
     node.wait_until_ready()
     await_entries(shop, "a1")
+    if option:
+        shop.sql("INSERT INTO a VALUES (9, 9)")
     shop.sql(f"{NEW_PARTITION} UPDATE a SET age = 6 WHERE age = 5")
     messages = read(node, f"{shop.name}.a", 5)
     operations = [one["headers"]["postgres-operation"] for one in messages]
