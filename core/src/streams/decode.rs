@@ -1,19 +1,18 @@
 //! Turns a message into the row of a source.
 
-use std::borrow::Cow;
-
 use bytes::Bytes;
 
+use super::document::{Document, Part};
 use super::encode::Members;
 use super::extensions::{Environment, FormatError, JsonForm};
 use super::fields::read_fields;
-use super::json_nulls;
 use super::plan::{Column, Plan, Source, TIME_MAX};
 use super::row_error::RowError;
 use super::row_type::DataType;
-use super::value::{Value, unmarked};
+use super::value::Value;
 use crate::broker::log::{ExtendedMessage, Record};
 use crate::ids::{Offset, TopicName};
+use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::time::WallTime;
 
 /// The first byte of a payload in the schema registry's wire format. No JSON text starts with it.
@@ -57,47 +56,47 @@ impl InputMessage {
 
     /// Returns the payload as text, converted to JSON if it has a registered format. Returns `None`
     /// for a tombstone, whose payload is null or empty.
-    pub(super) fn text(&self, env: &Environment<'_>) -> Result<Option<Cow<'_, str>>, FormatError> {
-        let payload = self.message.payload.as_deref().unwrap_or_default();
-        env.spend(payload.len() as u64);
-        match payload.first() {
-            None => Ok(None),
-            Some(&REGISTERED_FORMAT) => {
-                let json = env.to_json(&self.topic, &self.message, false, JsonForm::Plain)?;
-                Ok(Some(json.into()))
-            }
-            Some(_) => match str::from_utf8(payload) {
-                Ok(text) => Ok(Some(text.into())),
-                Err(_) => Err(FormatError::Invalid("the payload is not UTF-8".to_owned())),
-            },
-        }
-    }
-
-    /// Like [`Self::text`], for a typed plan.
-    pub(super) fn exact_text(
+    pub(super) fn document(
         &self,
         plan: &Plan,
         env: &Environment<'_>,
-    ) -> Result<Option<Cow<'_, str>>, FormatError> {
-        if !self.may_name_schema(self.message.payload.as_deref(), VALUE_SCHEMA_HEADER) {
-            return self.text(env);
-        }
-        let topic = &self.topic;
-        let form = match plan.reader_schema(topic) {
-            Some(reader) => JsonForm::Resolved { topic, reader, plan },
-            None => JsonForm::Exact,
+    ) -> Result<Option<Document<'_>>, FormatError> {
+        let InputMessage { topic, message, .. } = self;
+        let payload = message.payload.as_deref();
+        let document = if plan.is_revised && self.may_name_schema(payload, VALUE_SCHEMA_HEADER) {
+            let form = match plan.reader_schema(topic) {
+                Some(reader) => JsonForm::Resolved { topic, reader, plan },
+                None => JsonForm::Exact,
+            };
+            env.decode(topic, message, false, form)?
+        } else {
+            let payload = payload.unwrap_or_default();
+            env.spend(payload.len() as u64);
+            match (payload.first(), str::from_utf8(payload)) {
+                (None, _) => return Ok(None),
+                (Some(&REGISTERED_FORMAT), _) => {
+                    env.decode(topic, message, false, JsonForm::Plain)?
+                }
+                (Some(_), Ok(text)) => Document::of_payload(text, &message.headers),
+                (Some(_), Err(_)) => {
+                    return Err(FormatError::Invalid("the payload is not UTF-8".to_owned()));
+                }
+            }
         };
-        Ok(Some(env.to_json(topic, &self.message, false, form)?.into()))
+        // An older node that takes over a job could not read tags in its state.
+        if env.level() < SAFE_DEFAULTS_LEVEL {
+            return Ok(Some(Document::plain(document.into_json())));
+        }
+        Ok(Some(document.with_json_nulls(&message.headers)))
     }
 
     /// Returns the key, as the text of its value if it has a registered format. Other binary keys,
     /// such as big-endian integers, can also start with a zero byte, and stay as they are.
     pub(super) fn decoded_key(&self, env: &Environment<'_>) -> Option<Bytes> {
         if self.may_name_schema(self.message.key.as_deref(), KEY_SCHEMA_HEADER)
-            && let Ok(json) = env.to_json(&self.topic, &self.message, true, JsonForm::Exact)
+            && let Ok(key) = env.decode(&self.topic, &self.message, true, JsonForm::Exact)
         {
-            // A key is text, in which a mark would only hide the value.
-            let json = unmarked(&json);
+            let json = key.json();
             let text = serde_json::from_str::<String>(json).unwrap_or_else(|_| json.to_owned());
             return Some(text.into());
         }
@@ -112,17 +111,17 @@ impl InputMessage {
     }
 }
 
-/// Reads a source's columns from a message whose payload is `json`.
+/// Reads a source's columns from a message and its decoded payload.
 pub(super) fn read_row(
     source: &Source,
     input: &InputMessage,
-    json: &str,
+    payload: Part<'_>,
     env: &Environment<'_>,
 ) -> Result<Vec<Value>, RowError> {
     let number = |number: u64| i64::try_from(number).map_or(Value::Null, Value::Int);
     let InputMessage { message, .. } = input;
     let initial = |column: &Column| match column {
-        Column::Typed(field) if field.data_type == DataType::Payload => payload_value(json),
+        Column::Typed(field) if field.data_type == DataType::Payload => payload_value(payload),
         Column::Typed(field) if field.data_type == DataType::Headers => headers_value(message),
         Column::Field(_)
         | Column::Typed(_)
@@ -137,8 +136,7 @@ pub(super) fn read_row(
         Column::Offset => number(input.offset.0),
     };
     let mut row: Vec<Value> = source.columns.iter().map(initial).collect();
-    let marked = json_nulls::mark(message, json, env);
-    match read_object(source, marked.as_deref().unwrap_or(json), &mut row) {
+    match read_object(source, payload, &mut row) {
         Err(RowError::PayloadNotObject | RowError::InvalidPayload(_)) if takes_any_text(source) => {
         }
         outcome => outcome?,
@@ -153,11 +151,11 @@ pub(super) fn read_row(
 }
 
 /// Sets the columns that come from a JSON object. A field also hides `_payload` or `_headers`.
-fn read_object(source: &Source, json: &str, row: &mut [Value]) -> Result<(), RowError> {
-    if !json.trim_start().starts_with('{') {
+fn read_object(source: &Source, payload: Part<'_>, row: &mut [Value]) -> Result<(), RowError> {
+    if !payload.json().trim_start().starts_with('{') {
         return Err(RowError::PayloadNotObject);
     }
-    read_fields(&source.columns, json, row)
+    read_fields(&source.columns, payload, row)
 }
 
 /// Whether a payload that is not a JSON object is a row of the source, in which fields are NULL.
@@ -183,8 +181,13 @@ pub(super) fn needs_payload(source: &Source) -> bool {
 }
 
 /// A payload as the value of its JSON, or else as text.
-fn payload_value(payload: &str) -> Value {
-    let text = Value::Text(payload.to_owned());
+fn payload_value(payload: Part<'_>) -> Value {
+    if payload.has_tags()
+        && let Ok(value) = Value::of_part(payload.within(payload.json().trim()))
+    {
+        return value;
+    }
+    let text = Value::Text(payload.json().to_owned());
     text.cast(DataType::Json).unwrap_or(text)
 }
 
@@ -193,9 +196,9 @@ fn headers_value(message: &ExtendedMessage) -> Value {
     let mut members = Members::default();
     for (name, value) in &message.headers {
         let text = value.as_deref().map(|bytes| String::from_utf8_lossy(bytes).into_owned());
-        members.insert(name.clone(), text.map_or(Value::Null, Value::Text).to_json().into_bytes());
+        members.insert(name.clone(), text.map_or(Value::Null, Value::Text).to_document());
     }
-    Value::Json(members.to_json())
+    members.to_value()
 }
 
 /// Returns a member of a JSON object, if it is text.
@@ -203,7 +206,7 @@ fn headers_value(message: &ExtendedMessage) -> Value {
 pub fn member_text(json: &str, name: &str) -> Option<String> {
     let columns = [Column::Field(name.to_owned())];
     let mut row = [Value::Null];
-    read_fields(&columns, json, &mut row).ok()?;
+    read_fields(&columns, Part::plain(json), &mut row).ok()?;
     if let [Value::Text(text)] = row { Some(text) } else { None }
 }
 

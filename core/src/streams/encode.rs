@@ -1,20 +1,18 @@
 //! Turns a result row into a JSON object, and its key into a message key.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use bytes::Bytes;
-use serde::Deserializer as _;
-use serde::de::{MapAccess, Visitor};
-use serde_json::value::RawValue;
 
+use super::document::{Document, DocumentWriter, Part};
 use super::extensions::Environment;
 use super::limit_error::LimitError;
 use super::plan::Selected;
 use super::row_error::RowError;
-use super::value::{Value, write_one_line};
+use super::value::Value;
 
-/// Evaluates a SELECT list, and returns a JSON object on one line, of at most `bytes_max` bytes.
+/// Evaluates a SELECT list, and returns a packed JSON object on one line, of at most `bytes_max`
+/// bytes.
 pub(super) fn write_row(
     select: &[Selected],
     row: &[Value],
@@ -22,18 +20,18 @@ pub(super) fn write_row(
     env: &Environment<'_>,
 ) -> Result<Bytes, RowError> {
     let object = |index: &u32| {
-        if let Some(Value::Json(json)) = row.get(*index as usize) { json.as_str() } else { "{}" }
+        row.get(*index as usize).and_then(Value::container).unwrap_or(Part::plain("{}"))
     };
-    let check = |out: &[u8]| {
-        if out.len() > bytes_max {
+    let check = |out: &DocumentWriter| {
+        if out.bytes() > bytes_max {
             return Err(RowError::Limit(LimitError::ResultRow { bytes_max }));
         }
         Ok(())
     };
-    let mut out = Vec::with_capacity(128);
+    let mut out = DocumentWriter::with_capacity(128);
     if let [Selected::AllFields(index)] = select {
-        write_one_line(object(index), &mut out);
-        return check(&out).map(|()| out.into());
+        out.push(object(index));
+        return check(&out).map(|()| out.pack().into());
     }
     // The names of a list without `*` differ, so they need no lookup.
     let has_star = select.iter().any(|item| matches!(item, Selected::AllFields(_)));
@@ -41,23 +39,20 @@ pub(super) fn write_row(
     for item in select {
         match item {
             Selected::Named(name, expr) if has_star => {
-                let mut value = Vec::new();
-                expr.result_for(row, env)?.write_json(&mut value);
-                members.insert(name.clone(), value);
+                members.insert(name.clone(), expr.result_for(row, env)?.to_document());
             }
             Selected::Named(name, expr) => {
-                write_name(name, &mut out);
-                expr.result_for(row, env)?.write_json(&mut out);
+                write_name(name, out.text());
+                expr.result_for(row, env)?.write_to(&mut out);
             }
             Selected::AllFields(index) => {
-                let mut parser = serde_json::Deserializer::from_str(object(index));
-                parser.deserialize_map(&mut members).map_err(RowError::Json)?;
+                members.insert_all(object(index)).map_err(RowError::Json)?;
             }
         }
         check(&out)?;
     }
     members.finish(&mut out);
-    check(&out).map(|()| out.into())
+    check(&out).map(|()| out.pack().into())
 }
 
 /// Returns the message key of a result: one value as its text, and several as a JSON array.
@@ -78,12 +73,7 @@ pub(super) fn json_array(values: &[Value]) -> Bytes {
     let mut out = vec![b'['];
     for (index, value) in values.iter().enumerate() {
         out.extend((index > 0).then_some(b','));
-        // An error row has no header that could list a JSON `null`.
-        if value.is_json_null() {
-            out.extend_from_slice(b"null");
-        } else {
-            value.write_json(&mut out);
-        }
+        value.write_json(&mut out);
     }
     out.push(b']');
     out.into()
@@ -97,41 +87,26 @@ fn write_name(name: &str, out: &mut Vec<u8>) {
 
 /// The members of an object, where a repeated name replaces the earlier value.
 #[derive(Default)]
-pub(super) struct Members {
-    in_order: Vec<(String, Vec<u8>)>,
+pub(super) struct Members<'a> {
+    in_order: Vec<(String, Document<'a>)>,
     positions: BTreeMap<String, usize>,
 }
 
-impl Members {
-    pub(super) fn of(object: &str) -> serde_json::Result<Self> {
-        let mut members = Self::default();
-        serde_json::Deserializer::from_str(object).deserialize_map(&mut members)?;
-        Ok(members)
-    }
-
-    pub(super) fn to_json(&self) -> String {
-        let mut out = Vec::new();
-        self.finish(&mut out);
-        String::from_utf8(out).expect("JSON is UTF-8")
-    }
-
-    /// Appends the members to an object, and closes it.
-    fn finish(&self, out: &mut Vec<u8>) {
-        for (name, value) in &self.in_order {
-            write_name(name, out);
-            out.extend_from_slice(value);
+impl<'a> Members<'a> {
+    pub(super) fn insert(&mut self, name: String, value: Document<'a>) {
+        let position = *self.positions.entry(name.clone()).or_insert(self.in_order.len());
+        match self.in_order.get_mut(position) {
+            Some((_, old)) => *old = value,
+            None => self.in_order.push((name, value)),
         }
-        out.extend_from_slice(if out.is_empty() { b"{}" } else { b"}" });
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<&[u8]> {
-        self.positions.get(name).map(|position| self.in_order[*position].1.as_slice())
-    }
-
-    /// The names of the members that have this JSON.
-    pub(super) fn names_with(&self, json: &[u8]) -> Vec<String> {
-        let found = self.in_order.iter().filter(|(_, own)| own == json);
-        found.map(|(name, _)| name.clone()).collect()
+    /// Inserts the members of an object.
+    pub(super) fn insert_all(&mut self, object: Part<'a>) -> serde_json::Result<()> {
+        for (name, value) in object.members::<Vec<_>>()? {
+            self.insert(name, value.into());
+        }
+        Ok(())
     }
 
     pub(super) fn rename(&mut self, old: &str, new: &str) {
@@ -141,28 +116,19 @@ impl Members {
         }
     }
 
-    pub(super) fn insert(&mut self, name: String, json: Vec<u8>) {
-        let position = *self.positions.entry(name.clone()).or_insert(self.in_order.len());
-        match self.in_order.get_mut(position) {
-            Some((_, old)) => *old = json,
-            None => self.in_order.push((name, json)),
-        }
-    }
-}
-
-impl<'de> Visitor<'de> for &mut Members {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
+    pub(super) fn to_value(&self) -> Value {
+        let mut out = DocumentWriter::default();
+        self.finish(&mut out);
+        Value::of_container(out.finish())
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        while let Some((name, value)) = map.next_entry::<String, &RawValue>()? {
-            let mut json = Vec::new();
-            write_one_line(value.get(), &mut json);
-            self.insert(name, json);
+    /// Appends the members to the object that `out` holds the start of, if any, and closes it.
+    pub(super) fn finish(&self, out: &mut DocumentWriter) {
+        for (name, value) in &self.in_order {
+            write_name(name, out.text());
+            out.push(value.root());
         }
-        Ok(())
+        let end: &[u8] = if out.position() == 0 { b"{}" } else { b"}" };
+        out.text().extend_from_slice(end);
     }
 }

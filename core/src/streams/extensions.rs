@@ -7,6 +7,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use super::document::{Document, Part};
 use super::expression::RegexCache;
 use super::limit_error::LIMIT_NOTE;
 use super::plan::Plan;
@@ -18,19 +19,19 @@ use crate::ids::{PartitionId, TopicName};
 
 /// The decoders and custom functions of a node.
 pub trait Extensions: fmt::Debug + Send + Sync {
-    /// Converts a key or a payload in the schema registry's wire format to JSON. For a job, `task`
-    /// is the partition of its task.
+    /// Converts a key or a payload in the schema registry's wire format to a document. For a job,
+    /// `task` is the partition of its task.
     ///
     /// # Errors
     ///
     /// The schema is unknown, the job's owner may not read it, or the payload does not match it.
-    fn to_json(
+    fn decode(
         &self,
         _: &View,
         _task: Option<PartitionId>,
         _: JsonForm<'_>,
         _payload: &[u8],
-    ) -> Result<String, FormatError> {
+    ) -> Result<Document<'static>, FormatError> {
         Err(no_registry())
     }
 
@@ -50,12 +51,12 @@ pub trait Extensions: fmt::Debug + Send + Sync {
         Err(no_registry())
     }
 
-    /// Converts JSON to the wire format of a registered schema.
+    /// Converts a value to the wire format of a registered schema.
     ///
     /// # Errors
     ///
-    /// The schema is unknown, or the JSON does not match it.
-    fn encode(&self, _: &View, _schema: u32, _json: &[u8]) -> Result<Vec<u8>, FormatError> {
+    /// The schema is unknown, or the value does not match it.
+    fn encode(&self, _: &View, _schema: u32, _value: Part<'_>) -> Result<Vec<u8>, FormatError> {
         Err(no_registry())
     }
 
@@ -198,21 +199,21 @@ impl<'a> Environment<'a> {
     }
 
     /// Converts a result to the wire format of a registered schema.
-    pub(crate) fn encode(&self, schema: u32, json: &[u8]) -> Result<Bytes, FormatError> {
-        self.spend(json.len() as u64);
-        self.extensions.encode(self.view, schema, json).map(Bytes::from)
+    pub(crate) fn encode(&self, schema: u32, row: Part<'_>) -> Result<Bytes, FormatError> {
+        self.spend(row.json().len() as u64);
+        self.extensions.encode(self.view, schema, row).map(Bytes::from)
     }
 
     /// Decodes the key or the payload of a message by a schema of its topic.
-    pub(super) fn to_json(
+    pub(super) fn decode(
         &self,
         topic: &TopicName,
         message: &ExtendedMessage,
         is_key: bool,
         form: JsonForm<'_>,
-    ) -> Result<String, FormatError> {
+    ) -> Result<Document<'static>, FormatError> {
         let encoded = self.extensions.wire_format(self.view, topic, message, is_key)?;
         self.spend(encoded.len() as u64);
-        self.extensions.to_json(self.view, self.task, form, &encoded)
+        self.extensions.decode(self.view, self.task, form, &encoded)
     }
 }

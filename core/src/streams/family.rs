@@ -20,7 +20,7 @@ pub(super) enum Family {
 impl Family {
     /// Returns the family of a value; `None` for NULL.
     pub(super) fn of(value: &Value) -> Option<Self> {
-        match value {
+        match value.plain() {
             Value::Null => None,
             Value::Timestamp(_) | Value::Interval(_) => Some(Self::Number),
             Value::Bool(_) => Some(Self::Boolean),

@@ -6,11 +6,12 @@ use serde::Deserializer as _;
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+use super::document::{Document, Part};
 use super::encode::Members;
 use super::plan::{Column, Plan};
 use super::row_error::RowError;
 use super::row_type::DataType;
-use super::value::{Value, unmarked};
+use super::value::Value;
 use crate::ids::TopicName;
 
 impl Column {
@@ -47,30 +48,32 @@ type Found<'a> = Option<(&'a str, &'a str)>;
 /// Sets the values of the columns that are fields, or the whole payload.
 pub(super) fn read_fields(
     columns: &[Column],
-    json: &str,
+    object: Part<'_>,
     row: &mut [Value],
 ) -> Result<(), RowError> {
-    let mut parser = serde_json::Deserializer::from_str(json);
+    let mut parser = serde_json::Deserializer::from_str(object.json());
     let found = parser.deserialize_map(Fields(columns)).map_err(RowError::InvalidPayload)?;
     parser.end().map_err(RowError::InvalidPayload)?;
     for ((column, member), value) in columns.iter().zip(&found).zip(row) {
-        *value = match (column, member.map(|(_, json)| json)) {
-            (Column::Field(_), Some(json)) => match Value::from_json(json) {
-                Some(value) => value,
+        *value = match (column, member.map(|(_, json)| object.within(json))) {
+            (Column::Field(_), Some(part)) => match Value::from_json(part.json()) {
+                Some(value) => value.with_tags_of(part),
                 None => return Err(RowError::UnreadableField),
             },
             (Column::Typed(_), None) if column.message_part().is_some() => continue,
-            (Column::Typed(field), json) => {
-                let json = json.or(field.default.as_deref()).unwrap_or("null");
-                let keeps_mark = matches!(field.data_type, DataType::Any | DataType::Json);
-                let json = if keeps_mark { json } else { unmarked(json) };
-                Value::read_as(json, field.data_type).map_err(|reason| RowError::InColumn {
+            (Column::Typed(field), part) => {
+                let part = part.unwrap_or(Part::plain(field.default.as_deref().unwrap_or("null")));
+                let read = Value::read_as(part.json(), field.data_type);
+                let value = read.map_err(|reason| RowError::InColumn {
                     name: field.name.as_str().into(),
                     reason: Box::new(reason),
-                })?
+                })?;
+                // Any other type of a column says all about its values.
+                let is_open = matches!(field.data_type, DataType::Any | DataType::Json);
+                if is_open { value.with_tags_of(part) } else { value }
             }
             (Column::Payload, _) => {
-                Value::Json(completed(json, columns, &found).map_err(RowError::InvalidPayload)?)
+                completed(object, columns, &found).map_err(RowError::InvalidPayload)?
             }
             _ => continue,
         };
@@ -79,7 +82,11 @@ pub(super) fn read_fields(
 }
 
 /// Gives a payload that was written with an older schema the names and defaults of the newer one.
-fn completed(json: &str, columns: &[Column], found: &[Found<'_>]) -> serde_json::Result<String> {
+fn completed(
+    object: Part<'_>,
+    columns: &[Column],
+    found: &[Found<'_>],
+) -> serde_json::Result<Value> {
     let mut members = None;
     for (column, found) in columns.iter().zip(found) {
         let Column::Typed(field) = column else { continue };
@@ -88,15 +95,20 @@ fn completed(json: &str, columns: &[Column], found: &[Found<'_>]) -> serde_json:
         }
         let members = match &mut members {
             Some(members) => members,
-            absent => absent.insert(Members::of(json)?),
+            absent => {
+                let members = absent.insert(Members::default());
+                members.insert_all(object)?;
+                members
+            }
         };
         match (found, &field.default) {
             (Some((alias, _)), _) => members.rename(alias, &field.name),
-            (None, Some(default)) => members.insert(field.name.clone(), default.clone().into()),
+            (None, Some(default)) => members.insert(field.name.clone(), Document::plain(default)),
             (None, None) => {}
         }
     }
-    Ok(members.map_or_else(|| json.trim().to_owned(), |members| members.to_json()))
+    let unchanged = || Value::of_container(object.within(object.json().trim()).into());
+    Ok(members.map_or_else(unchanged, |members| members.to_value()))
 }
 
 /// The column's own copy of a name, if that is its name or an alias.

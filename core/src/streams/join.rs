@@ -107,13 +107,21 @@ pub(super) fn expire_one(
     Some((side, state.take(key).and_then(|row| state.decode(&row))))
 }
 
-/// Replaces the row that a joined table has for a message key, or removes it. Returns the join
-/// keys whose rows have changed.
+/// The effect of a message on a joined table.
+#[derive(Default)]
+pub(super) struct TableChange {
+    /// The join keys whose rows have changed.
+    pub(super) keys: Vec<Bytes>,
+    /// The encoded row that has left the first of those keys.
+    pub(super) removed: Option<Bytes>,
+}
+
+/// Replaces the row that a joined table has for a message key, or removes it.
 pub(super) fn update_table(
     message_key: Option<&[u8]>,
     new: Option<(&[u8], &SourceRow)>,
     state: &mut State<'_>,
-) -> Result<Vec<Bytes>, RowError> {
+) -> Result<TableChange, RowError> {
     let message_key = message_key.ok_or(RowError::JoinedRowWithoutKey)?;
     if message_key.len() > KEY_BYTES_MAX {
         return Err(LimitError::MessageKey { bytes_max: KEY_BYTES_MAX }.into());
@@ -126,14 +134,16 @@ pub(super) fn update_table(
         )
     });
     if new.as_ref().is_some_and(|(key, row)| state.get(key).as_ref() == Some(row)) {
-        return Ok(Vec::new());
+        return Ok(TableChange::default());
     }
-    let mut changed = Vec::from_iter(state.take(&index).inspect(|old_key| state.delete(old_key)));
+    let old_key = state.take(&index).filter(|old| new.as_ref().is_none_or(|(key, _)| key != old));
+    let removed = old_key.as_ref().and_then(|key| state.take(key));
+    let mut changed = Vec::from_iter(old_key);
     if let Some((key, row)) = new {
         state.put(key.clone(), row);
         state.put(index, key.clone());
         changed.push(key);
     }
-    changed.dedup();
-    Ok(changed.iter().map(|key| key.slice(1..key.len() - message_key.len())).collect())
+    let keys = changed.iter().map(|key| key.slice(1..key.len() - message_key.len())).collect();
+    Ok(TableChange { keys, removed })
 }

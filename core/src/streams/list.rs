@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::accumulator::Sign;
+use super::document::{Document, DocumentWriter};
 use super::expression::{Expr, Operation, WORK_MAX};
 use super::plan::Aggregate;
 use super::state::invert;
@@ -30,7 +31,7 @@ pub(super) fn element(value: &Value, order: &[Cow<'_, Value>]) -> Result<Value, 
         (&**key, **descends == TRUE, **is_null_first == TRUE)
     });
     let mut bytes = Vec::new();
-    for (key, descends, is_null_first) in keys.chain([(value, false, false)]) {
+    for (key, descends, is_null_first) in keys.chain([(value.plain(), false, false)]) {
         bytes.push(u8::from((*key == Value::Null) != is_null_first));
         let start = bytes.len();
         key.clone().canonical()?.sortable()?.write_key(&mut bytes);
@@ -39,7 +40,10 @@ pub(super) fn element(value: &Value, order: &[Cow<'_, Value>]) -> Result<Value, 
         }
     }
     let key: String = bytes.into_iter().map(char::from).collect();
-    Ok(Value::Text(format!("{key}{SEPARATOR}{}", value.to_json())))
+    let mut out = DocumentWriter::default();
+    value.write_to(&mut out);
+    let packed = String::from_utf8(out.pack()).expect("a packed document is UTF-8");
+    Ok(Value::Text(format!("{key}{SEPARATOR}{packed}")))
 }
 
 impl List {
@@ -77,21 +81,27 @@ impl List {
     /// The JSON array, or NULL if it would be empty. It ends at a size that no result may have and
     /// no function takes, because repeats cost the state nothing.
     pub(super) fn value(&self) -> Value {
-        let mut array = String::new();
+        let mut array = DocumentWriter::default();
         let mut previous = None;
         for (element, count) in &self.counts {
-            let (key, json) = element.rsplit_once(SEPARATOR).unwrap_or_default();
+            let (key, packed) = element.rsplit_once(SEPARATOR).unwrap_or_default();
+            let document = Document::unpack(packed);
             let is_new = previous.replace(key) != Some(key);
             let repeats = if self.is_distinct { i64::from(is_new) } else { *count };
             for _ in 0..repeats {
-                if array.len() > WORK_MAX {
+                if array.bytes() > WORK_MAX {
                     break;
                 }
-                array.push(if array.is_empty() { '[' } else { ',' });
-                array.push_str(json);
+                let separator = if array.position() == 0 { b'[' } else { b',' };
+                array.text().push(separator);
+                array.push(document.root());
             }
         }
-        if array.is_empty() { Value::Null } else { Value::Json(array + "]") }
+        if array.position() == 0 {
+            return Value::Null;
+        }
+        array.text().push(b']');
+        Value::of_container(array.finish())
     }
 }
 

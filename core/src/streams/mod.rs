@@ -6,10 +6,11 @@
 //!
 //! To follow a message, read `plan`, `state`, `pipeline/rows`, `pipeline/evaluation` and
 //! `pipeline/emission`. Windows are in `groups` and `watermark`, and updates and deletes are in
-//! `pipeline/changes`.
+//! `pipeline/changes`. A `document` carries a value from its decoder to its encoder.
 
 mod accumulator;
 mod decode;
+mod document;
 mod encode;
 pub mod expression;
 mod extensions;
@@ -17,7 +18,6 @@ mod family;
 mod fields;
 mod groups;
 mod join;
-mod json_nulls;
 mod limit_error;
 mod list;
 mod memory_rows;
@@ -33,9 +33,12 @@ mod value;
 mod watermark;
 
 pub use decode::{InputMessage, member_text};
+pub use document::{
+    BRANCH, BRANCH_HEADER, BRANCH_VALUE, Document, DocumentWriter, JSON_NULLS_HEADER, Part, Tag,
+    Tags, row_message,
+};
 pub use expression::Expr;
 pub use extensions::{Environment, Extensions, FormatError, FunctionError, JsonForm, NoExtensions};
-pub use json_nulls::{JSON_NULLS_HEADER, take_json_nulls};
 pub(crate) use pipeline::{Floors, Mode, Pipeline, SessionScan, Share, WatermarkHold};
 pub use plan::{
     Aggregate, AggregateFunction, Aggregation, Column, Distinct, Join, JoinKind, Plan, Selected,
@@ -48,4 +51,4 @@ pub(crate) use results::{Output, RESULT_BYTES_MAX, Rejected, ResultRow, table_ro
 pub use row_type::{DataType, Field, OutputFormat, RowType};
 pub use state::KEY_BYTES_MAX;
 pub(crate) use state::{Section, StoredRows};
-pub use value::{DECIMAL_DIGITS_MAX, Decimal, Interval, Timestamp, Value, sort_key, unmarked};
+pub use value::{DECIMAL_DIGITS_MAX, Decimal, Interval, Tagged, Timestamp, Value, sort_key};

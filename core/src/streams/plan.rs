@@ -63,6 +63,10 @@ pub struct Plan {
     pub clock_tolerance: Option<i64>,
     /// Whether a job's results are retained messages for MQTT.
     pub retains_for_mqtt: bool,
+    /// Whether join keys that print alike, such as `2` and `"2"`, belong to one task, which can
+    /// then report them. The state depends on it, and only feature level 11 can store it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unites_alike_join_keys: bool,
 }
 
 /// Repeats each row of the source for each element of an array.
@@ -242,6 +246,7 @@ impl Plan {
             reader_schemas: Vec::new(),
             clock_tolerance: None,
             retains_for_mqtt: false,
+            unites_alike_join_keys: false,
         }
     }
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use super::decode::InputMessage;
+use super::document::row_message;
 use super::extensions::Environment;
 use super::family::{are_mixed, mixed_error};
 use super::memory_rows::MemoryRows;
@@ -126,13 +127,15 @@ impl QueryRun {
         self.check_size()
     }
 
-    /// Handles a row of a table that is the plan's first source.
+    /// Handles a packed row of a table that is the plan's first source.
     ///
     /// # Errors
     ///
     /// As for [`Self::push`].
-    pub fn push_row(&mut self, json: Bytes, env: &Environment<'_>) -> Result<(), StateTooLarge> {
-        let message = ExtendedMessage { payload: Some(json), ..ExtendedMessage::default() };
+    pub fn push_row(&mut self, row: Bytes, env: &Environment<'_>) -> Result<(), StateTooLarge> {
+        let (payload, headers) = row_message(row);
+        let message =
+            ExtendedMessage { payload: Some(payload), headers, ..ExtendedMessage::default() };
         let topic = self.topic.clone();
         self.push(
             &InputMessage { topic, partition: 0, offset: Offset(0), stored: WallTime(0), message },

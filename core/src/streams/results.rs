@@ -4,8 +4,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::decode::InputMessage;
+use super::document::{Headers, row_message};
 use super::encode::message_key;
-use super::json_nulls::take_json_nulls;
 use super::state::{Section, State, time_key};
 use super::value::{Value, sort_key};
 use crate::wire;
@@ -38,10 +38,11 @@ pub(crate) struct ResultRow {
     pub(super) input_key: Option<Bytes>,
     /// The partition of the input message.
     pub(crate) input_partition: u32,
-    /// The JSON object; `None` deletes the key from a table.
+    /// The JSON object; `None` deletes the key from a table. It is a packed document until the
+    /// result is output, and then the payload of its message.
     pub(crate) json: Option<Bytes>,
-    /// The header that lists the fields with JSON `null`. It is set once the result is output.
-    pub(crate) json_nulls: Option<Bytes>,
+    /// The headers that describe the payload's tags. They are set once the result is output.
+    pub(crate) headers: Headers,
     pub(super) window_end: Option<i64>,
     /// The `_timestamp` that the result takes over from its input message.
     pub(crate) timestamp: Option<i64>,
@@ -101,8 +102,8 @@ impl ResultRow {
     pub(super) fn bytes(&self) -> usize {
         let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
         let key: usize = self.key.iter().flatten().map(Value::bytes).sum();
-        let json = len(&self.json) + len(&self.json_nulls);
-        key + len(&self.input_key) + json + MESSAGE_OVERHEAD_BYTES
+        let headers: usize = self.headers.iter().map(|(name, value)| name.len() + len(value)).sum();
+        key + len(&self.input_key) + len(&self.json) + headers + MESSAGE_OVERHEAD_BYTES
     }
 
     /// Writes the result to the table. If that changes it, returns whether the key is new.
@@ -139,7 +140,7 @@ impl ResultRow {
     }
 }
 
-/// Returns the JSON in a value of [`Section::Table`]; `None` for a group that has no result.
+/// Returns the packed row in a value of [`Section::Table`]; `None` for a group that has no result.
 pub(crate) fn table_row(stored: &Bytes) -> Option<Bytes> {
     let end = stored.iter().position(|byte| *byte == TRAILER_SEPARATOR).unwrap_or(stored.len());
     (end > 0).then(|| stored.slice(..end))
@@ -170,7 +171,10 @@ impl Output {
     }
 
     pub(super) fn push(&mut self, mut row: ResultRow, counters: &mut Counters) {
-        row.json_nulls = row.json.as_mut().and_then(take_json_nulls);
+        if let Some((payload, headers)) = row.json.take().map(row_message) {
+            row.json = Some(payload);
+            row.headers = headers;
+        }
         counters.rows_out += 1;
         self.bytes += row.bytes();
         self.results.push(row);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use sprawl_core::streams::{Document, Part, Tags};
 use sprawl_core::tasks::connectors::InsertRecord;
 use sprawl_schemas::{Notations, WrittenNames};
 
@@ -75,12 +76,28 @@ pub struct SinkMessage {
     pub content_type: Option<String>,
     /// The message's headers.
     pub headers: Vec<(String, Bytes)>,
-    /// The notations of the payload's fields, for a sink with columns.
+    /// The tags of the payload, for a sink with columns.
+    pub tags: Tags,
+    /// The notations of the payload's fields, for such a sink.
     pub notations: Option<Arc<Notations>>,
     /// The same for the key.
     pub key_notations: Option<Arc<Notations>>,
-    /// The payload's names for the fields of the topic's newest schema, where they differ.
+    /// The fields of the payload that an older schema has written under another name, or not at all.
     pub written_names: WrittenNames,
+}
+
+impl SinkMessage {
+    /// Replaces the payload by its decoded value.
+    pub fn set_document(&mut self, document: Document<'_>) {
+        let (json, tags) = document.into_parts();
+        self.payload = Some(json.into());
+        self.tags = tags;
+    }
+
+    /// Returns the payload with its tags, if it is text.
+    pub(crate) fn document(&self) -> Option<Part<'_>> {
+        Some(Part::new(str::from_utf8(self.payload.as_ref()?).ok()?, &self.tags))
+    }
 }
 
 /// A message that a sink can never write. The node dead-letters it.

@@ -1,8 +1,11 @@
 //! The top-level fields of a schema, as the columns of a table.
 
+use std::sync::Arc;
+
 use serde_json::Value;
 
 use crate::notation::Notation;
+use crate::shape::{Shape, Shapes};
 
 /// The columns of a schema's messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,10 +31,8 @@ pub struct Column {
     pub is_required: bool,
     /// The number of a Protobuf field.
     pub number: u32,
-    /// The meaning of its JSON, or of its items, where the JSON does not show it.
-    pub notation: Option<Notation>,
-    /// Whether `notation` is that of its items.
-    pub is_array: bool,
+    /// The meaning of its JSON, or of the values inside, where the JSON does not show it.
+    pub shape: Option<Arc<Shape>>,
 }
 
 pub(crate) const JSON: &str = "json";
@@ -45,6 +46,7 @@ pub(crate) fn of_json_schema(text: &str) -> Option<Columns> {
     let root: Value = serde_json::from_str(text).ok()?;
     let schema = resolved(&root, &root);
     let required = schema["required"].as_array().map_or(&[][..], Vec::as_slice);
+    let mut shapes = Shapes::new();
     let columns = schema["properties"].as_object()?.iter().map(|(name, property)| {
         let typed = typed_schema(&root, property);
         let sql_type = json_type(typed, &property["format"]);
@@ -52,7 +54,7 @@ pub(crate) fn of_json_schema(text: &str) -> Option<Columns> {
             name: name.clone(),
             sql_type: sql_type.to_owned(),
             is_required: required.iter().any(|one| one == name),
-            notation: json_notation(typed, sql_type),
+            shape: json_shape(&root, property, &mut shapes),
             ..Column::default()
         }
     });
@@ -111,6 +113,27 @@ fn json_type(schema: &Value, outer_format: &Value) -> &'static str {
         (["string"], _) => "text",
         _ => JSON,
     }
+}
+
+/// A subschema is known by its address, because references can lead to it many times.
+fn json_shape(
+    root: &Value,
+    property: &Value,
+    shapes: &mut Shapes<*const Value>,
+) -> Option<Arc<Shape>> {
+    let schema = typed_schema(root, property);
+    shapes.of(schema, |shapes| {
+        if let Some(notation) = json_notation(schema, json_type(schema, &property["format"])) {
+            return Some(Shape::Value(notation));
+        }
+        if let Some(items) = schema.get("items") {
+            return json_shape(root, items, shapes).map(Shape::Array);
+        }
+        let properties = schema["properties"].as_object()?.iter();
+        let named =
+            |(name, one): (&String, _)| Some((name.clone(), json_shape(root, one, shapes)?));
+        Shape::of_record(properties.filter_map(named).collect())
+    })
 }
 
 /// Kafka Connect's converter has the name of a type in `title`.

@@ -2,9 +2,33 @@
 
 use std::collections::BTreeMap;
 
+use crate::notation::{Notation, Notations};
+
 /// The reader's top-level fields that a message has under another name, or lacks, by the reader's
 /// name. The message may use that name for another field.
 pub type WrittenNames = BTreeMap<String, Option<String>>;
+
+/// The top-level fields of a message that is read by a later schema.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ResolvedFields {
+    /// The notations of the values, which are the reader's unless a value stays as it was written.
+    pub notations: Notations,
+    /// The fields that the message has under another name, or lacks.
+    pub written_names: WrittenNames,
+}
+
+impl ResolvedFields {
+    /// Adds a field of the reader. It replaces a written field of its name.
+    pub(crate) fn add(&mut self, name: &str, written: Option<&str>, notation: Option<Notation>) {
+        if written != Some(name) {
+            self.written_names.insert(name.to_owned(), written.map(str::to_owned));
+        }
+        match notation {
+            Some(notation) => self.notations.insert(name.to_owned(), notation),
+            None => self.notations.remove(name),
+        };
+    }
+}
 
 /// Decides what becomes of the fields and symbols that only the writer's schema has.
 ///

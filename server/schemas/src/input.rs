@@ -1,4 +1,4 @@
-//! The JSON that the Avro and Protobuf encoders read. Numbers stay text, so no digit is lost.
+//! The values that the Avro and Protobuf encoders read. Numbers stay text, so no digit is lost.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,7 @@ use jiff::civil::{Date, DateTime};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 use serde_json::value::RawValue;
+use sprawl_core::streams::{BRANCH, BRANCH_VALUE, Part, Tag};
 
 use crate::error::Violation;
 
@@ -15,35 +16,34 @@ use crate::error::Violation;
 const DIGITS_MAX: u64 = 2100;
 pub(crate) const EPOCH: DateTime = jiff::civil::datetime(1970, 1, 1, 0, 0, 0, 0);
 
-/// The member that names the branch of an Avro union.
-pub(crate) const BRANCH: &str = "@branch";
-/// The member beside it that holds the value, unless that is a record.
-pub(crate) const BRANCH_VALUE: &str = "@value";
-/// The start of a wrapper with both members, as the decoder writes it. The space, which no JSON
-/// library writes, tells it from a user's object. SQL and sinks look for the same text.
-pub(crate) const WRAPPER_START: &str = r#"{"@branch" :"#;
-
-/// One JSON value.
-#[derive(Clone, Copy, Deserialize)]
-#[serde(transparent)]
-pub(crate) struct Input<'a>(#[serde(borrow)] &'a RawValue);
+/// One valid JSON value, with its tags.
+#[derive(Clone, Copy)]
+pub(crate) struct Input<'a>(Part<'a>);
 
 impl<'a> Input<'a> {
-    pub(crate) fn parse(json: &'a [u8]) -> Result<Self, Violation> {
-        serde_json::from_slice(json).map_err(|_| expected("JSON"))
+    pub(crate) fn of(value: Part<'a>) -> Result<Self, Violation> {
+        let valid: &RawValue = serde_json::from_str(value.json()).map_err(|_| expected("JSON"))?;
+        Ok(Self(value.within(valid.get())))
+    }
+
+    pub(crate) fn parse(json: &'a str) -> Result<Self, Violation> {
+        Self::of(Part::plain(json))
     }
 
     pub(crate) fn json(self) -> &'a str {
-        self.0.get()
+        self.0.json()
     }
 
     pub(crate) fn is_null(self) -> bool {
         self.json() == "null"
     }
 
-    /// Returns the branch that an object names, and the value without the wrapper that names it. A
-    /// record has no wrapper, and keeps its member [`BRANCH`].
+    /// Returns the branch that a tag or an object names, and the value without the wrapper that
+    /// names it. A record has no wrapper, and keeps its member [`BRANCH`].
     pub(crate) fn branch(self) -> Option<(String, Self)> {
+        if let Some(Tag::Branch(name)) = self.0.tag() {
+            return Some((name.clone(), self));
+        }
         if !self.json().starts_with('{') || !self.json().contains(BRANCH) {
             return None;
         }
@@ -53,24 +53,17 @@ impl<'a> Input<'a> {
         Some((name, wrapped.copied().unwrap_or(self)))
     }
 
-    /// Returns the value without the wrapper in which the decoder has named its branch.
-    pub(crate) fn unwrapped(self) -> Self {
-        if !self.json().starts_with(WRAPPER_START) {
-            return self;
-        }
-        self.branch().map_or(self, |(_, value)| value)
-    }
-
     pub(crate) fn boolean(self) -> Result<bool, Violation> {
         self.read("a boolean")
     }
 
     pub(crate) fn items(self) -> Result<Vec<Self>, Violation> {
-        self.read("an array")
+        Ok(self.0.items().map_err(|_| expected("an array"))?.into_iter().map(Self).collect())
     }
 
     pub(crate) fn members(self) -> Result<BTreeMap<String, Self>, Violation> {
-        self.read("an object")
+        let members: Vec<_> = self.0.members().map_err(|_| expected("an object"))?;
+        Ok(members.into_iter().map(|(name, value)| (name, Self(value))).collect())
     }
 
     pub(crate) fn string(self) -> Result<String, Violation> {
@@ -79,8 +72,11 @@ impl<'a> Input<'a> {
 
     /// A string, or the JSON of any other value but null.
     pub(crate) fn text(self) -> Result<String, Violation> {
-        let is_string = self.is_null() || self.json().starts_with('"');
-        if is_string { self.string() } else { Ok(self.json().to_owned()) }
+        match self.json().as_bytes()[0] {
+            b'"' | b'n' => self.string(),
+            b'{' | b'[' => Ok(self.0.explicit_json().into_owned()),
+            _ => Ok(self.json().to_owned()),
+        }
     }
 
     pub(crate) fn bytes(self) -> Result<Vec<u8>, Violation> {

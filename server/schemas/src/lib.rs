@@ -7,11 +7,13 @@
 //!
 //! # Messages as JSON
 //!
+//! A decoder writes a [`Document`](sprawl_core::streams::Document), and an encoder reads one.
+//!
 //! | Value | JSON |
 //! |---|---|
 //! | Avro union, Protobuf wrapper, `Struct`, `Value` | The value inside |
 //! | Avro record in a union with another record or a map | It also has `"@branch": NAME` |
-//! | Other branch that would be encoded as a different one | `{"@branch" :NAME,"@value":…}` |
+//! | Other branch that would be encoded as a different one | The value inside, with a tag |
 //! | Integer, decimal | A number with all of its digits |
 //! | Timestamp | Milliseconds since the epoch |
 //! | Bytes, Avro `fixed` | Base64 text |
@@ -36,15 +38,17 @@ mod protobuf;
 mod reference;
 mod schema;
 mod schema_text;
+mod shape;
 #[cfg(madsim)]
 mod simulated;
 pub mod wire;
 
 pub use columns::{Column, Columns};
 pub use error::{SchemaError, Violation};
-pub use evolution::{Evolution, WrittenNames};
+pub use evolution::{Evolution, ResolvedFields, WrittenNames};
 pub use limits::{MESSAGE_DEPTH_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX};
 pub use metadata::Metadata;
 pub use notation::{Notation, Notations, TimeUnit};
 pub use reference::Reference;
 pub use schema::{Format, Schema, can_read};
+pub use shape::Shape;

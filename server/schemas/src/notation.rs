@@ -39,8 +39,6 @@ pub enum Notation {
     JsonText,
     /// Base64 text.
     Bytes,
-    /// A string of an older schema, whose UTF-8 the newest one reads as bytes.
-    TextAsBytes,
     /// An integer that may need all of 64 bits.
     Unsigned,
 }
@@ -97,16 +95,6 @@ impl Notation {
         )
     }
 
-    /// Returns the notation of a value that was written without one, if a reader's schema has
-    /// this one for its field.
-    pub fn of_older_value(self) -> Option<Self> {
-        match self {
-            Self::Timestamp(unit) => Some(Self::LocalTimestamp(unit)),
-            Self::Bytes => Some(Self::TextAsBytes),
-            other => other.is_count().then_some(other),
-        }
-    }
-
     /// Returns PostgreSQL's name for the type.
     pub fn sql_type(self) -> &'static str {
         match self {
@@ -117,7 +105,7 @@ impl Notation {
             Self::Timestamp(_) | Self::ZonedTimestamp => "timestamp with time zone",
             Self::VariableScaleDecimal => "numeric",
             Self::JsonText => "json",
-            Self::Bytes | Self::TextAsBytes => "bytea",
+            Self::Bytes => "bytea",
             Self::Unsigned => "numeric(20,0)",
         }
     }
@@ -126,7 +114,7 @@ impl Notation {
     /// duration, a decimal as a number, and a document as itself. Returns `None` if the value is
     /// not in this notation, or is out of range.
     pub fn typed_json(self, json: &str) -> Option<String> {
-        let value = Input::parse(json.as_bytes()).ok()?;
+        let value = Input::parse(json).ok()?;
         let count = || json.parse::<i64>().ok();
         let text = match self {
             Self::Date => after_epoch(i128::from(count()?) * NANOS_PER_DAY)?.date().to_string(),
@@ -144,17 +132,14 @@ impl Notation {
                 let mut output = Output::for_body(&unscaled);
                 output.decimal(&unscaled, members.get("scale")?.integer().ok()?);
                 // The digits of a very long decimal come out as base64.
-                return output.finish().ok().filter(|number| !number.starts_with('"'));
+                let number = output.finish().ok()?.into_json();
+                return (!number.starts_with('"')).then(|| number.into_owned());
             }
             Self::JsonText => {
                 let document = value.string().ok()?;
-                return Some(Input::parse(document.as_bytes()).ok()?.json().to_owned());
+                return Some(Input::parse(&document).ok()?.json().to_owned());
             }
-            Self::Timestamp(_)
-            | Self::ZonedTimestamp
-            | Self::Bytes
-            | Self::TextAsBytes
-            | Self::Unsigned => {
+            Self::Timestamp(_) | Self::ZonedTimestamp | Self::Bytes | Self::Unsigned => {
                 return Some(json.to_owned());
             }
         };
@@ -166,7 +151,7 @@ impl Notation {
     pub fn count_of(self, text: &str) -> Option<i64> {
         let since_epoch = || {
             let json = serde_json::Value::from(text).to_string();
-            Input::parse(json.as_bytes()).ok()?.nanos().ok()
+            Input::parse(&json).ok()?.nanos().ok()
         };
         let exact = |nanos: i128, unit: i128| {
             if nanos % unit == 0 { i64::try_from(nanos / unit).ok() } else { None }
@@ -186,7 +171,6 @@ impl Notation {
             | Self::VariableScaleDecimal
             | Self::JsonText
             | Self::Bytes
-            | Self::TextAsBytes
             | Self::Unsigned => None,
         }
     }

@@ -1,13 +1,14 @@
-//! The JSON text that the Avro and Protobuf decoders write.
+//! The document that the Avro and Protobuf decoders write.
 
 use std::fmt::{Debug, Display};
 use std::io::Write;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use jiff::SignedDuration;
+use sprawl_core::streams::{Document, DocumentWriter, Part, Tag};
 
 use crate::error::Violation;
-use crate::input::{BRANCH_VALUE, EPOCH, WRAPPER_START};
+use crate::input::EPOCH;
 
 /// Field names and defaults make the JSON larger than the message. It may have this size,
 const JSON_BYTES_BASE_MAX: usize = 256 << 10;
@@ -20,10 +21,10 @@ const DECIMAL_BYTES_MAX: usize = 64;
 /// The scale of a decimal that is written without an exponent.
 const PLAIN_SCALE_MAX: usize = 64;
 
-/// A JSON text under construction. Writes to a `Vec` cannot fail, so their results are dropped.
+/// A document under construction. Writes to a `Vec` cannot fail, so their results are dropped.
 pub(crate) struct Output {
     /// `None` discards everything, for a decoder that only validates.
-    json: Option<Vec<u8>>,
+    json: Option<DocumentWriter>,
     bytes_max: usize,
     /// Whether dates are text, and the milliseconds of times have a fraction.
     is_exact: bool,
@@ -37,7 +38,7 @@ impl Output {
     pub(crate) fn for_body(body: &[u8]) -> Self {
         let allowance = body.len().saturating_mul(JSON_BYTES_PER_BYTE_MAX);
         Self {
-            json: Some(Vec::with_capacity(body.len() * 2 + 64)),
+            json: Some(DocumentWriter::with_capacity(body.len() * 2 + 64)),
             bytes_max: allowance.min(JSON_BYTES_MAX - JSON_BYTES_BASE_MAX) + JSON_BYTES_BASE_MAX,
             is_exact: false,
         }
@@ -50,7 +51,7 @@ impl Output {
     /// Fails once the text is too large. Decoders call it for every value.
     pub(crate) fn check_size(&self) -> Result<(), Violation> {
         match &self.json {
-            Some(json) if json.len() > self.bytes_max => Err(Violation::new(format_args!(
+            Some(json) if json.bytes() > self.bytes_max => Err(Violation::new(format_args!(
                 "the message is larger than {} bytes as JSON",
                 self.bytes_max
             ))),
@@ -58,36 +59,38 @@ impl Output {
         }
     }
 
-    pub(crate) fn finish(self) -> Result<String, Violation> {
+    pub(crate) fn finish(self) -> Result<Document<'static>, Violation> {
         self.check_size()?;
-        String::from_utf8(self.json.unwrap_or_default()).map_err(Violation::new)
+        Ok(self.json.unwrap_or_default().finish())
     }
 
     pub(crate) fn raw(&mut self, text: &str) {
         if let Some(json) = &mut self.json {
-            json.extend_from_slice(text.as_bytes());
+            json.text().extend_from_slice(text.as_bytes());
+        }
+    }
+
+    pub(crate) fn document(&mut self, document: &Document<'_>) {
+        if let Some(json) = &mut self.json {
+            json.push(document.root());
         }
     }
 
     /// Returns the length of the text so far; `None` if it is discarded.
     pub(crate) fn position(&self) -> Option<usize> {
-        self.json.as_ref().map(Vec::len)
+        self.json.as_ref().map(DocumentWriter::position)
     }
 
-    pub(crate) fn since(&self, position: usize) -> &[u8] {
-        self.json.as_ref().map_or(&[], |json| &json[position..])
+    /// Returns the last value, which starts at `position`.
+    pub(crate) fn since(&self, position: usize) -> Part<'_> {
+        self.json.as_ref().map_or(Part::plain(""), |json| json.since(position))
     }
 
-    /// Wraps the value that starts at `position` in an object that names its branch of a union.
-    pub(crate) fn name_branch(&mut self, position: usize, name: &str) {
-        let Some(value) = self.json.as_mut().map(|json| json.split_off(position)) else { return };
-        self.raw(WRAPPER_START);
-        self.string(name);
-        self.key(1, BRANCH_VALUE);
+    /// Tags the value that starts at `position` with its branch of a union.
+    pub(crate) fn name_branch(&mut self, position: usize, name: String) {
         if let Some(json) = &mut self.json {
-            json.extend(value);
+            json.tag(position, Tag::Branch(name));
         }
-        self.raw("}");
     }
 
     /// Writes the comma before every member of an array or object but the first.
@@ -106,7 +109,7 @@ impl Output {
     /// Writes an integer or a boolean.
     pub(crate) fn literal(&mut self, value: impl Display) {
         if let Some(json) = &mut self.json {
-            let _ = write!(json, "{value}");
+            let _ = write!(json.text(), "{value}");
         }
     }
 
@@ -145,7 +148,7 @@ impl Output {
 
     pub(crate) fn string(&mut self, text: &str) {
         if let Some(json) = &mut self.json {
-            let _ = serde_json::to_writer(json, text);
+            let _ = serde_json::to_writer(json.text(), text);
         }
     }
 

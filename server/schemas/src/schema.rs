@@ -4,11 +4,12 @@ use std::sync::{Arc, OnceLock};
 use std::{fmt, thread};
 
 use serde::{Deserialize, Serialize};
+use sprawl_core::streams::{Document, Part};
 
 use crate::avro::AvroSchema;
 use crate::columns::{Columns, of_json_schema};
 use crate::error::{SchemaError, Violation};
-use crate::evolution::{Evolution, WrittenNames};
+use crate::evolution::{Evolution, ResolvedFields};
 use crate::input::Input;
 use crate::limits::{INCOMPATIBILITIES_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX, TOTAL_BYTES_MAX};
 use crate::notation::Notations;
@@ -140,33 +141,32 @@ impl Schema {
     /// # Errors
     ///
     /// The body is not [valid](Self::validate), or its JSON is out of proportion to its size.
-    pub fn to_json(&self, body: &[u8]) -> Result<String, Violation> {
-        self.decode(body, Output::for_body(body))
+    pub fn decode(&self, body: &[u8]) -> Result<Document<'static>, Violation> {
+        self.decode_into(body, Output::for_body(body))
     }
 
-    /// Like [`Self::to_json`], but a date is text, and the milliseconds of a time have a fraction.
+    /// Like [`Self::decode`], but a date is text, and the milliseconds of a time have a fraction.
     ///
     /// # Errors
     ///
-    /// As for [`Self::to_json`], or a date is beyond the year 9999.
-    pub fn to_exact_json(&self, body: &[u8]) -> Result<String, Violation> {
-        self.decode(body, Output::for_body(body).exact())
+    /// As for [`Self::decode`], or a date is beyond the year 9999.
+    pub fn decode_exact(&self, body: &[u8]) -> Result<Document<'static>, Violation> {
+        self.decode_into(body, Output::for_body(body).exact())
     }
 
-    /// Like [`Self::to_exact_json`], but reads the body as `reader` by the rules of its format:
+    /// Like [`Self::decode_exact`], but reads the body as `reader` by the rules of its format:
     /// Avro's schema resolution, or Protobuf's field numbers. A value that the reader's type cannot
-    /// hold stays as it was written. Top-level Avro fields get no defaults, which are those of the
-    /// reader's [columns](Self::columns).
+    /// hold stays as it was written.
     ///
     /// # Errors
     ///
-    /// As for [`Self::to_exact_json`], or a default that is needed is invalid.
-    pub fn to_resolved_json(
+    /// As for [`Self::decode_exact`], or a default that is needed is invalid.
+    pub fn decode_for(
         &self,
         reader: &Self,
         evolution: Evolution<'_>,
         body: &[u8],
-    ) -> Result<String, Violation> {
+    ) -> Result<Document<'static>, Violation> {
         let mut output = Output::for_body(body).exact();
         match (&self.parsed, &reader.parsed) {
             (Parsed::Avro(writer), Parsed::Avro(reader)) => {
@@ -175,21 +175,21 @@ impl Schema {
             (Parsed::Protobuf(writer), Parsed::Protobuf(reader)) => {
                 writer.decode_for(reader, evolution, body, &mut output)?;
             }
-            _ => return self.decode(body, output),
+            _ => return self.decode_into(body, output),
         }
         output.finish()
     }
 
-    /// Converts [exact JSON](Self::to_exact_json) to a valid body. A time may be RFC 3339 text.
+    /// Converts an [exact value](Self::decode_exact) to a valid body. A time may be RFC 3339 text.
     ///
     /// # Errors
     ///
     /// The JSON does not fit the schema, or has members that the schema lacks.
-    pub fn encode(&self, json: &[u8]) -> Result<Vec<u8>, Violation> {
+    pub fn encode(&self, value: Part<'_>) -> Result<Vec<u8>, Violation> {
         let body = match &self.parsed {
-            Parsed::Avro(schema) => schema.encode(Input::parse(json)?)?,
-            Parsed::Json(_) => json.to_vec(),
-            Parsed::Protobuf(schema) => schema.encode(Input::parse(json)?)?,
+            Parsed::Avro(schema) => schema.encode(Input::of(value)?)?,
+            Parsed::Json(_) => value.json().as_bytes().to_vec(),
+            Parsed::Protobuf(schema) => schema.encode(Input::of(value)?)?,
         };
         self.validate(&body).map(|()| body)
     }
@@ -232,20 +232,31 @@ impl Schema {
         }
         Ok(Arc::clone(self.notations.get_or_init(|| {
             let columns = self.columns().into_iter().flat_map(|all| all.columns);
-            Arc::new(columns.filter_map(|one| Some((one.name, one.notation?))).collect())
+            Arc::new(columns.filter_map(|one| Some((one.name, one.shape?.notation()?))).collect())
         })))
     }
 
-    /// Returns the names that a Protobuf body has for the fields of `reader`, where they differ.
-    pub fn written_names(&self, reader: &Self, body: &[u8]) -> WrittenNames {
-        let (Parsed::Protobuf(writer), Parsed::Protobuf(reader)) = (&self.parsed, &reader.parsed)
-        else {
-            return WrittenNames::new();
-        };
-        writer.written_names(reader, body).unwrap_or_default()
+    /// Describes the top-level fields that [`Self::decode_for`] gives a body.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::notations`].
+    pub fn resolved_fields(&self, reader: &Self, body: &[u8]) -> Result<ResolvedFields, Violation> {
+        let notations = Notations::clone(&*self.notations(body)?);
+        let mut resolved = ResolvedFields { notations, ..ResolvedFields::default() };
+        match (&self.parsed, &reader.parsed) {
+            (Parsed::Avro(writer), Parsed::Avro(reader)) => {
+                writer.resolve_fields(reader, &mut resolved);
+            }
+            (Parsed::Protobuf(writer), Parsed::Protobuf(reader)) => {
+                writer.resolve_fields(reader, body, &mut resolved);
+            }
+            _ => {}
+        }
+        Ok(resolved)
     }
 
-    fn decode(&self, body: &[u8], mut output: Output) -> Result<String, Violation> {
+    fn decode_into(&self, body: &[u8], mut output: Output) -> Result<Document<'static>, Violation> {
         match &self.parsed {
             Parsed::Avro(schema) => schema.decode(body, &mut output),
             Parsed::Json(schema) => schema.decode(body, &mut output),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::columns::{Column, Columns};
 use crate::error::{SchemaError, Violation};
-use crate::evolution::{Evolution, WrittenNames};
+use crate::evolution::{Evolution, ResolvedFields};
 use crate::input::Input;
 use crate::notation::Notations;
 use crate::output::Output;
@@ -64,7 +64,7 @@ impl Unsupported {
         match *self {}
     }
 
-    pub(crate) fn written_names(&self, _: &Self, _: &[u8]) -> Option<WrittenNames> {
+    pub(crate) fn resolve_fields(&self, _: &Self, _: &[u8], _: &mut ResolvedFields) {
         match *self {}
     }
 

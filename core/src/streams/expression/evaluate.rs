@@ -5,12 +5,11 @@ use std::cmp::Ordering;
 
 use super::form::{Comparison, Expr, Function, Operator};
 use super::operation::Operation;
-use super::{cast, functions, json, numbers, typed};
+use super::{cast, functions, numbers, typed};
 use crate::streams::extensions::Environment;
 use crate::streams::limit_error::LimitError;
 use crate::streams::list;
 use crate::streams::row_error::RowError;
-use crate::streams::row_type::DataType;
 use crate::streams::value::Value;
 
 /// The maximum number of bytes that one evaluation of one expression scans and produces. It bounds
@@ -36,13 +35,18 @@ impl Expr {
         Evaluation { row, env, work: 0 }.value(self).map(Cow::into_owned)
     }
 
-    /// Computes a column of a result. A value that is only passed on keeps its mark.
+    /// Computes a column of a result. A value that is only passed on keeps its tags.
     pub(crate) fn result_for<'a>(
         &'a self,
         row: &'a [Value],
         env: &'a Environment<'_>,
     ) -> Outcome<'a> {
-        Evaluation { row, env, work: 0 }.passed_on(self)
+        let mut evaluation = Evaluation { row, env, work: 0 };
+        if matches!(self, Self::Column(_)) || evaluation.has_tags() {
+            evaluation.passed_on(self)
+        } else {
+            evaluation.value(self)
+        }
     }
 
     /// Tests a condition on a row. NULL counts as false.
@@ -51,14 +55,14 @@ impl Expr {
     }
 }
 
-struct Evaluation<'a, 'e> {
+pub(super) struct Evaluation<'a, 'e> {
     row: &'a [Value],
     env: &'a Environment<'e>,
     work: usize,
 }
 
 /// The left side of comparisons.
-struct Operand<'a> {
+pub(super) struct Operand<'a> {
     value: Cow<'a, Value>,
     /// Quoted constants take the type of the other side.
     is_literal: bool,
@@ -66,76 +70,35 @@ struct Operand<'a> {
     tests_equality: bool,
 }
 
-type Outcome<'a> = Result<Cow<'a, Value>, RowError>;
+pub(super) type Outcome<'a> = Result<Cow<'a, Value>, RowError>;
 
 impl<'a> Evaluation<'a, '_> {
+    /// Computes a value without tags.
     #[inline]
-    fn value(&mut self, expr: &'a Expr) -> Outcome<'a> {
+    pub(super) fn value(&mut self, expr: &'a Expr) -> Outcome<'a> {
         match expr {
             Expr::Literal(value) => Ok(Cow::Borrowed(value)),
-            Expr::Column(index) => {
-                let value = self.column(*index)?;
-                match value.inside_mark() {
-                    Some(inside) => Ok(Cow::Owned(inside?)),
-                    None => Ok(Cow::Borrowed(value)),
-                }
-            }
+            Expr::Column(index) => Ok(Cow::Borrowed(self.column(*index)?.plain())),
             Expr::Operator(operator, operands) => self.operator(*operator, operands, false),
             Expr::Typed(operation, operands) => self.typed(*operation, operands),
-            Expr::Function(function, arguments) => self.function(*function, arguments),
+            Expr::Function(function, arguments) => {
+                let arguments = self.arguments(arguments)?;
+                self.call_function(*function, &arguments)
+            }
             Expr::Custom(name, arguments) => self.custom(name, arguments),
         }
     }
 
     #[inline]
-    fn column(&self, index: u32) -> Result<&'a Value, RowError> {
+    pub(super) fn column(&self, index: u32) -> Result<&'a Value, RowError> {
         match self.row.get(index as usize) {
             Some(value) => Ok(value),
             None => Err(RowError::NoColumn(index)),
         }
     }
 
-    /// Like [`Self::value`], but a column or a member keeps its mark, also if `CASE` or
-    /// `COALESCE` chooses it.
-    fn passed_on(&mut self, expr: &'a Expr) -> Outcome<'a> {
-        match (expr, expr.operands()) {
-            (Expr::Column(index), _) => self.column(*index).map(Cow::Borrowed),
-            (Expr::Operator(Operator::Case, _), [branches @ .., otherwise]) => {
-                let chosen = self.choose(None, branches, otherwise)?;
-                self.passed_on(chosen)
-            }
-            (
-                Expr::Operator(Operator::CaseOf, _)
-                | Expr::Typed(Operation::Operator(Operator::CaseOf), _),
-                [operand, branches @ .., otherwise],
-            ) => {
-                let is_typed = matches!(expr, Expr::Typed(..));
-                let operand = self.operand(operand, Operator::CaseOf, is_typed)?;
-                let chosen = self.choose(Some(&operand), branches, otherwise)?;
-                self.passed_on(chosen)
-            }
-            (Expr::Operator(Operator::Coalesce, _), operands) => {
-                for operand in operands {
-                    let value = self.passed_on(operand)?;
-                    // As in `coalesce`. The planner writes CASE where JSON `null` has to count.
-                    if !matches!(*value, Value::Null) && !value.is_json_null() {
-                        return Ok(value);
-                    }
-                }
-                Ok(Cow::Owned(Value::Null))
-            }
-            (Expr::Typed(operation @ Operation::Function(Function::Member), _), all @ [_, ..]) => {
-                let all = self.arguments(all)?;
-                if all.iter().any(|one| **one == Value::Null) {
-                    return Ok(Cow::Owned(Value::Null));
-                }
-                json::locate_with_mark(&all[0], &all[1..], &mut |work| self.charge(work))
-                    .and_then(|json| Ok(Value::read_as(json.unwrap_or("null"), DataType::Any)?))
-                    .map(Cow::Owned)
-                    .map_err(|reason| reason.in_operation(operation.name()))
-            }
-            _ => self.value(expr),
-        }
+    fn has_tags(&self) -> bool {
+        self.row.iter().any(|value| matches!(value, Value::Tagged(_)))
     }
 
     fn truth(&mut self, expr: &'a Expr) -> Result<Option<bool>, RowError> {
@@ -169,7 +132,7 @@ impl<'a> Evaluation<'a, '_> {
             }
             (Operation::ListElement { .. }, [condition, value, order @ ..]) => {
                 if self.truth(condition)? == Some(true) {
-                    let value = self.value(value)?;
+                    let value = self.passed_on(value)?;
                     list::element(&value, &self.arguments(order)?)?
                 } else {
                     Value::Null
@@ -188,9 +151,7 @@ impl<'a> Evaluation<'a, '_> {
             }
             _ => {
                 let arguments = self.arguments(operands)?;
-                let regexes = &self.env.regexes;
-                typed::call(operation, &arguments, regexes, &mut |work| self.charge(work))
-                    .map_err(|reason| reason.in_operation(operation.name()))?
+                self.call_typed(operation, &arguments)?
             }
         };
         self.charge(text_bytes(&value))?;
@@ -207,7 +168,7 @@ impl<'a> Evaluation<'a, '_> {
         self.value(expr)
     }
 
-    fn operand(
+    pub(super) fn operand(
         &mut self,
         expr: &'a Expr,
         operator: Operator,
@@ -386,7 +347,7 @@ impl<'a> Evaluation<'a, '_> {
     }
 
     /// Returns the result of the first branch of `CASE` whose test holds.
-    fn choose(
+    pub(super) fn choose(
         &mut self,
         operand: Option<&Operand<'_>>,
         branches: &'a [Expr],
@@ -414,7 +375,10 @@ impl<'a> Evaluation<'a, '_> {
         Ok(Cow::Owned(Value::Null))
     }
 
-    fn arguments(&mut self, arguments: &'a [Expr]) -> Result<Vec<Cow<'a, Value>>, RowError> {
+    pub(super) fn arguments(
+        &mut self,
+        arguments: &'a [Expr],
+    ) -> Result<Vec<Cow<'a, Value>>, RowError> {
         let mut values = Vec::with_capacity(arguments.len());
         for argument in arguments {
             let value = self.value(argument)?;
@@ -424,9 +388,22 @@ impl<'a> Evaluation<'a, '_> {
         Ok(values)
     }
 
-    fn function(&mut self, function: Function, arguments: &'a [Expr]) -> Outcome<'a> {
-        let arguments = self.arguments(arguments)?;
-        let value = functions::call(function, &arguments, &mut |work| self.charge(work))
+    pub(super) fn call_typed(
+        &mut self,
+        operation: Operation,
+        arguments: &[Cow<'_, Value>],
+    ) -> Result<Value, RowError> {
+        let regexes = &self.env.regexes;
+        typed::call(operation, arguments, regexes, &mut |work| self.charge(work))
+            .map_err(|reason| reason.in_operation(operation.name()))
+    }
+
+    pub(super) fn call_function(
+        &mut self,
+        function: Function,
+        arguments: &[Cow<'_, Value>],
+    ) -> Outcome<'a> {
+        let value = functions::call(function, arguments, &mut |work| self.charge(work))
             .map_err(|reason| reason.in_operation(function.name()))?;
         self.charge(text_bytes(&value))?;
         Ok(Cow::Owned(value))
@@ -438,7 +415,7 @@ impl<'a> Evaluation<'a, '_> {
         self.env.call(name, &arguments).map(Cow::Owned).map_err(RowError::CustomFunction)
     }
 
-    fn charge(&mut self, work: usize) -> Result<(), RowError> {
+    pub(super) fn charge(&mut self, work: usize) -> Result<(), RowError> {
         self.env.spend(work as u64);
         self.work = self.work.saturating_add(work);
         if self.work > WORK_MAX {

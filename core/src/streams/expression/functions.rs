@@ -80,5 +80,6 @@ fn type_of(value: &Value) -> &'static str {
         Value::Text(_) => "text",
         Value::Json(json) if json.starts_with('[') => "array",
         Value::Json(_) => "object",
+        Value::Tagged(_) => type_of(value.plain()),
     }
 }

@@ -7,8 +7,9 @@ use serde::de::{Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
 use super::text::{check_size, expect};
+use crate::streams::document::{DocumentWriter, Part};
 use crate::streams::row_error::RowError;
-use crate::streams::value::{Value, ValueError, unmarked};
+use crate::streams::value::{Value, ValueError};
 
 /// Follows field names and array indexes into a value. Anything that is not there is NULL.
 pub(super) fn follow(
@@ -16,8 +17,8 @@ pub(super) fn follow(
     path: &[Cow<'_, Value>],
     charge: &mut dyn FnMut(usize) -> Result<(), RowError>,
 ) -> Result<Value, RowError> {
-    Value::from_json(locate(value, path, charge)?.unwrap_or("null"))
-        .ok_or(RowError::UnreadableMember)
+    let Some(member) = locate(value, path, charge)? else { return Ok(Value::Null) };
+    Ok(Value::from_json(member.json()).ok_or(RowError::UnreadableMember)?.with_tags_of(member))
 }
 
 /// Like [`follow`], but returns the member's JSON, or `None` if it is missing.
@@ -25,22 +26,12 @@ pub(super) fn locate<'a>(
     value: &'a Value,
     path: &[Cow<'_, Value>],
     charge: &mut dyn FnMut(usize) -> Result<(), RowError>,
-) -> Result<Option<&'a str>, RowError> {
-    Ok(locate_with_mark(value, path, charge)?.map(unmarked))
-}
-
-/// Like [`locate`], but a marked member keeps its mark.
-pub(super) fn locate_with_mark<'a>(
-    value: &'a Value,
-    path: &[Cow<'_, Value>],
-    charge: &mut dyn FnMut(usize) -> Result<(), RowError>,
-) -> Result<Option<&'a str>, RowError> {
-    let Value::Json(json) = value else { return Ok(None) };
-    let mut json = json.as_str();
+) -> Result<Option<Part<'a>>, RowError> {
+    let Some(whole) = value.container() else { return Ok(None) };
+    let mut json = whole.json();
     for (depth, step) in path.iter().enumerate() {
         if depth > 0 {
             charge(json.len())?;
-            json = unmarked(json);
         }
         // EXTRACT and ROUND yield decimals.
         let whole = if let Value::Decimal(number) = &**step { number.to_integer() } else { None };
@@ -56,7 +47,7 @@ pub(super) fn locate_with_mark<'a>(
         let Some(found) = found else { return Ok(None) };
         json = found.get();
     }
-    Ok(Some(json))
+    Ok(Some(whole.within(json)))
 }
 
 /// Returns the number of elements of an array.
@@ -77,9 +68,9 @@ pub(super) fn array<'a>(elements: impl Iterator<Item = &'a Value>) -> Result<Val
 pub(super) fn object(arguments: &[Cow<'_, Value>]) -> Result<Value, RowError> {
     let pairs = arguments.as_chunks().0;
     for [name, _] in pairs {
-        expect(name)?;
+        expect(name.plain())?;
     }
-    build(*b"{}", pairs.iter().flat_map(|[name, value]| [(b',', &**name), (b':', &**value)]))
+    build(*b"{}", pairs.iter().flat_map(|[name, value]| [(b',', name.plain()), (b':', &**value)]))
 }
 
 /// Writes values between brackets, each but the first after its separator.
@@ -87,16 +78,15 @@ fn build<'a>(
     [open, close]: [u8; 2],
     values: impl Iterator<Item = (u8, &'a Value)>,
 ) -> Result<Value, RowError> {
-    let mut json = vec![open];
-    for (separator, value) in values {
-        if json.len() > 1 {
-            json.push(separator);
-        }
-        value.write_json(&mut json);
-        check_size(json.len() + 1)?;
+    let mut out = DocumentWriter::default();
+    out.text().push(open);
+    for (index, (separator, value)) in values.enumerate() {
+        out.text().extend((index > 0).then_some(separator));
+        value.write_to(&mut out);
+        check_size(out.bytes() + 1)?;
     }
-    json.push(close);
-    Ok(Value::Json(String::from_utf8(json).expect("JSON is UTF-8")))
+    out.text().push(close);
+    Ok(Value::of_container(out.finish()))
 }
 
 fn count(array: &str) -> Result<i64, RowError> {

@@ -13,6 +13,7 @@ mod json;
 mod like;
 mod numbers;
 mod operation;
+mod passing;
 mod text;
 mod typed;
 

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::{Form, Layout};
 use crate::small_limits::Limit;
 use crate::streams::accumulator::check_argument;
+use crate::streams::expression::Expr;
 use crate::streams::extensions::Environment;
 use crate::streams::limit_error::LimitError;
 use crate::streams::list::List;
@@ -40,7 +41,7 @@ impl Contribution {
         env: &Environment<'_>,
     ) -> Result<Self, RowError> {
         let kept = |key: Value| if form.is_revised { key } else { key.normalized() };
-        let keys = aggregation.keys.iter().map(|key| key.value_for(row, env).map(kept));
+        let keys = aggregation.keys.iter().map(|key| passed_on(key, row, env).map(kept));
         let keys = keys.collect::<Result<Vec<_>, _>>()?;
         let key = if form.is_revised { group_key(&keys)? } else { bounded_key(&keys)? };
         let (windows, groups) = match form.layout {
@@ -51,9 +52,12 @@ impl Contribution {
         let mut arguments = Vec::new();
         let mut group_bytes = key.len() + GROUP_OVERHEAD_BYTES;
         for aggregate in &aggregation.aggregates {
-            let mut argument = aggregate.argument.value_for(row, env)?;
-            if form.is_revised && matches!(argument, Value::Json(_)) {
-                use AggregateFunction::{Avg, Count, CountDistinct, Max, Min, Sum};
+            use AggregateFunction::{Avg, Count, CountDistinct, Max, Min, Sum};
+            let mut argument = match aggregate.function {
+                Min | Max => passed_on(&aggregate.argument, row, env)?,
+                Count | CountDistinct | Sum | Avg => aggregate.argument.value_for(row, env)?,
+            };
+            if form.is_revised && matches!(argument.plain(), Value::Json(_)) {
                 argument = match aggregate.function {
                     CountDistinct => argument.canonical()?,
                     Min | Max => argument.sortable()?,
@@ -64,8 +68,7 @@ impl Contribution {
             if form.is_retractable && form.has_value_rows(aggregate.function) {
                 bounded_key(std::slice::from_ref(&argument))?;
             }
-            let is_count =
-                aggregate.function == AggregateFunction::Count && List::of(aggregate).is_none();
+            let is_count = aggregate.function == Count && List::of(aggregate).is_none();
             if is_count && argument != Value::Null {
                 argument = Value::Bool(true);
             }
@@ -101,11 +104,16 @@ impl Contribution {
     }
 }
 
+/// Evaluates a value that a group shows in its result, and that so keeps its branch.
+fn passed_on(expr: &Expr, row: &[Value], env: &Environment<'_>) -> Result<Value, RowError> {
+    Ok(expr.result_for(row, env)?.into_owned().without_json_null())
+}
+
 /// Encodes keys so that equal JSON shares a group. The group keeps the first spelling, so the limit
 /// applies to both.
 fn group_key(keys: &[Value]) -> Result<Vec<u8>, RowError> {
     let key = bounded_key(keys)?;
-    if !keys.iter().any(|one| matches!(one, Value::Json(_))) {
+    if !keys.iter().any(|one| matches!(one.plain(), Value::Json(_))) {
         return Ok(key);
     }
     bounded_key(&keys.iter().cloned().map(Value::canonical).collect::<Result<Vec<_>, _>>()?)

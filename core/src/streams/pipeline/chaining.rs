@@ -6,6 +6,7 @@ use super::{Mode, Pipeline, Share, timed_sources};
 use crate::ids::TopicName;
 use crate::small_limits::Limit;
 use crate::streams::decode::{InputMessage, event_time, read_row};
+use crate::streams::document::Part;
 use crate::streams::extensions::Environment;
 use crate::streams::join::Side;
 use crate::streams::memory_rows::MemoryRows;
@@ -127,7 +128,7 @@ impl Pipeline {
         is_excluded: bool,
         env: &Environment<'_>,
     ) -> Option<i64> {
-        let json = str::from_utf8(input.message.payload.as_deref()?).ok()?;
+        let json = Part::plain(str::from_utf8(input.message.payload.as_deref()?).ok()?);
         let time = |source| event_time(source, &read_row(source, input, json, env).ok()?, env).ok();
         let time = self.timed_in(&input.topic).map(|(_, source)| time(source)).min().flatten()?;
         self.progress.watermarks.check_time(time, input.stored).ok()?;

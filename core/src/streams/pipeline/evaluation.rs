@@ -50,8 +50,8 @@ impl Step<'_> {
         let Some(&Unnest { ref array, is_left }) = self.plan.unnest.as_ref() else {
             return self.evaluate(&row.values, row).map(Vec::from_iter);
         };
-        let array = array.value_for(&row.values, self.env);
-        let found = array.and_then(|all| all.array_elements_with_marks().map_err(RowError::from));
+        let array = array.result_for(&row.values, self.env);
+        let found = array.and_then(|all| all.array_elements().map_err(RowError::from));
         let elements = match found {
             Err(_) if self.is_excluded(Side::Left, &row.values) => return Ok(Vec::new()),
             elements => elements?,
@@ -295,7 +295,8 @@ impl Evaluated {
             Self::Result(row) | Self::Candidate(Candidate { row, .. }) => row.key.as_ref()?,
             Self::Contribution(row) => &row.keys,
         };
-        let [Value::Text(text)] = &values[..] else { return None };
+        let [only] = &values[..] else { return None };
+        let Value::Text(text) = only.plain() else { return None };
         let key = sort_key(&[colliding_value(text)?]);
         Some(if matches!(self, Self::Candidate(_)) { short_key(&key) } else { key })
     }

@@ -76,7 +76,7 @@ impl Step<'_> {
             }
             Subject::Group(values) => {
                 self.flush();
-                self.delete_row(Some(values));
+                self.delete_row(Some(values.into_iter().map(Value::into_plain).collect()));
                 let prefix = self.groups.forget(key, &mut self.state);
                 if let Some((first, _)) = self.state.seek(&prefix, &[]) {
                     self.state.put(Section::Purge.key(&[&prefix]), first);

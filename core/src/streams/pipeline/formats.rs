@@ -1,6 +1,7 @@
 //! The conversion of a job's results to the schema of its output topic.
 
 use super::Pipeline;
+use crate::streams::document::{BRANCH_HEADER, Document};
 use crate::streams::extensions::Environment;
 use crate::streams::limit_error::LimitError;
 use crate::streams::results::{Reason, Rejected, ResultRow};
@@ -16,11 +17,16 @@ impl Pipeline {
     pub(crate) fn encode_results(&mut self, schema: u32, env: &Environment<'_>) {
         let counters = &mut self.progress.counters;
         let limit = self.result_bytes_max;
-        for row in std::mem::take(&mut self.output.results) {
-            let encoded = row.json.as_ref().map(|json| env.encode(schema, json)).transpose();
+        for mut row in std::mem::take(&mut self.output.results) {
+            let encode = |json| {
+                let json = str::from_utf8(json).expect("JSON is UTF-8");
+                env.encode(schema, Document::of_payload(json, &row.headers).root())
+            };
+            let encoded = row.json.as_deref().map(encode).transpose();
             let exceeds_limit = encoded.is_ok();
             let error = match encoded {
                 Ok(json) if json.as_ref().is_none_or(|encoded| encoded.len() <= limit) => {
+                    row.headers.retain(|(name, _)| name != BRANCH_HEADER);
                     self.output.results.push(ResultRow { json, ..row });
                     continue;
                 }

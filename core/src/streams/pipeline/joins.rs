@@ -3,21 +3,17 @@
 use bytes::Bytes;
 
 use super::evaluation::{Evaluated, FAN_OUT_BYTES_MAX, FAN_OUT_FUEL_MAX, FAN_OUT_MAX};
-use super::key_collisions::colliding_value;
 use super::rows::{Decoded, Rejection, failed};
 use super::{Mode, Step};
 use crate::small_limits::Limit;
 use crate::streams::decode::InputMessage;
-use crate::streams::expression::{Expr, Operation};
-use crate::streams::family::mixed_error;
 use crate::streams::join::{self, Side, SourceRow};
 use crate::streams::limit_error::LimitError;
-use crate::streams::plan::{Column, Join, JoinKind, Source};
+use crate::streams::plan::{Join, JoinKind};
 use crate::streams::results::RESULT_BYTES_MAX;
 use crate::streams::row_error::RowError;
-use crate::streams::row_type::DataType;
-use crate::streams::state::{Section, successor};
-use crate::streams::value::{Value, sort_key};
+use crate::streams::state::successor;
+use crate::streams::value::Value;
 
 /// The number of right rows up to which a changing left row is joined with all of them again when
 /// one changes.
@@ -44,7 +40,7 @@ impl Step<'_> {
         mut row: SourceRow,
     ) -> Result<(), Rejection> {
         let key = self.join_key(join, side, &row)?;
-        self.is_own = key.as_ref().map_or(self.is_own, |key| self.share.owns(key));
+        self.is_own = key.as_ref().map_or(self.is_own, |key| self.owns_join_key(key));
         if !self.is_own {
             return Ok(());
         }
@@ -119,13 +115,14 @@ impl Step<'_> {
         // A version that cannot be read still outdates the previous one.
         if keyed.is_ok() || self.is_revised {
             let follows = self.plan.follows_changes && self.mode != Mode::Batch;
-            let new = keyed.iter().flatten().find(|(key, _)| follows || self.share.owns(key));
+            let new = keyed.iter().flatten().find(|(key, _)| follows || self.owns_join_key(key));
             let new = new.map(|(key, row)| (&key[..], row));
             let row_key = self.row_key(input);
             let changed = join::update_table(row_key.as_deref(), new, &mut self.state);
             let changed = changed.map_err(failed)?;
             if follows {
-                for key in &changed {
+                self.refresh_alike_keys(join, new, &changed);
+                for key in &changed.keys {
                     self.schedule_refresh(key);
                     self.schedule_pair_refresh(key, row_key.as_deref().unwrap_or_default());
                 }
@@ -257,61 +254,4 @@ impl Step<'_> {
             Err(error) => Err(error),
         }
     }
-
-    /// Fails a row without a partner, if it would have one but for the type of an untyped key, as
-    /// with `2` and `"2"`. The same comparison fails in WHERE.
-    fn check_key_types(
-        &mut self,
-        join: &Join,
-        side: Side,
-        encoded_key: &[u8],
-        row: &SourceRow,
-    ) -> Result<(), RowError> {
-        let plan = self.plan;
-        let (parts, source, partners) = match side {
-            Side::Left => (&join.left_key, &plan.source, Section::Right),
-            Side::Right => (&join.right_key, &join.source, Section::Left),
-        };
-        // Many rows have no partner, and the keys of most joins have one part and one type. Those
-        // rows must not cost a second read of the state.
-        let is_first_alike =
-            parts.is_empty() || !self.state.may_have_other_family(partners, encoded_key);
-        let mut suspects = (usize::from(is_first_alike)..parts.len())
-            .filter(|index| !has_one_type(&parts[*index], source))
-            .peekable();
-        if suspects.peek().is_none() {
-            return Ok(());
-        }
-        let mut key = Vec::new();
-        for part in parts {
-            key.push(part.value_for(&row.values, self.env)?.canonical()?);
-        }
-        for index in suspects {
-            let twin = match &key[index] {
-                Value::Text(text) => colliding_value(text),
-                other => Some(Value::Text(other.clone().normalized().to_text())),
-            };
-            let Some(twin) = twin else { continue };
-            let own = std::mem::replace(&mut key[index], twin);
-            let other_key = sort_key(&key);
-            if join::next_candidate(join.kind, side, &other_key, row.time, &[], &self.state)
-                .is_some()
-            {
-                return Err(mixed_error("JOIN", &own, &key[index]));
-            }
-            key[index] = own;
-        }
-        Ok(())
-    }
-}
-
-/// Whether a part of a join key is a cast, or a column with a type.
-fn has_one_type(part: &Expr, source: &Source) -> bool {
-    let is_fixed =
-        |own: DataType| !matches!(own, DataType::Any | DataType::Json | DataType::Payload);
-    if let Expr::Column(index) = part {
-        let column = source.columns.get(*index as usize);
-        return matches!(column, Some(Column::Typed(field)) if is_fixed(field.data_type));
-    }
-    matches!(part, Expr::Typed(Operation::Cast(target), _) if is_fixed(*target))
 }

@@ -3,6 +3,7 @@
 //! A row is evaluated completely before it changes any state, so a row that fails has no effect
 //! besides its entry in the errors topic, and the retraction of the version that it replaces.
 
+mod alike_keys;
 mod chaining;
 mod changes;
 mod clocks;

@@ -3,6 +3,7 @@
 use super::evaluation::{Evaluated, Origin};
 use super::{Mode, Step, timed_sources};
 use crate::streams::decode::{InputMessage, event_time, needs_payload, read_row};
+use crate::streams::document::Part;
 use crate::streams::encode::json_array;
 use crate::streams::extensions::FormatError;
 use crate::streams::groups::is_late;
@@ -49,11 +50,10 @@ impl Step<'_> {
         if root.state_ttl.is_some() && self.state.first(Section::Purge).is_some() {
             return false;
         }
-        let text =
-            if self.is_revised { input.exact_text(root, self.env) } else { input.text(self.env) };
+        let payload = input.document(root, self.env);
         // A plan that needs no payload waits too: the view may also lack the schema of the key.
         if may_wait
-            && matches!(text, Err(FormatError::UnknownSchema(_) | FormatError::OtherTopic(_)))
+            && matches!(payload, Err(FormatError::UnknownSchema(_) | FormatError::OtherTopic(_)))
         {
             return false;
         }
@@ -70,11 +70,11 @@ impl Step<'_> {
                 self.begin_row(input.partition);
                 self.progress.counters.rows_in += u64::from(self.is_own && !is_counted);
                 is_counted = true;
-                let row = match &text {
-                    Ok(Some(json)) => self.decode(source, input, json),
+                let row = match &payload {
+                    Ok(Some(payload)) => self.decode(source, input, payload.root()),
                     Ok(None) => Ok(None),
                     Err(error) if needs_payload(source) => Err(unreadable_format(error)),
-                    Err(_) => self.decode(source, input, ""),
+                    Err(_) => self.decode(source, input, Part::plain("")),
                 };
                 if let Err(Rejection { reason, error, exceeds_limit }) =
                     self.route(side, input, row)
@@ -193,8 +193,8 @@ impl Step<'_> {
         timed_sources(self.plan).any(|(timed, _)| timed == side)
     }
 
-    fn decode(&self, source: &Source, input: &InputMessage, json: &str) -> Decoded {
-        let values = read_row(source, input, json, self.env).map_err(undecodable)?;
+    fn decode(&self, source: &Source, input: &InputMessage, payload: Part<'_>) -> Decoded {
+        let values = read_row(source, input, payload, self.env).map_err(undecodable)?;
         let Origin { key: message_key, partition } = self.origin(input);
         Ok(Some(SourceRow { values, time: 0, message_key, partition, is_matched: false }))
     }

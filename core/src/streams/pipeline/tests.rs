@@ -366,8 +366,66 @@ fn json_null_survives_a_join_and_a_failover() {
         task.push(&message(true, 0, Some((None, Some(1)))), &env);
         let row = task.pipeline.take_output().results.pop().expect("a result");
         assert_eq!(row.json.expect("a row"), r#"{"absent":null,"document":null}"#);
-        row.json_nulls
+        row.headers
     };
-    assert_eq!(result(SAFE_DEFAULTS_LEVEL).expect("a header"), r#"["document"]"#);
-    assert_eq!(result(SAFE_DEFAULTS_LEVEL - 1), None);
+    let header = (JSON_NULLS_HEADER.to_owned(), Some(Bytes::from(r#"["document"]"#)));
+    assert_eq!(result(SAFE_DEFAULTS_LEVEL), [header]);
+    assert_eq!(result(SAFE_DEFAULTS_LEVEL - 1), []);
+}
+
+/// A message whose fields `k` and `v` are this JSON; without it, a tombstone.
+fn keyed(is_left: bool, key: u8, json: Option<&str>) -> InputMessage {
+    let mut input = message(is_left, key, None);
+    input.message.payload = json.map(|json| format!(r#"{{"k":{json},"v":{json}}}"#).into());
+    input
+}
+
+fn left_join() -> Plan {
+    Plan { distinct: None, unites_alike_join_keys: true, ..plan(Some(true), [false; 3]) }
+}
+
+#[test]
+fn join_keys_that_differ_only_in_type_fail_in_any_number_of_tasks() {
+    let view = View::default();
+    let env = Environment::new(&view, &NoExtensions);
+    let mut inputs = Vec::new();
+    for key in 0..KEYS {
+        let spellings = [key.to_string(), format!("\"{key}\"")];
+        inputs.push(keyed(false, key, Some(&spellings[usize::from(key % 2)])));
+        inputs.extend(spellings.iter().map(|json| keyed(true, key, Some(json))));
+    }
+    for count in 1..=4 {
+        let mut total = Counters::default();
+        for index in 0..count {
+            let state = MemoryRows::default();
+            let share = Share { index, count };
+            let mut pipeline = Pipeline::new(Arc::new(left_join()), Mode::Stream, share, &state);
+            inputs.iter().for_each(|input| assert!(pipeline.push(input, false, &state, &env)));
+            total.rows_failed += pipeline.counters().rows_failed;
+            total.rows_out += pipeline.counters().rows_out;
+        }
+        assert_eq!([total.rows_failed, total.rows_out], [u64::from(KEYS); 2], "{count} tasks");
+    }
+}
+
+#[test]
+fn row_of_a_table_fails_while_a_later_partner_differs_only_in_type() {
+    let view = View::default();
+    let env = Environment::new(&view, &NoExtensions);
+    let mut task = Task::new(Plan { follows_changes: true, ..left_join() });
+    let unmatched = r#"{"c0":2,"c3":null}"#;
+    task.push(&keyed(true, 0, Some("2")), &env);
+    task.commit(usize::MAX, &env);
+    assert_eq!(task.rows(), [unmatched]);
+
+    task.push(&keyed(false, 0, Some(r#""2""#)), &env);
+    while task.pipeline.close_one(&task.state, &env) {}
+    assert_eq!(std::mem::take(&mut task.pipeline.output.rejected).len(), 1);
+    task.commit(usize::MAX, &env);
+    assert!(task.rows().is_empty());
+
+    task.fail_over();
+    task.push(&keyed(false, 0, None), &env);
+    task.commit(usize::MAX, &env);
+    assert_eq!(task.rows(), [unmatched]);
 }

@@ -1,32 +1,16 @@
 //! The elements of JSON arrays, and of arrays in PostgreSQL's text form.
 
-use serde_json::value::RawValue;
-
 use super::Value;
 use super::error::ValueError;
-use super::marks::unmarked;
-use crate::streams::row_type::DataType;
 
 impl Value {
-    /// The elements of a JSON array. NULL has none.
+    /// The elements of a JSON array, with their tags. NULL has none.
     pub(crate) fn array_elements(&self) -> Result<Vec<Self>, ValueError> {
-        let all = self.elements_json()?.into_iter();
-        all.map(|one| Self::read_as(unmarked(one.get()), DataType::Any)).collect()
-    }
-
-    /// Like [`Self::array_elements`], but a marked element keeps its mark.
-    pub(crate) fn array_elements_with_marks(&self) -> Result<Vec<Self>, ValueError> {
-        let all = self.elements_json()?.into_iter();
-        all.map(|one| Self::read_as(one.get(), DataType::Any)).collect()
-    }
-
-    fn elements_json(&self) -> Result<Vec<&RawValue>, ValueError> {
-        let elements: Option<Vec<&RawValue>> = match self {
-            Self::Null => Some(Vec::new()),
-            Self::Json(json) => serde_json::from_str(json).ok(),
-            _ => None,
-        };
-        elements.ok_or_else(|| self.is_not("an array"))
+        if *self.plain() == Self::Null {
+            return Ok(Vec::new());
+        }
+        let elements = self.container().and_then(|array| array.items().ok());
+        elements.ok_or_else(|| self.is_not("an array"))?.into_iter().map(Self::of_part).collect()
     }
 }
 

@@ -12,9 +12,9 @@ pub(super) const JSON_DEPTH_MAX: usize = 32;
 
 impl Value {
     /// Returns an object or an array without white space, with sorted members and with its numbers
-    /// in their shortest form. Any other value stays as it is.
+    /// in their shortest form. Any other value only loses its tags.
     pub(crate) fn canonical(self) -> Result<Self, ValueError> {
-        let Self::Json(json) = &self else { return Ok(self) };
+        let Self::Json(json) = self.plain() else { return Ok(self.into_plain()) };
         Ok(Self::Json(canonical_json(json)?))
     }
 }

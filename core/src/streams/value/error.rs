@@ -51,7 +51,7 @@ impl From<ValueError> for String {
 impl Value {
     /// Names a value in an error. Only short text is quoted.
     pub(crate) fn describe(&self) -> String {
-        match self {
+        match self.plain() {
             Self::Text(text) if text.len() <= QUOTED_BYTES_MAX => format!("the text {text:?}"),
             Self::Text(text) => format!("a text of {} bytes", text.len()),
             Self::Float(number) => format!("the number {number:?}"),

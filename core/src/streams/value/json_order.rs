@@ -17,6 +17,9 @@ impl Value {
     /// Gives an object or an array a prefix by which its text sorts as `jsonb`. The result is only
     /// for comparing, and for [`Self::without_sort_prefix`]. This is a stored form.
     pub(crate) fn sortable(self) -> Result<Self, ValueError> {
+        if let Self::Tagged(tagged) = &self {
+            return Ok(tagged.with_value(self.plain().clone().sortable()?));
+        }
         let Self::Json(json) = &self else { return Ok(self) };
         let mut key = Vec::new();
         write(json, 0, &mut key).ok_or(ValueError::IncomparableJson(JSON_DEPTH_MAX))?;
@@ -26,6 +29,9 @@ impl Value {
 
     /// Reverses [`Self::sortable`].
     pub(crate) fn without_sort_prefix(&self) -> Self {
+        if let Self::Tagged(tagged) = self {
+            return tagged.with_value(self.plain().without_sort_prefix());
+        }
         if let Self::Json(text) = self
             && let Some((_, json)) = text.rsplit_once(SEPARATOR)
         {

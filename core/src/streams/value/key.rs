@@ -24,7 +24,7 @@ impl Value {
     /// as its text.
     #[must_use]
     pub fn total_cmp(&self, other: &Self) -> Ordering {
-        match (self, other) {
+        match (self.plain(), other.plain()) {
             (Self::Null, Self::Null) => Ordering::Equal,
             (Self::Null, _) => Ordering::Less,
             (_, Self::Null) => Ordering::Greater,
@@ -53,10 +53,11 @@ impl Value {
         match self {
             Self::Timestamp(time) => return Self::of_micros(time.micros.into()).write_key(out),
             Self::Interval(interval) => return Self::of_micros(interval.length()).write_key(out),
+            Self::Tagged(_) => return self.plain().write_key(out),
             _ => out.push(self.rank()),
         }
         match self {
-            Self::Null | Self::Timestamp(_) | Self::Interval(_) => {}
+            Self::Null | Self::Timestamp(_) | Self::Interval(_) | Self::Tagged(_) => {}
             Self::Bool(flag) => out.push(u8::from(*flag)),
             Self::Int(number) => write_number(integer_key(*number), out),
             Self::Float(number) => write_number(float_key(*number), out),
@@ -75,6 +76,7 @@ impl Value {
             Self::Timestamp(_) | Self::Interval(_) => NUMBER,
             Self::Text(_) | Self::Date(_) => TEXT,
             Self::Json(_) => JSON,
+            Self::Tagged(_) => self.plain().rank(),
         }
     }
 }
@@ -114,6 +116,12 @@ pub(crate) fn key_length(bytes: &[u8]) -> Option<usize> {
         }
         _ => end_of_text(1),
     }
+}
+
+/// Returns the text that has this key, if it is the key of one text.
+pub(crate) fn text_of_key(key: &[u8]) -> Option<String> {
+    let [TEXT, shifted @ .., 0] = key else { return None };
+    String::from_utf8(shifted.iter().map(|byte| byte.wrapping_sub(1)).collect()).ok()
 }
 
 fn float_key(number: f64) -> NumberKey {

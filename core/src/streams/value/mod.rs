@@ -8,8 +8,8 @@ mod error;
 mod interval;
 mod json_order;
 mod key;
-mod marks;
 mod sum;
+mod tagged;
 mod timestamp;
 
 use serde::{Deserialize, Serialize};
@@ -20,13 +20,13 @@ pub use self::decimal::{DECIMAL_DIGITS_MAX, Decimal};
 pub(crate) use self::error::ValueError;
 pub use self::interval::Interval;
 pub(crate) use self::interval::{DAY, HOUR, MINUTE, SECOND};
-pub(crate) use self::key::key_length;
 pub use self::key::sort_key;
-pub(crate) use self::marks::JSON_NULL;
-pub use self::marks::unmarked;
+pub(crate) use self::key::{key_length, text_of_key};
 pub(crate) use self::sum::Sum;
+pub use self::tagged::Tagged;
 pub use self::timestamp::Timestamp;
 pub(crate) use self::timestamp::{checked_date, time_zone};
+use super::document::write_one_line;
 
 /// The value of a column or an expression. Plans from before feature level 9 produce only the first
 /// six variants, and have a time as an `Int` of milliseconds since the Unix epoch.
@@ -57,6 +57,8 @@ pub enum Value {
     Timestamp(Timestamp),
     /// A length of time.
     Interval(Interval),
+    /// Any other value, with the tags of its document.
+    Tagged(Box<Tagged>),
 }
 
 /// 2⁶³, the first floating-point number above every `i64`.
@@ -86,7 +88,7 @@ impl Value {
         })
     }
 
-    /// Appends the value as JSON, without line breaks.
+    /// Appends the value as JSON, without line breaks or tags.
     pub fn write_json(&self, out: &mut Vec<u8>) {
         if let Some(text) = self.json_string() {
             return Self::Text(text).write_json(out);
@@ -101,6 +103,7 @@ impl Value {
             Self::Decimal(number) => return out.extend_from_slice(number.to_string().as_bytes()),
             Self::Real(number) => serde_json::to_writer(out, number),
             Self::Date(_) => unreachable!("a date is a string"),
+            Self::Tagged(_) => return self.plain().write_json(out),
             Self::Timestamp(time) => return Self::of_micros(time.micros.into()).write_json(out),
             Self::Interval(interval) => return Self::of_micros(interval.length()).write_json(out),
         };
@@ -110,7 +113,7 @@ impl Value {
     /// Returns the value as JSON, but a string without its quotes and escapes.
     #[must_use]
     pub fn to_text(&self) -> String {
-        if let Self::Text(text) = self {
+        if let Self::Text(text) = self.plain() {
             return text.clone();
         }
         if let Some(text) = self.json_string() {
@@ -141,6 +144,7 @@ impl Value {
             Self::Interval(_) => "an interval",
             Self::Text(_) => "text",
             Self::Json(_) => "a JSON object or array",
+            Self::Tagged(_) => self.plain().type_name(),
         }
     }
 
@@ -150,6 +154,7 @@ impl Value {
         let allocated = match self {
             Self::Text(text) | Self::Json(text) => text.len(),
             Self::Decimal(number) => number.bytes(),
+            Self::Tagged(tagged) => tagged.bytes(),
             _ => 0,
         };
         size_of::<Self>() + allocated
@@ -158,6 +163,7 @@ impl Value {
     /// Returns a number in its shortest form, so that equal keys print alike.
     pub(crate) fn normalized(self) -> Self {
         match self {
+            Self::Tagged(_) => self.into_plain().normalized(),
             Self::Float(_) | Self::Real(_) => self.millis().map_or(self, Self::Int),
             Self::Decimal(number) => {
                 number.to_integer().map_or_else(|| Self::Decimal(number.trimmed()), Self::Int)
@@ -223,15 +229,6 @@ impl Value {
             Self::Interval(one) if one.is_text || one.months != 0 => Some(one.to_string()),
             _ => None,
         }
-    }
-}
-
-/// Appends valid JSON without its line breaks, which can only be white space.
-pub(super) fn write_one_line(json: &str, out: &mut Vec<u8>) {
-    if json.contains('\n') || json.contains('\r') {
-        out.extend(json.bytes().filter(|byte| !matches!(byte, b'\n' | b'\r')));
-    } else {
-        out.extend_from_slice(json.as_bytes());
     }
 }
 

@@ -19,7 +19,7 @@ use crate::cluster::layout::KeyOwners;
 use crate::cluster::metadata::View;
 use crate::ids::{IdHash, TopicName};
 use crate::mqtt_topic::RETAIN;
-use crate::streams::{JSON_NULLS_HEADER, Output, RESULT_BYTES_MAX, Rejected, ResultRow};
+use crate::streams::{Output, RESULT_BYTES_MAX, Rejected, ResultRow};
 use crate::tasks::runtime::TopicPartition;
 use crate::time::WallTime;
 use crate::zoo::is_planted;
@@ -123,9 +123,9 @@ fn result_message(row: ResultRow) -> (ExtendedMessage, u32) {
         row.json.as_ref().filter(|it| !it.starts_with(&[0])).map(|_| JSON.to_owned());
     let key = row.message_key();
     let created = created(&row);
-    let mut message =
-        ExtendedMessage { key, content_type, created, payload: row.json, ..Default::default() };
-    message.headers.extend(row.json_nulls.map(|names| (JSON_NULLS_HEADER.to_owned(), Some(names))));
+    let ResultRow { json: payload, headers, .. } = row;
+    let message =
+        ExtendedMessage { key, content_type, created, payload, headers, ..Default::default() };
     (message, row.input_partition)
 }
 

@@ -11,7 +11,7 @@ use super::job::Job;
 use super::protocol::{JobReply, JobReport, Lane, Sample};
 use super::rows::{self, Write};
 use crate::error::Refused;
-use crate::streams::{Environment, InputMessage, ResultRow, SessionScan};
+use crate::streams::{Document, Environment, InputMessage, ResultRow, SessionScan};
 use crate::tasks::runtime::{CallId, OutboxMark, TaskContext, TopicPartition};
 use crate::time::{Time, WallTime};
 use crate::wire;
@@ -180,10 +180,12 @@ fn sample_key(prefix: &[u8], lane: Option<&TopicPartition>) -> Bytes {
 }
 
 fn sample_of(row: &ResultRow, stored: WallTime) -> Option<Sample> {
-    let whole = row.json.as_ref()?;
-    let mut json = whole.clone();
+    // A sample has no headers, and its readers need only the values.
+    let payload = str::from_utf8(row.json.as_ref()?).ok()?;
+    let whole = Document::of_payload(payload, &row.headers);
+    let mut json = Bytes::copy_from_slice(whole.json().as_bytes());
     if json.len() > SAMPLE_BYTES_MAX {
-        let mut columns: BTreeMap<String, &RawValue> = serde_json::from_slice(whole).ok()?;
+        let mut columns: BTreeMap<String, &RawValue> = serde_json::from_str(whole.json()).ok()?;
         columns.retain(|_, value| value.get().len() <= SAMPLE_COLUMN_BYTES_MAX);
         json = serde_json::to_vec(&columns).ok()?.into();
     }

@@ -78,6 +78,17 @@ enum Dependence {
     Everything,
 }
 
+impl JobDefinition {
+    /// Returns this definition as the successor of `old` that keeps its state (rule F5c). Each task
+    /// has to go on with the keys whose rows it has.
+    #[must_use]
+    pub fn with_state_of(mut self, old: &Self) -> Self {
+        self.starts.clone_from(&old.starts);
+        self.plan.unites_alike_join_keys = old.plan.unites_alike_join_keys;
+        self
+    }
+}
+
 impl Succession {
     /// Compares two definitions of one kind and one output topic (rule F5c).
     #[must_use]
@@ -258,9 +269,11 @@ fn can_change_results(old: &JobDefinition, new: &JobDefinition) -> bool {
         && old.plan.retains_for_mqtt == new.plan.retains_for_mqtt
 }
 
-/// Returns a plan without its reader schemas, and the options that decide when its watermark moves.
+/// Returns a plan without its reader schemas, the division of its join, and the options that decide
+/// when its watermark moves.
 fn without_options(plan: &Plan) -> Plan {
-    let mut plan = Plan { grace: 0, clock_tolerance: None, ..plan.clone() };
+    let mut plan =
+        Plan { grace: 0, clock_tolerance: None, unites_alike_join_keys: false, ..plan.clone() };
     plan.reader_schemas.clear();
     plan.union_all.iter_mut().for_each(|branch| branch.reader_schemas.clear());
     plan

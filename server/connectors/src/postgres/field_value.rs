@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 use sprawl_core::streams::{DataType, Value};
-use sprawl_schemas::{Notation, Notations, TimeUnit};
+use sprawl_schemas::{Notation, TimeUnit};
 
 use super::table::{Column, Table, ValueKind};
 use crate::column_value;
@@ -25,12 +25,11 @@ pub(super) enum FieldError {
 pub(super) fn rewrite(
     table: &Table,
     values: &mut BTreeMap<usize, String>,
-    notations: Option<&Notations>,
+    notation_of: &dyn Fn(&str) -> Option<Notation>,
 ) -> Result<(), FieldError> {
     for (index, json) in values {
         let column = &table.columns[*index];
-        let notation = notations.and_then(|all| all.get(&column.name)).copied();
-        if let Some(rewritten) = field(column, json, notation)? {
+        if let Some(rewritten) = field(column, json, notation_of(&column.name))? {
             *json = rewritten;
         }
     }
@@ -100,9 +99,6 @@ fn value(column: &Column, json: &str, notation: Option<Notation>) -> Result<Stri
         // Base64 can look like a number.
         Some(Notation::Bytes) if holds_numbers && json.starts_with('"') => {
             return Err(FieldError::Invalid(column.quoted.clone(), "number"));
-        }
-        Some(Notation::TextAsBytes) if element == "bytea" && json.starts_with('"') => {
-            json_string(&bytea_text(column_value::text(json).as_bytes()))
         }
         // PostgreSQL would read 120000 as noon.
         _ if is_number && is_time_of_day(column) => {

@@ -16,6 +16,7 @@ mod gap;
 mod key_evidence;
 mod key_order;
 mod log_reader;
+mod payload_fields;
 pub mod pgoutput;
 mod pooler;
 mod publication;

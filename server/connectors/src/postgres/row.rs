@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::value::RawValue;
-use sprawl_core::streams::{DataType, JSON_NULLS_HEADER, RowType, Value, unmarked};
+use sprawl_core::streams::{DataType, JSON_NULLS_HEADER, RowType, Value};
 use time::format_description::well_known::Rfc3339;
 use time::{OffsetDateTime, UtcOffset};
 
@@ -13,6 +13,7 @@ use super::cascade::{KEY_CHANGED_HEADER, lock_sql};
 use super::change::LSN_HEADER;
 use super::field_value::{self, FieldError, bytea_text};
 use super::key_evidence::KeyEvidence;
+use super::payload_fields::{payload_notation, payload_values};
 use super::spelling::{names_row, record_columns, record_field};
 use super::table::{Column, Table, ValueKind, list};
 use crate::batch::SinkMessage;
@@ -56,6 +57,8 @@ pub(super) enum RowError {
     OtherKey(String),
     #[error("the payload is not a JSON object: {0}")]
     NotAnObject(serde_json::Error),
+    #[error("the payload is not a JSON object: it is not UTF-8")]
+    NotText,
     #[error("the payload has no column of the table")]
     NoKnownColumn,
     #[error("key column {column} is missing or null")]
@@ -221,12 +224,11 @@ impl RowMapping<'_> {
     pub(super) fn observe(&self, message: &SinkMessage, evidence: &mut KeyEvidence) {
         let table = self.table;
         let key = message.key.as_deref();
-        let Some(payload) = &message.payload else { return };
-        if record_key(table, key).is_some() {
+        if message.payload.is_none() || record_key(table, key).is_some() {
             return;
         }
         let Ok(parts) = key_parts(table, key) else { return };
-        let Ok(values) = payload_values(table, payload, true) else { return };
+        let Ok(values) = payload_values(table, message, true) else { return };
         evidence.observe(|column, position| {
             let index = table.key[column];
             // A payload without the value is a dead letter, and shows nothing.
@@ -288,13 +290,14 @@ impl RowMapping<'_> {
     ) -> Result<BTreeMap<usize, String>, RowError> {
         let table = self.table;
         let key = message.key.as_deref();
+        let key_notation = |name: &str| message.key_notations.as_ref()?.get(name).copied();
         let values = match &message.payload {
-            Some(payload) => {
-                let mut fields = payload_values(table, payload, ignores_unknown_fields)?;
-                field_value::rewrite(table, &mut fields, message.notations.as_deref())?;
+            Some(_) => {
+                let mut fields = payload_values(table, message, ignores_unknown_fields)?;
+                field_value::rewrite(table, &mut fields, &|name| payload_notation(message, name))?;
                 let mut values = record_key(table, key).unwrap_or_default();
                 values.retain(|index, _| !fields.contains_key(index));
-                field_value::rewrite(table, &mut values, message.key_notations.as_deref())?;
+                field_value::rewrite(table, &mut values, &key_notation)?;
                 values.extend(fields);
                 values
             }
@@ -305,7 +308,7 @@ impl RowMapping<'_> {
                 Some(reason) => return Err(RowError::OtherKey(reason.clone())),
                 None => {
                     let mut values = self.tombstone_values(key)?;
-                    field_value::rewrite(table, &mut values, message.key_notations.as_deref())?;
+                    field_value::rewrite(table, &mut values, &key_notation)?;
                     values
                 }
             },
@@ -355,30 +358,6 @@ fn json_null_columns(table: &Table, message: &SinkMessage) -> Vec<usize> {
     }
     indexes.retain(|index| table.columns[*index].kind == ValueKind::Json);
     indexes
-}
-
-/// Returns the JSON of each field of a payload, by column index.
-fn payload_values(
-    table: &Table,
-    payload: &[u8],
-    ignores_unknown_fields: bool,
-) -> Result<BTreeMap<usize, String>, RowError> {
-    let fields: BTreeMap<String, &RawValue> =
-        serde_json::from_slice(payload).map_err(RowError::NotAnObject)?;
-    let mut values = BTreeMap::new();
-    for (field, value) in fields {
-        match table.position(&field) {
-            Some(index) if table.columns[index].is_generated => {}
-            Some(index) if table.columns[index].kind == ValueKind::Json => {
-                values.insert(index, value.get().to_owned());
-            }
-            // Only a JSON column has room for the branch of a union.
-            Some(index) => drop(values.insert(index, unmarked(value.get()).to_owned())),
-            None if ignores_unknown_fields => {}
-            None => return Err(RowError::NoColumn { table: table.quoted.clone(), field }),
-        }
-    }
-    Ok(values)
 }
 
 /// Reads a key that is an object with a field for each key column, as a decoded record is.

@@ -1,8 +1,8 @@
 //! A field of a topic as a column of a Parquet file: its type, and the reading of values that
 //! older and newer schemas have written.
 
-use sprawl_core::streams::{DataType, Field, unmarked};
-use sprawl_schemas::{Notation, Notations};
+use sprawl_core::streams::{DataType, Field, Part};
+use sprawl_schemas::Notation;
 
 use super::parquet_column::{Cell, stored_type};
 use crate::column_value;
@@ -33,7 +33,7 @@ impl ParquetField {
     ) -> Self {
         let stored = match (declared, notation) {
             (Some(declared), _) => Some(declared),
-            (None, Some(Notation::Bytes | Notation::TextAsBytes)) => None,
+            (None, Some(Notation::Bytes)) => None,
             (None, Some(Notation::Date)) => Some(DataType::Date),
             (None, Some(Notation::TimeOfDay(_))) => Some(DataType::Time),
             (None, Some(Notation::LocalTimestamp(_))) => Some(DataType::Timestamp),
@@ -41,6 +41,10 @@ impl ParquetField {
             (None, Some(Notation::Duration(_))) => Some(DataType::BigInt),
             (None, Some(Notation::VariableScaleDecimal)) => Some(DataType::Text),
             (None, Some(Notation::Unsigned)) => Some(DataType::Decimal(Some((UNSIGNED_DIGITS, 0)))),
+            // A job knows no type for the member of a record.
+            (None, Some(Notation::Timestamp(_))) if !field.data_type.is_time() => {
+                Some(DataType::TimestampTz)
+            }
             (None, Some(Notation::Timestamp(_) | Notation::JsonText) | None) => {
                 Some(stored_type(field.data_type))
             }
@@ -60,15 +64,13 @@ impl ParquetField {
         std::iter::once(&self.name).chain(&self.aliases).map(String::as_str)
     }
 
-    /// Converts the JSON that a message has under `name`. Returns `None` for null, and if the
-    /// column cannot hold the value.
-    pub(super) fn cell(
-        &self,
-        json: &str,
-        name: &str,
-        notations: Option<&Notations>,
-    ) -> Option<Cell> {
-        self.read(json, notations.and_then(|all| all.get(name)).copied())
+    /// Converts a value that has the notation `written`. Returns `None` for null, and if the column
+    /// cannot hold the value.
+    pub(super) fn cell(&self, value: Part<'_>, written: Option<Notation>) -> Option<Cell> {
+        if self.stored == Some(DataType::Json) {
+            return self.read(&value.explicit_json(), written);
+        }
+        self.read(value.json(), written)
     }
 
     /// Returns the value for a message that lacks the field.
@@ -76,8 +78,23 @@ impl ParquetField {
         self.read(self.default.as_ref()?, self.notation)
     }
 
+    /// Whether the column, whose times have microseconds, lacks some digits of a value.
+    pub(super) fn cuts_digits(&self, json: &str, written: Option<Notation>) -> bool {
+        if !matches!(
+            self.stored,
+            Some(DataType::Time | DataType::Timestamp | DataType::TimestampTz)
+        ) {
+            return false;
+        }
+        let typed = written.filter(|one| one.is_count()).and_then(|one| one.typed_json(json));
+        let json = typed.as_deref().unwrap_or(json);
+        // Text has a fraction of seconds, and a number one of milliseconds.
+        let kept = if json.starts_with('"') { 6 } else { 3 };
+        let fraction = json.split_once('.').map_or("", |(_, rest)| rest);
+        fraction.bytes().take_while(u8::is_ascii_digit).skip(kept).any(|digit| digit != b'0')
+    }
+
     fn read(&self, json: &str, written: Option<Notation>) -> Option<Cell> {
-        let json = if self.stored == Some(DataType::Json) { json } else { unmarked(json) };
         if json == "null" {
             return None;
         }

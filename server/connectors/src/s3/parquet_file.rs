@@ -12,7 +12,7 @@ use parquet::file::properties::WriterProperties;
 use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::types::Type;
 use serde_json::value::RawValue;
-use sprawl_core::streams::{DataType, Field, RowType};
+use sprawl_core::streams::{DataType, Field, Part, RowType};
 use sprawl_schemas::Notations;
 
 use super::S3SinkConfig;
@@ -150,7 +150,8 @@ impl<'a> ParquetLayout<'a> {
     fn key_cell(&self, message: &SinkMessage, column: &ParquetField) -> Option<Cell> {
         let key = str::from_utf8(message.key.as_ref()?).ok()?;
         let field = column.name.as_str();
-        let read = |json: &str| column.cell(json, field, message.key_notations.as_deref());
+        let notation = message.key_notations.as_ref().and_then(|all| all.get(field)).copied();
+        let read = |json: &str| column.cell(Part::plain(json), notation);
         let Some(known) = self.key else {
             let record: BTreeMap<String, &RawValue> = serde_json::from_str(key).ok()?;
             return read(record.get(field)?.get());
@@ -176,9 +177,14 @@ impl<'a> ParquetLayout<'a> {
     }
 
     fn cells(&self, partition: u32, message: &SinkMessage) -> Vec<Option<Cell>> {
-        let object: Option<BTreeMap<String, &RawValue>> =
-            message.payload.as_ref().and_then(|payload| serde_json::from_slice(payload).ok());
-        let raw = if object.is_none() { message.payload.clone() } else { None };
+        let document = message.document();
+        let object: Option<BTreeMap<String, Part<'_>>> =
+            document.and_then(|one| one.members().ok());
+        let raw = match document {
+            _ if object.is_some() => None,
+            Some(value) if value.has_tags() => Some(value.explicit_json().into_owned().into()),
+            Some(_) | None => message.payload.clone(),
+        };
         let mut extra = object.unwrap_or_default();
         let mut cells = Vec::new();
         let notations = message.notations.as_deref();
@@ -187,25 +193,29 @@ impl<'a> ParquetLayout<'a> {
                 cells.push(self.key_cell(message, field));
                 continue;
             }
-            let find = |name| Some((name, extra.get::<str>(name)?.get()));
-            let written = match message.written_names.get(&field.name) {
-                Some(name) => name.as_deref().and_then(find),
-                None => field.names().find_map(find),
-            };
-            let Some((name, json)) = written else {
+            let Some((name, value)) =
+                field.names().find_map(|name| Some((name, *extra.get(name)?)))
+            else {
                 cells.push(if raw.is_none() { field.default_cell() } else { None });
                 continue;
             };
-            let cell = field.cell(json, name, notations);
+            let notation = notations.and_then(|all| all.get(name)).copied();
+            let cell = field.cell(value, notation);
             // A topic can gain a field that a folder hides. Its value stays readable as an extra.
-            if (cell.is_some() && !self.is_hidden(&field.name)) || json == "null" {
+            let is_whole = cell.is_some()
+                && !self.is_hidden(&field.name)
+                && !field.cuts_digits(value.json(), notation);
+            if is_whole || value.json() == "null" {
                 extra.remove(name);
             }
             cells.push(cell);
         }
         let mut headers = String::new();
         envelope::append_headers(&mut headers, message);
-        let rest = || serde_json::to_vec(&extra).expect("JSON can be serialized");
+        let member = |(name, value): (&String, &Part<'_>)| {
+            format!("{}:{}", envelope::json_string(name), value.explicit_json())
+        };
+        let rest = || format!("{{{}}}", extra.iter().map(member).collect::<Vec<_>>().join(","));
         cells.extend([
             Some(Cell::Int(partition.cast_signed())),
             Some(Cell::Long(message.offset.cast_signed())),

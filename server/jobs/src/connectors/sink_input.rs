@@ -14,12 +14,12 @@ use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
 use sprawl_core::key_order::KeyOrder;
 use sprawl_core::small_limits::Limit;
-use sprawl_core::streams::Value;
+use sprawl_core::streams::{Document, Value};
 use sprawl_core::tasks::connectors::{Deferral, Release};
 use sprawl_core::zoo::is_planted;
 use sprawl_server_service::groups::commands::CONCURRENT_COMMANDS_MAX;
 use sprawl_server_service::memory::{CONNECTORS, Charge};
-use sprawl_server_service::schemas::{DecodeError, MessagePart, TopicNotations};
+use sprawl_server_service::schemas::{DecodeError, DecodedRow, MessagePart, TopicNotations};
 use sprawl_server_service::{MESSAGES_MAX, Page, ServiceError, response};
 use tokio::time::{Instant, sleep};
 
@@ -68,13 +68,6 @@ struct BatchNotations {
     plain: Option<Arc<Notations>>,
     /// The newest schema, if its format has rules of evolution.
     reader: Option<u32>,
-}
-
-/// A key or a payload as JSON.
-struct Decoded {
-    json: String,
-    encoded: Bytes,
-    notations: Option<Arc<Notations>>,
 }
 
 /// The parameters that determine the content of a batch.
@@ -241,9 +234,15 @@ impl Connectors {
             headers: headers.map(|(name, value)| (name, value.unwrap_or_default())).collect(),
             notations: plain.clone(),
             key_notations: plain,
-            written_names: BTreeMap::new(),
+            ..SinkMessage::default()
         };
         input.grow(original.bytes());
+        if input.is_exact
+            && let Some(payload) = message.payload.as_ref().and(original.payload.as_deref())
+            && let Some(document) = Document::of_wrappers(payload, &original.headers)
+        {
+            message.set_document(document);
+        }
         let payload = match message.payload {
             Some(_) => self.decode_for_sink(input, &original, MessagePart::Value).await?,
             None => Ok(None),
@@ -252,30 +251,27 @@ impl Connectors {
         if input.is_exact
             && let Ok(Some(key)) = self.decode_for_sink(input, &original, MessagePart::Key).await?
         {
+            let json = key.document.json();
             // A key that is no record is the value of one of the topic's fields.
-            if key.json.starts_with('{') {
-                message.key_notations = key.notations;
+            if json.starts_with('{') {
+                message.key_notations = Some(key.notations);
             }
-            message.key = Some(match Value::from_json(&key.json) {
+            message.key = Some(match Value::from_json(json) {
                 Some(Value::Text(text)) => text.into(),
-                Some(_) | None => key.json.into(),
+                Some(_) | None => json.to_owned().into(),
             });
         }
         input.originals.insert(offset, original);
         match payload {
-            Ok(Some(Decoded { json, encoded, notations })) => {
+            Ok(Some(DecodedRow { document, notations, written_names })) => {
                 let encoded_bytes = message.payload.as_ref().map_or(0, Bytes::len);
-                input.grow(json.len().saturating_sub(encoded_bytes));
-                message.payload = Some(Bytes::from(json));
+                input.grow(document.json().len().saturating_sub(encoded_bytes));
+                message.set_document(document);
                 message.content_type = Some("application/json".to_owned());
-                if let Some(own) = notations {
-                    let batch = self.batch_notations(input);
-                    message.notations = Some(batch.topic.of_message(own));
-                    if let Some(reader) = batch.reader {
-                        let schemas = self.service.schemas().cache();
-                        let names = schemas.written_names(&self.service.view(), reader, &encoded);
-                        message.written_names = names.unwrap_or_default();
-                    }
+                if input.is_exact {
+                    message.notations =
+                        Some(self.batch_notations(input).topic.of_message(notations));
+                    message.written_names = written_names;
                 }
             }
             // Other binary data can start like the wire format.
@@ -307,7 +303,7 @@ impl Connectors {
         input: &mut InputBatch,
         message: &ExtendedMessage,
         part: MessagePart,
-    ) -> Result<Result<Option<Decoded>, DecodeError>, ServiceError> {
+    ) -> Result<Result<Option<DecodedRow>, DecodeError>, ServiceError> {
         let decoded = self.decode_part(input, message, part);
         let may_lag =
             matches!(decoded, Err(DecodeError::UnknownId(_) | DecodeError::OtherTopic(_)));
@@ -322,10 +318,10 @@ impl Connectors {
 
     fn decode_part(
         &self,
-        input: &InputBatch,
+        input: &mut InputBatch,
         message: &ExtendedMessage,
         part: MessagePart,
-    ) -> Result<Option<Decoded>, DecodeError> {
+    ) -> Result<Option<DecodedRow>, DecodeError> {
         if !part.may_name_schema(message) {
             return Ok(None);
         }
@@ -334,18 +330,13 @@ impl Connectors {
         let Some(encoded) = schemas.wire_format(&view, &input.topic, message, part)? else {
             return Ok(None);
         };
-        let converted = if input.is_exact {
-            schemas.to_exact_json(&view, &encoded)
-        } else {
-            schemas.to_json(&view, &encoded)
-        };
-        let is_own = || schemas.names_own_schema(&view, &input.topic, message, part);
-        if matches!(converted, Err(DecodeError::Invalid(_))) && !is_own() {
-            return Ok(None);
+        if !input.is_exact {
+            let document = Document::plain(schemas.to_json(&view, &encoded)?);
+            let notations = Arc::default();
+            return Ok(Some(DecodedRow { document, notations, written_names: BTreeMap::new() }));
         }
-        let json = converted?;
-        let notations = input.is_exact.then(|| schemas.notations(&view, &encoded)).transpose()?;
-        Ok(Some(Decoded { json, encoded, notations }))
+        let reader = self.batch_notations(input).reader.filter(|_| part == MessagePart::Value);
+        schemas.decode_row(&view, &input.topic, reader, &encoded).map(Some)
     }
 
     pub(super) async fn sink_page(

@@ -7,7 +7,9 @@ use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::cluster::access::{Action, Actor, Allowance, Traffic};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
-use sprawl_core::streams::{Extensions, FormatError, FunctionError, JsonForm, Value};
+use sprawl_core::streams::{
+    Document, Extensions, FormatError, FunctionError, JsonForm, Part, Value,
+};
 use sprawl_server_service::owners::WeakService;
 
 /// The extensions that the tasks of jobs get.
@@ -18,14 +20,14 @@ pub(super) struct JobAdmission {
 }
 
 impl Extensions for JobAdmission {
-    fn to_json(
+    fn decode(
         &self,
         view: &View,
         task: Option<PartitionId>,
         form: JsonForm<'_>,
         payload: &[u8],
-    ) -> Result<String, FormatError> {
-        self.inner.to_json(view, task, form, payload)
+    ) -> Result<Document<'static>, FormatError> {
+        self.inner.decode(view, task, form, payload)
     }
 
     fn wire_format(
@@ -38,8 +40,8 @@ impl Extensions for JobAdmission {
         self.inner.wire_format(view, topic, message, is_key)
     }
 
-    fn encode(&self, view: &View, schema: u32, json: &[u8]) -> Result<Vec<u8>, FormatError> {
-        self.inner.encode(view, schema, json)
+    fn encode(&self, view: &View, schema: u32, value: Part<'_>) -> Result<Vec<u8>, FormatError> {
+        self.inner.encode(view, schema, value)
     }
 
     fn call(

@@ -9,8 +9,8 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{PartitionId, TopicName};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::streams::{
-    Environment, Extensions, FormatError, FunctionError, InputMessage, JsonForm, QueryRun,
-    StateTooLarge, Value,
+    Document, Environment, Extensions, FormatError, FunctionError, InputMessage, JsonForm,
+    QueryRun, StateTooLarge, Value,
 };
 use sprawl_server_service::memory::{Charge, QUERIES};
 use sprawl_server_service::{Caller, Service, ServiceError};
@@ -130,15 +130,15 @@ impl CancellableExtensions {
 }
 
 impl Extensions for CancellableExtensions {
-    fn to_json(
+    fn decode(
         &self,
         view: &View,
         task: Option<PartitionId>,
         form: JsonForm<'_>,
         payload: &[u8],
-    ) -> Result<String, FormatError> {
+    ) -> Result<Document<'static>, FormatError> {
         self.check_schema(view, payload)?;
-        self.inner.to_json(view, task, form, payload)
+        self.inner.decode(view, task, form, payload)
     }
 
     fn wire_format(

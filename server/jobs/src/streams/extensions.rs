@@ -7,7 +7,9 @@ use bytes::Bytes;
 use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::cluster::metadata::{SettingKey, View};
 use sprawl_core::ids::{PartitionId, TopicName};
-use sprawl_core::streams::{Extensions, FormatError, FunctionError, JsonForm, Value};
+use sprawl_core::streams::{
+    Document, Extensions, FormatError, FunctionError, JsonForm, Part, Value,
+};
 use sprawl_core::time::WallTime;
 use sprawl_server_service::Service;
 use sprawl_server_service::catalog::function_definition::FunctionDefinition;
@@ -42,23 +44,23 @@ pub(super) fn check_module(definition: FunctionDefinition, module: &[u8]) -> Res
 }
 
 impl Extensions for NodeExtensions {
-    fn to_json(
+    fn decode(
         &self,
         view: &View,
         task: Option<PartitionId>,
         form: JsonForm<'_>,
         payload: &[u8],
-    ) -> Result<String, FormatError> {
+    ) -> Result<Document<'static>, FormatError> {
         task.map_or(Ok(()), |task| self.check_schema(view, task, payload))?;
-        let json = match form {
-            JsonForm::Plain => self.schemas.to_json(view, payload),
-            JsonForm::Exact => self.schemas.to_exact_json(view, payload),
+        let decoded = match form {
+            JsonForm::Plain => self.schemas.decode(view, payload),
+            JsonForm::Exact => self.schemas.decode_exact(view, payload),
             JsonForm::Resolved { topic, reader, plan } => {
                 let names_field = |name: &str| plan.names_field(topic, name);
-                self.schemas.to_resolved_json(view, topic, reader, &names_field, payload)
+                self.schemas.decode_for(view, topic, reader, &names_field, payload)
             }
         };
-        json.map_err(format_error)
+        decoded.map_err(format_error)
     }
 
     fn wire_format(
@@ -73,8 +75,8 @@ impl Extensions for NodeExtensions {
         encoded.ok_or_else(|| FormatError::Invalid("the payload has no schema id".to_owned()))
     }
 
-    fn encode(&self, view: &View, schema: u32, json: &[u8]) -> Result<Vec<u8>, FormatError> {
-        self.schemas.encode(view, schema, json).map_err(format_error)
+    fn encode(&self, view: &View, schema: u32, value: Part<'_>) -> Result<Vec<u8>, FormatError> {
+        self.schemas.encode(view, schema, value).map_err(format_error)
     }
 
     fn call(

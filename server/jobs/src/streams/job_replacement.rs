@@ -54,7 +54,7 @@ impl Jobs {
         let definition = match succession {
             Succession::Unchanged if before.sql == after.sql => return Ok((old, false)),
             Succession::Unchanged => JobDefinition { sql: after.sql, ..before.clone() },
-            Succession::KeepsState => JobDefinition { starts: before.starts.clone(), ..after },
+            Succession::KeepsState => after.with_state_of(before),
             Succession::Rebuilds => self.plan_rebuild(&old, after, accepts_loss).await?,
         };
         let is_changed = succession != Succession::Unchanged;

@@ -1,17 +1,17 @@
-//! The notations of a topic's fields: those of its schema, and those of the fields that jobs copy.
+//! The notations of a topic's fields: those of its schema, and those of the values that jobs pass on.
 //!
 //! SQL reads a time of day or one of Debezium's timestamps as the count that its schema stores, and
 //! bytes as base64. A sink behind the job still has to know what they are.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
-use sprawl_core::streams::{Plan, RowType, Selected};
+use sprawl_core::streams::expression::{Function, Operation, Operator};
+use sprawl_core::streams::{AggregateFunction, Column, Expr, Plan, RowType, Selected, Value};
 use sprawl_core::tasks::jobs::JobDefinition;
-use sprawl_server_service::schemas::{SchemaCache, TopicNotations, required_subject};
-
-use super::source_types::copied_field;
+use sprawl_server_service::schemas::{SchemaCache, Shape, TopicNotations, required_subject};
 
 /// The maximum number of jobs through which the fields of one topic are followed.
 const JOBS_MAX: usize = 32;
@@ -32,40 +32,23 @@ struct Search<'a> {
     jobs: usize,
 }
 
+/// The shape of each column of a row.
+type RowShapes = Vec<Option<Arc<Shape>>>;
+
 impl Search<'_> {
     /// `reader` is the schema with which a job reads the topic.
     fn of(&mut self, topic: &TopicName, reader: Option<u32>) -> TopicNotations {
         let mut found = self.schemas.topic_notations(self.view, topic, reader);
         let Some(plan) = self.writer(topic) else { return found };
-        let sources: Vec<_> = (plan.sources())
+        let sources: BTreeMap<_, _> = (plan.sources())
             .map(|one| (&one.topic, self.of(&one.topic, plan.reader_schema(&one.topic))))
             .collect();
-        let source = |wanted: &TopicName| {
-            sources.iter().find(|(topic, _)| *topic == wanted).map(|(_, notations)| notations)
-        };
-        // A later item replaces an earlier one of the same name.
-        let mut replaced = BTreeSet::new();
-        for item in plan.select.iter().rev() {
-            match item {
-                Selected::Named(name, expr) => {
-                    if replaced.insert(name.as_str())
-                        && let Some((topic, from)) = copied_field(&plan, expr)
-                        && let Some(source) = source(topic)
-                    {
-                        found.add_copy(name, source, from);
-                    }
-                }
-                // After a join, `*` may or may not have replaced a column.
-                Selected::AllFields(_) if plan.join.is_some() => break,
-                Selected::AllFields(_) => {
-                    let Some(source) = source(&plan.source.topic) else { break };
-                    for name in source.names().filter(|name| !replaced.contains(name)) {
-                        found.add_copy(name, source, name);
-                    }
-                    break;
-                }
-            }
+        let mut branches = plan.branches().map(|branch| result_shapes(branch, &sources));
+        let mut shapes = branches.next().unwrap_or_default();
+        for other in branches {
+            shapes.retain(|name, shape| other.get(name) == Some(shape));
         }
+        shapes.into_iter().for_each(|(name, shape)| found.add_copy(name, shape));
         found
     }
 
@@ -77,8 +60,102 @@ impl Search<'_> {
         }
         // Only the output of a job has this, and looking for the job can decode all of them.
         RowType::of_topic(self.view, topic)?;
-        let plan = JobDefinition::of(self.view, &JobDefinition::writer_of(self.view, topic)?)?.plan;
-        let is_union = plan.branches().count() > 1;
-        (!is_union).then_some(plan)
+        Some(JobDefinition::of(self.view, &JobDefinition::writer_of(self.view, topic)?)?.plan)
     }
+}
+
+/// Returns the shapes of the results of one `SELECT`, by name.
+fn result_shapes(
+    plan: &Plan,
+    sources: &BTreeMap<&TopicName, TopicNotations>,
+) -> BTreeMap<String, Arc<Shape>> {
+    let row = result_row(plan, sources);
+    let mut shapes = BTreeMap::new();
+    // A later item replaces an earlier one of the same name.
+    let mut replaced = BTreeSet::new();
+    for item in plan.select.iter().rev() {
+        match item {
+            Selected::Named(name, expr) => {
+                if replaced.insert(name) {
+                    shapes.extend(shape_of(expr, &row).map(|shape| (name.clone(), shape)));
+                }
+            }
+            Selected::AllFields(index) => {
+                if let Some(Shape::Record(fields)) = row[*index as usize].as_deref() {
+                    let kept = fields.iter().filter(|(name, _)| !replaced.contains(name));
+                    shapes.extend(kept.map(|(name, shape)| (name.clone(), Arc::clone(shape))));
+                }
+                // This `*` may or may not have replaced any earlier column.
+                break;
+            }
+        }
+    }
+    shapes
+}
+
+/// Returns the shapes of the input row, or with an aggregation those of the group row.
+fn result_row(plan: &Plan, sources: &BTreeMap<&TopicName, TopicNotations>) -> RowShapes {
+    let mut row = RowShapes::new();
+    for source in std::iter::once(&plan.source).chain(plan.join.iter().map(|join| &join.source)) {
+        let payload = sources.get(&source.topic).map(TopicNotations::shape);
+        row.extend(source.columns.iter().map(|column| match column {
+            Column::Payload => payload.clone(),
+            other => payload.as_ref()?.member(other.field_name()?).cloned(),
+        }));
+    }
+    let element = plan.source.columns.iter().position(|column| *column == Column::Element);
+    if let Some((index, unnest)) = element.zip(plan.unnest.as_ref()) {
+        row[index] = shape_of(&unnest.array, &row).and_then(|array| array.item().cloned());
+    }
+    let Some(aggregation) = &plan.aggregation else { return row };
+    let keys = aggregation.keys.iter().map(|key| shape_of(key, &row));
+    let aggregates = aggregation.aggregates.iter().map(|one| match (one.function, &one.argument) {
+        (AggregateFunction::Min | AggregateFunction::Max, argument) => shape_of(argument, &row),
+        (_, Expr::Typed(Operation::ListElement { .. }, operands)) => {
+            Some(Arc::new(Shape::Array(shape_of(operands.get(1)?, &row)?)))
+        }
+        _ => None,
+    });
+    // The bounds of the window lie between the two.
+    keys.chain([None, None]).chain(aggregates).collect()
+}
+
+/// Returns the shape of an expression that passes a value on.
+fn shape_of(expr: &Expr, row: &RowShapes) -> Option<Arc<Shape>> {
+    use Function as F;
+    let operands = expr.operands();
+    match expr {
+        Expr::Column(index) => row.get(*index as usize)?.clone(),
+        Expr::Typed(Operation::Function(F::Member) | Operation::Element, _) => {
+            let (container, path) = operands.split_first()?;
+            path.iter().try_fold(shape_of(container, row)?, |shape, step| match step {
+                Expr::Literal(Value::Text(name)) => shape.member(name).cloned(),
+                _ => shape.item().cloned(),
+            })
+        }
+        Expr::Typed(Operation::ToArray(_) | Operation::Function(F::NullIf), _) => {
+            shape_of(operands.first()?, row)
+        }
+        Expr::Operator(Operator::Coalesce, _)
+        | Expr::Typed(Operation::Function(F::Greatest | F::Least), _) => {
+            common_shape(operands.iter(), row)
+        }
+        // Tests and results alternate, and the last operand is the result of ELSE.
+        Expr::Operator(Operator::Case, _) => {
+            common_shape(operands.iter().skip(1).step_by(2).chain(operands.last()), row)
+        }
+        Expr::Operator(Operator::CaseOf, _)
+        | Expr::Typed(Operation::Operator(Operator::CaseOf), _) => {
+            common_shape(operands.iter().skip(2).step_by(2).chain(operands.last()), row)
+        }
+        _ => None,
+    }
+}
+
+/// Returns the shape that all alternatives other than NULL have.
+fn common_shape<'a>(all: impl Iterator<Item = &'a Expr>, row: &RowShapes) -> Option<Arc<Shape>> {
+    let values = all.filter(|one| **one != Expr::Literal(Value::Null));
+    let mut shapes = values.map(|one| shape_of(one, row));
+    let first = shapes.next()??;
+    shapes.all(|other| other.as_ref() == Some(&first)).then_some(first)
 }

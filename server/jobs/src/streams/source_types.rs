@@ -52,7 +52,7 @@ pub(super) fn orders_outdated_enum(view: &View, plan: &Plan) -> bool {
 }
 
 /// Returns the topic and the field that a result is a copy of.
-pub(super) fn copied_field<'a>(plan: &'a Plan, result: &Expr) -> Option<(&'a TopicName, &'a str)> {
+fn copied_field<'a>(plan: &'a Plan, result: &Expr) -> Option<(&'a TopicName, &'a str)> {
     let (source, index) = locate(plan, input_index(plan, result)?)?;
     Some((&source.topic, source.columns[index].field_name()?))
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future;
 use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::{Offset, TopicName};
-use sprawl_core::streams::{DataType, QUERY_BYTES_MAX, Value, sort_key, take_json_nulls};
+use sprawl_core::streams::{DataType, QUERY_BYTES_MAX, Value, row_message, sort_key};
 use sprawl_core::tasks::jobs::{InputProgress, JobReply, JobRequest, Staleness};
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::groups::commands::{CHANGE_WAIT, bad_reply};
@@ -126,8 +126,8 @@ impl Jobs {
         while !result.is_truncated
             && let Some(rows) = reader.next_rows(limit + 1 - result.rows.len()).await?
         {
-            for mut row in rows {
-                take_json_nulls(&mut row);
+            for packed in rows {
+                let (row, _) = row_message(packed);
                 bytes += row.len();
                 result.is_truncated = result.rows.len() == limit || bytes > QUERY_BYTES_MAX;
                 result.rows.extend((!result.is_truncated).then_some(row));
@@ -182,7 +182,7 @@ impl Jobs {
 }
 
 impl TableReader<'_> {
-    /// Returns up to `count_max` further rows, or `None` after the last.
+    /// Returns up to `count_max` further packed rows, or `None` after the last.
     pub(super) async fn next_rows(
         &mut self,
         count_max: usize,

@@ -1,11 +1,13 @@
 //! Walks a message in Avro's binary encoding. Only the output allocates.
 
+use sprawl_core::streams::{BRANCH, Part};
+
 use super::encode::Encoder;
 use super::model::{AvroSchema, Field, Kind, Logical, Node};
 use super::resolution::{FieldUse, Place, Resolution, Resolver};
 use crate::error::Violation;
 use crate::evolution::Evolution;
-use crate::input::{BRANCH, in_range};
+use crate::input::in_range;
 use crate::limits::MESSAGE_DEPTH_MAX;
 use crate::notation::NANOS_PER_DAY;
 use crate::output::Output;
@@ -189,11 +191,15 @@ impl<'a> Decoder<'a> {
             _ => (self.schema, &mut self.encoder, written),
         };
         let is_map = matches!(choice.node.kind, Kind::Map(_));
+        // The entries of a map can look like the name of another branch.
+        let has_name = |value: Part<'_>| value.json().contains(BRANCH);
         if choice.has_alternative(schema)
-            && (!is_map || encoder.has_several_objects(choice.branches))
+            && (!is_map
+                || encoder.has_several_objects(choice.branches)
+                || has_name(self.output.since(start)))
             && encoder.mistakes(choice.branches, choice.index, self.output.since(start))
         {
-            self.output.name_branch(start, &choice.node.branch_name());
+            self.output.name_branch(start, choice.node.branch_name());
         }
     }
 
@@ -310,9 +316,9 @@ impl<'a> Decoder<'a> {
             members += 1;
             self.value(field.node, wanted, depth).map_err(|e| e.in_field(&field.name))?;
         }
-        for (index, (name, json)) in resolution.iter().flat_map(|one| &one.defaults).enumerate() {
+        for (index, (name, value)) in resolution.iter().flat_map(|one| &one.defaults).enumerate() {
             self.output.key(members + index, name);
-            self.output.raw(json);
+            self.output.document(value);
             self.output.check_size()?;
         }
         self.output.raw("}");

@@ -1,4 +1,6 @@
-//! Writes JSON in Avro's binary encoding.
+//! Writes a value in Avro's binary encoding.
+
+use sprawl_core::streams::Part;
 
 use super::model::{AvroSchema, Field, Kind, Logical, Node};
 use crate::error::Violation;
@@ -39,7 +41,7 @@ impl<'a> Encoder<'a> {
 
     pub(super) fn default(&mut self, field: &Field, depth: usize) -> Result<(), Violation> {
         let json = field.default.as_ref().ok_or_else(|| expected("a value"))?.to_string();
-        let value = Input::parse(json.as_bytes())?;
+        let value = Input::parse(&json)?;
         let outer = std::mem::replace(&mut self.is_default, true);
         let written = self.value(field.node, value, depth);
         self.is_default = outer;
@@ -48,13 +50,13 @@ impl<'a> Encoder<'a> {
 
     /// Returns whether [`Self::union`] would take the JSON of the branch `node` for another branch.
     /// It says so if finding out takes too much work.
-    pub(super) fn mistakes(&mut self, branches: &[usize], node: usize, json: &[u8]) -> bool {
-        let Ok(value) = Input::parse(json) else { return true };
+    pub(super) fn mistakes(&mut self, branches: &[usize], node: usize, value: Part<'_>) -> bool {
+        let Ok(value) = Input::of(value) else { return true };
         self.out.clear();
         match self.union(branches, value, 0) {
             Ok(chosen) => chosen != node && !is_conversion(&self.schema.nodes[chosen], value),
             // The plain form of a date fits no branch, and so looks like no other.
-            Err(_) => self.work_left == 0 || json.starts_with(b"{"),
+            Err(_) => self.work_left == 0 || value.json().starts_with('{'),
         }
     }
 
@@ -67,11 +69,6 @@ impl<'a> Encoder<'a> {
     }
 
     fn value(&mut self, node: usize, value: Input<'_>, depth: usize) -> Result<(), Violation> {
-        let is_union = matches!(self.schema.nodes[node].kind, Kind::Union(_));
-        self.bare_value(node, if is_union { value } else { value.unwrapped() }, depth)
-    }
-
-    fn bare_value(&mut self, node: usize, value: Input<'_>, depth: usize) -> Result<(), Violation> {
         self.charge(value.json().len() + 8)?;
         let node = &self.schema.nodes[node];
         match &node.kind {
@@ -115,16 +112,16 @@ impl<'a> Encoder<'a> {
         let kinds = branches.iter().map(|node| &nodes[*node].kind);
         let has_choice = kinds.filter(|kind| !matches!(kind, Kind::Null)).count() > 1;
         let Some((name, inside)) = value.branch().filter(|_| has_choice) else {
-            return self.first_fit(branches, value.unwrapped(), depth);
+            return self.first_fit(branches, value, depth);
         };
         let named = branches.iter().zip(0..).filter(|(node, _)| nodes[**node].reads_branch(&name));
         let Some((node, index)) = named.min_by_key(|(node, _)| nodes[**node].branch_name() != name)
         else {
             // A record still has the name, and so fits no other record.
-            return self.first_fit(branches, value.unwrapped(), depth);
+            return self.first_fit(branches, value, depth);
         };
         self.long(index);
-        self.bare_value(*node, inside, depth).map(|()| *node)
+        self.value(*node, inside, depth).map(|()| *node)
     }
 
     /// Fails if two records fit equally well, because either could be the wrong kind of event.
@@ -150,7 +147,7 @@ impl<'a> Encoder<'a> {
         for (position, &(rank, index, node)) in order.iter().enumerate() {
             self.out.truncate(start);
             self.long(index);
-            if let Err(mismatch) = self.bare_value(node, value, depth) {
+            if let Err(mismatch) = self.value(node, value, depth) {
                 error = mismatch;
                 continue;
             }
@@ -173,7 +170,7 @@ impl<'a> Encoder<'a> {
     ) -> Result<(), Violation> {
         let end = self.out.len();
         for rival in rivals {
-            let fits = self.bare_value(rival, value, depth).is_ok();
+            let fits = self.value(rival, value, depth).is_ok();
             self.out.truncate(end);
             if fits {
                 let first = self.schema.nodes[chosen].branch_name();

@@ -1,11 +1,12 @@
 //! Avro's schema resolution: finds the reader's type for each type of the writer.
 //!
 //! Where Avro would fail, a value stays as it was written, and its column decides whether it fits.
-//! The defaults of the outermost record are those of columns, and so part of a query's plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 use std::rc::Rc;
+
+use sprawl_core::streams::Document;
 
 use super::compatibility::resolves;
 use super::encode::Encoder;
@@ -45,8 +46,8 @@ pub(super) struct Resolution<'a> {
     pub(super) item: Option<usize>,
     /// What becomes of each written field.
     pub(super) fields: Vec<FieldUse<'a>>,
-    /// The name and the JSON of each field that only the reader has.
-    pub(super) defaults: Vec<(&'a str, String)>,
+    /// The name and the value of each field that only the reader has.
+    pub(super) defaults: Vec<(&'a str, Document<'static>)>,
     /// The reader's symbol for each written one.
     pub(super) symbols: Vec<&'a str>,
 }
@@ -178,12 +179,12 @@ impl<'a> Resolver<'a> {
                 .find(|position| !matches!(resolution.fields[*position], FieldUse::ReadAs(_)));
             if let Some(position) = position {
                 resolution.fields[position] = FieldUse::ReadAs(field);
+            } else if let Some(value) = self.reader.default_value(field, &mut self.encoder) {
+                self.comparisons += value.json().len();
+                resolution.defaults.push((field.name.as_str(), value));
             } else if field.default.is_some() && !has_columns {
-                let json = self.reader.default_json(field, &mut self.encoder).ok_or_else(|| {
-                    Violation::new("the default is invalid or too large").in_field(&field.name)
-                })?;
-                self.comparisons += json.len();
-                resolution.defaults.push((field.name.as_str(), json));
+                let violation = Violation::new("the default is invalid or too large");
+                return Err(violation.in_field(&field.name));
             }
             if self.comparisons > COMPARISONS_MAX {
                 return Err(Violation::too_complex());
@@ -194,7 +195,7 @@ impl<'a> Resolver<'a> {
 }
 
 /// Returns whether the bytes of a written value are those of the reader's type, or are promoted.
-fn reads(reader: &Node, writer: &Node) -> bool {
+pub(super) fn reads(reader: &Node, writer: &Node) -> bool {
     match (&reader.kind, &writer.kind) {
         (Kind::Fixed { size, .. }, Kind::Fixed { size: written, .. }) if size != written => false,
         _ => resolves(reader, writer),

@@ -5,15 +5,17 @@ use std::sync::Arc;
 
 use prost_types::field_descriptor_proto::{Label, Type};
 
-use super::decode::wrapped_field;
+use super::decode::{is_well_known, wrapped_field};
 use super::model::{Field, MessageType, ProtobufSchema};
 use crate::columns::{Column, Columns, INSTANT, JSON};
 use crate::error::Violation;
-use crate::evolution::WrittenNames;
-use crate::notation::{Notation, Notations};
+use crate::evolution::ResolvedFields;
+use crate::notation::{Notation, Notations, TimeUnit};
+use crate::shape::{Shape, Shapes};
 
 impl ProtobufSchema {
     pub(crate) fn columns(&self) -> Option<Columns> {
+        let mut shapes = Shapes::new();
         let columns = self.row_message()?.1.fields.iter().map(|field| Column {
             name: field.name.clone(),
             sql_type: self.sql_type(field).to_owned(),
@@ -21,8 +23,7 @@ impl ProtobufSchema {
             default: Some(self.absent_json(field).to_owned()),
             is_required: field.label == Label::Required,
             number: field.number,
-            notation: self.notation(field),
-            is_array: field.label == Label::Repeated,
+            shape: self.shape(field, &mut shapes),
         });
         Some(Columns { columns: columns.collect(), is_open: self.top_level.len() > 1 })
     }
@@ -38,10 +39,10 @@ impl ProtobufSchema {
             return only.columns;
         }
         let mut types = BTreeMap::new();
+        let mut shapes = Shapes::new();
         for field in rows.iter().flat_map(|message| &message.fields) {
-            let notation = self.notation(field).filter(|_| field.label != Label::Repeated);
-            let own = (self.sql_type(field), notation);
-            let known = types.entry(field.name.clone()).or_insert(own);
+            let own = (self.sql_type(field), self.shape(field, &mut shapes));
+            let known = types.entry(field.name.clone()).or_insert_with(|| own.clone());
             if known.0 != own.0 {
                 known.0 = JSON;
             }
@@ -49,10 +50,10 @@ impl ProtobufSchema {
                 known.1 = None;
             }
         }
-        let columns = types.into_iter().map(|(name, (sql_type, notation))| Column {
+        let columns = types.into_iter().map(|(name, (sql_type, shape))| Column {
             name,
             sql_type: sql_type.to_owned(),
-            notation,
+            shape,
             ..Column::default()
         });
         columns.collect()
@@ -66,15 +67,18 @@ impl ProtobufSchema {
         Ok(Arc::clone(message.notations.get_or_init(find)))
     }
 
-    /// Matches the fields of a body by number with those of the reader's message of its name.
-    pub(crate) fn written_names(&self, reader: &Self, body: &[u8]) -> Option<WrittenNames> {
-        let (message, _) = self.select(body).ok()?;
-        let wanted = reader.messages.iter().find(|one| one.name == message.name)?;
-        let changed = wanted.fields.iter().filter_map(|read| {
-            let written = message.field(read.number).map(|field| &field.name);
-            (written != Some(&read.name)).then(|| (read.name.clone(), written.cloned()))
-        });
-        Some(changed.collect())
+    /// Adds the fields of the reader's message, which match those of a body by number.
+    pub(crate) fn resolve_fields(&self, reader: &Self, body: &[u8], resolved: &mut ResolvedFields) {
+        let Ok((message, _)) = self.select(body) else { return };
+        let wanted = reader.messages.iter().find(|one| one.name == message.name);
+        for read in wanted.iter().flat_map(|wanted| &wanted.fields) {
+            let written = message.field(read.number);
+            let notation = match written {
+                Some(written) if !self.is_read_as(written, reader, read) => self.notation(written),
+                Some(_) | None => reader.notation(read),
+            };
+            resolved.add(&read.name, written.map(|one| one.name.as_str()), notation);
+        }
     }
 
     /// The only top-level message that no other contains, with its position in the file.
@@ -99,11 +103,34 @@ impl ProtobufSchema {
         match field.kind {
             Type::Bytes => Some(Notation::Bytes),
             Type::Uint64 | Type::Fixed64 => Some(Notation::Unsigned),
+            Type::Message if self.messages[field.target].name == "google.protobuf.Timestamp" => {
+                Some(Notation::Timestamp(TimeUnit::Nanos))
+            }
             Type::Message => wrapped_field(&self.messages[field.target])
                 .filter(|inner| inner.kind != Type::Message)
                 .and_then(|inner| self.notation(inner)),
             _ => None,
         }
+    }
+
+    fn shape(&self, field: &Field, shapes: &mut Shapes<usize>) -> Option<Arc<Shape>> {
+        if self.is_map(field) {
+            let value = self.messages[field.target].fields.last()?;
+            return Some(Arc::new(Shape::Map(self.shape(value, shapes)?)));
+        }
+        let single = match (self.notation(field), field.kind) {
+            (Some(notation), _) => Arc::new(Shape::Value(notation)),
+            (None, Type::Message | Type::Group) => shapes.of(field.target, |shapes| {
+                let message = &self.messages[field.target];
+                if is_well_known(message) {
+                    return None;
+                }
+                let named = |one: &Field| Some((one.name.clone(), self.shape(one, shapes)?));
+                Shape::of_record(message.fields.iter().filter_map(named).collect())
+            })?,
+            (None, _) => return None,
+        };
+        Some(if field.label == Label::Repeated { Arc::new(Shape::Array(single)) } else { single })
     }
 
     fn sql_type(&self, field: &Field) -> &'static str {

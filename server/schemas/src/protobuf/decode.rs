@@ -54,6 +54,21 @@ impl ProtobufSchema {
         }
     }
 
+    /// Returns whether the bytes of a written field are valid for the reader's.
+    pub(super) fn is_read_as(&self, written: &Field, reader: &Self, read: &Field) -> bool {
+        use Type as T;
+        let is_varint = |kind| is_integer(kind) || matches!(kind, T::Bool | T::Enum);
+        match (read.kind, written.kind) {
+            (T::String | T::Bytes, T::String | T::Bytes) | (T::Group, T::Group) => true,
+            (T::Message, T::Message) => reader.is_map(read) == self.is_map(written),
+            _ if (read.label == Label::Repeated) != (written.label == Label::Repeated) => false,
+            (T::Sint32 | T::Sint64, T::Sint32 | T::Sint64)
+            | (T::Fixed32 | T::Sfixed32, T::Fixed32 | T::Sfixed32)
+            | (T::Fixed64 | T::Sfixed64, T::Fixed64 | T::Sfixed64) => true,
+            (wanted, own) => wanted == own || (is_varint(wanted) && is_varint(own)),
+        }
+    }
+
     fn open<'a>(&self, body: &'a [u8]) -> Result<(&MessageType, Fields<'a>), Violation> {
         // Validation also bounds the recursion of the decoder.
         self.validate(body)?;
@@ -63,7 +78,7 @@ impl ProtobufSchema {
 }
 
 /// Returns whether a message never changes, and may have a JSON form of its own.
-fn is_well_known(message: &MessageType) -> bool {
+pub(super) fn is_well_known(message: &MessageType) -> bool {
     message.name.starts_with("google.protobuf.") || message.name == "confluent.type.Decimal"
 }
 
@@ -171,7 +186,7 @@ impl Decoder<'_> {
         for (index, read) in wanted.fields.iter().enumerate() {
             self.output.key(index, &read.name);
             match message.field(read.number) {
-                Some(written) if self.reads(read, written) => {
+                Some(written) if self.schema.is_read_as(written, self.reader, read) => {
                     self.field(written, Some(read), fields)?;
                 }
                 // The type has changed. The column decides whether the value still fits.
@@ -198,21 +213,6 @@ impl Decoder<'_> {
         }
         self.output.raw("}");
         Ok(())
-    }
-
-    /// Returns whether the bytes of a written field are valid for the reader's.
-    fn reads(&self, read: &Field, written: &Field) -> bool {
-        use Type as T;
-        let is_varint = |kind| is_integer(kind) || matches!(kind, T::Bool | T::Enum);
-        match (read.kind, written.kind) {
-            (T::String | T::Bytes, T::String | T::Bytes) | (T::Group, T::Group) => true,
-            (T::Message, T::Message) => self.reader.is_map(read) == self.schema.is_map(written),
-            _ if (read.label == Label::Repeated) != (written.label == Label::Repeated) => false,
-            (T::Sint32 | T::Sint64, T::Sint32 | T::Sint64)
-            | (T::Fixed32 | T::Sfixed32, T::Fixed32 | T::Sfixed32)
-            | (T::Fixed64 | T::Sfixed64, T::Fixed64 | T::Sfixed64) => true,
-            (wanted, own) => wanted == own || (is_varint(wanted) && is_varint(own)),
-        }
     }
 
     fn field(
@@ -281,7 +281,7 @@ impl Decoder<'_> {
             return Err(Violation::new("the map has no key and value").in_field(&field.name));
         };
         let wanted = wanted.and_then(|read| reader.messages[read.target].field(value.number));
-        let wanted = wanted.filter(|read| self.reads(read, value));
+        let wanted = wanted.filter(|read| schema.is_read_as(value, reader, read));
         // The last entry of a key wins.
         let mut entries = BTreeMap::new();
         for occurrence in found {
@@ -292,7 +292,7 @@ impl Decoder<'_> {
                 let mut output = Output::for_body(&[]);
                 let mut decoder = Decoder { schema, reader, evolution, output: &mut output };
                 decoder.field(key, None, &fields)?;
-                output.finish()?
+                output.finish()?.into_json().into_owned()
             };
             entries.insert(name, occurrence.bytes);
         }

@@ -112,11 +112,11 @@ impl ProtobufSchema {
         let [key, item] = &self.messages[field.target].fields[..] else {
             return Err(Violation::new("the map has no key and value"));
         };
-        for (name, member) in value.unwrapped().members()? {
+        for (name, member) in value.members()? {
             let mut entry = Vec::new();
             match key.kind {
                 Type::String => put::string::encode(key.number, &name, &mut entry),
-                _ => self.put_value(key, Input::parse(name.as_bytes())?, depth, &mut entry)?,
+                _ => self.put_value(key, Input::parse(&name)?, depth, &mut entry)?,
             }
             self.put_value(item, member, depth, &mut entry)?;
             put::bytes::encode(field.number, &entry, out);
@@ -132,7 +132,6 @@ impl ProtobufSchema {
         out: &mut Vec<u8>,
     ) -> EncodeResult {
         let number = field.number;
-        let value = value.unwrapped();
         let nested = || self.message_bytes(&self.messages[field.target], value, depth + 1);
         match field.kind {
             Type::Double => put::double::encode(number, &value.double()?, out),

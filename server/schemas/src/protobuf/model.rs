@@ -177,5 +177,5 @@ fn absent(field: &FieldDescriptor) -> String {
         }
         Some(Value::Message(_) | Value::List(_) | Value::Map(_)) | None => output.raw("null"),
     }
-    output.finish().unwrap_or_else(|_| "null".to_owned())
+    output.finish().map(|one| one.into_json().into_owned()).unwrap_or_else(|_| "null".to_owned())
 }

@@ -81,7 +81,7 @@ fn decimals_keep_every_digit() {
     let text = |scale: u32, value: i128| {
         let schema =
             json!({"type": "bytes", "logicalType": "decimal", "precision": 99, "scale": scale});
-        parse(Avro, schema).to_json(&value.to_be_bytes()).expect("JSON")
+        parse(Avro, schema).json_of(&value.to_be_bytes()).expect("JSON")
     };
     assert_eq!(text(0, i128::MIN), i128::MIN.to_string());
     assert_eq!(text(0, 0), "0");
@@ -221,7 +221,7 @@ fn top_level_bytes_and_decimals_have_no_length() {
     let decimal = json!({"type": "bytes", "logicalType": "decimal", "precision": 6, "scale": 2});
     for (schema, json) in [(decimal, "-12.34"), (json!({"type": "bytes"}), "\"+y4=\"")] {
         let schema = parse(Avro, schema);
-        assert_eq!(schema.to_json(&[0xfb, 0x2e]).as_deref(), Ok(json));
-        assert_eq!(schema.encode(json.as_bytes()), Ok(vec![0xfb, 0x2e]));
+        assert_eq!(schema.json_of(&[0xfb, 0x2e]).as_deref(), Ok(json));
+        assert_eq!(schema.body_of(json), Ok(vec![0xfb, 0x2e]));
     }
 }

@@ -11,8 +11,8 @@ use crate::fixtures::*;
 /// Reads for a statement that names the field `wanted`.
 fn read(writer: &Schema, reader: &Schema, is_reader_newer: bool, body: &[u8]) -> Value {
     let evolution = Evolution { is_reader_newer, names_field: &|name| name == "wanted" };
-    let json = writer.to_resolved_json(reader, evolution, body).expect("a valid message");
-    serde_json::from_str(&json).expect("JSON")
+    let document = writer.decode_for(reader, evolution, body).expect("a valid message");
+    serde_json::from_str(&document.into_explicit_json()).expect("JSON")
 }
 
 fn record(name: &str, fields: Value) -> Value {
@@ -74,6 +74,15 @@ fn avro_fields_are_dropped_only_by_a_later_version() {
     let unrelated = parse(Avro, record("Other", json!([int("b")])));
     let all = json!({"other": 1, "wanted": 2, "b": 3});
     assert_eq!(read(&wide, &unrelated, true, &[2, 4, 6]), all);
+}
+
+#[test]
+fn avro_default_keeps_its_branch() {
+    let old = parse(Avro, record("R", json!([])));
+    let field = json!({"name": "data", "type": ["bytes", "string"], "default": "abc"});
+    let new = parse(Avro, record("R", json!([field])));
+    let expected = json!({"data": {"@branch": "bytes", "@value": "YWJj"}});
+    assert_eq!(read(&old, &new, true, &[]), expected);
 }
 
 #[test]

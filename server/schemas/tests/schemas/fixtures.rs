@@ -1,7 +1,24 @@
 //! Builders of schemas and encoded values.
 
 use serde_json::Value;
-use sprawl_schemas::{Format, Reference, Schema, can_read};
+use sprawl_core::streams::Part;
+use sprawl_schemas::{Format, Reference, Schema, Violation, can_read};
+
+/// Decoding and encoding with the JSON that clients see.
+pub(crate) trait AsJson {
+    fn json_of(&self, body: &[u8]) -> Result<String, Violation>;
+    fn body_of(&self, json: &str) -> Result<Vec<u8>, Violation>;
+}
+
+impl AsJson for Schema {
+    fn json_of(&self, body: &[u8]) -> Result<String, Violation> {
+        Ok(self.decode(body)?.into_explicit_json().into_owned())
+    }
+
+    fn body_of(&self, json: &str) -> Result<Vec<u8>, Violation> {
+        self.encode(Part::plain(json))
+    }
+}
 
 pub(crate) fn parse(format: Format, text: impl ToString) -> Schema {
     let text = text.to_string();
@@ -24,7 +41,7 @@ pub(crate) fn assert_invalid(schema: &Schema, body: &[u8], field: &str, reason: 
     let violation = schema.validate(body).expect_err(reason);
     assert!(violation.message.contains(reason), "{violation}");
     assert!(field == "*" || violation.field == field, "{violation}");
-    assert_eq!(schema.to_json(body), Err(violation));
+    assert_eq!(schema.json_of(body), Err(violation));
 }
 
 /// Asserts that the incompatibilities contain `reason`, or that there are none if it is empty.
@@ -43,7 +60,7 @@ pub(crate) fn assert_reads(
 }
 
 pub(crate) fn decoded(schema: &Schema, body: &[u8]) -> Value {
-    serde_json::from_str(&schema.to_json(body).expect("a valid message")).expect("JSON")
+    serde_json::from_str(&schema.json_of(body).expect("a valid message")).expect("JSON")
 }
 
 pub(crate) fn reference(name: &str, text: impl ToString) -> Reference {
@@ -98,7 +115,7 @@ pub(crate) fn assert_survives_damage(schema: &Schema, body: &[u8]) {
     for body in mutations(body, 5000) {
         match schema.validate(&body) {
             Ok(()) => assert!(decoded(schema, &body).is_object()),
-            Err(violation) => assert_eq!(schema.to_json(&body), Err(violation)),
+            Err(violation) => assert_eq!(schema.json_of(&body), Err(violation)),
         }
     }
 }

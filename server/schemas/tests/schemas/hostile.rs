@@ -125,7 +125,7 @@ fn json_output_is_proportional_to_the_message() {
         let schema = parse(Protobuf, proto3(text));
         let body = [vec![0], delimited(1, &[]).repeat(1000)].concat();
         assert_eq!(schema.validate(&body), Ok(()));
-        assert!(schema.to_json(&body).expect_err("too large").message.contains("as JSON"));
+        assert!(schema.json_of(&body).expect_err("too large").message.contains("as JSON"));
     });
 }
 
@@ -222,7 +222,7 @@ fn large_ordinary_message_is_within_the_limits() {
         let item = json!({"properties": {"name": name}, "required": ["name"]});
         let schema = parse(Json, json!({"items": {"oneOf": [{"type": "null"}, item]}}));
         let body = json!(vec![json!({"name": "a".repeat(40)}); 20_000]).to_string();
-        assert_eq!(schema.to_json(body.as_bytes()), Ok(body));
+        assert_eq!(schema.json_of(body.as_bytes()), Ok(body));
     });
 }
 

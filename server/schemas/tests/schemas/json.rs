@@ -57,7 +57,7 @@ fn violations_name_the_field_and_quote_no_value() {
 #[test]
 fn decoding_removes_only_white_space() {
     let body = b"{\n \"a b\": [ 1.50, \"\\\\\", \" \\\" \", 123456789012345678901 ]\r\n}";
-    let json = parse(Json, true).to_json(body).expect("JSON");
+    let json = parse(Json, true).json_of(body).expect("JSON");
     assert_eq!(json, r#"{"a b":[1.50,"\\"," \" ",123456789012345678901]}"#);
 }
 
@@ -247,7 +247,10 @@ fn optional_property_has_its_type_in_every_spelling() {
     let columns = schema.columns().expect("columns").columns;
     let types: Vec<_> = columns.iter().map(|column| column.sql_type.as_str()).collect();
     assert_eq!(types, ["timestamp with time zone", "bigint", "boolean", "json", "bigint"]);
-    assert_eq!(columns[4].notation, Some(sprawl_schemas::Notation::Date));
+    assert_eq!(
+        columns[4].shape.as_ref().and_then(|shape| shape.notation()),
+        Some(sprawl_schemas::Notation::Date)
+    );
 }
 
 /// Every pair of the schemas below that is called compatible must be so for every sample.

@@ -1,9 +1,9 @@
 //! The types that the JSON of a field does not show.
 
 use serde_json::json;
-use sprawl_schemas::Format::{Avro, Protobuf};
-use sprawl_schemas::Notation;
+use sprawl_schemas::Format::{Avro, Json, Protobuf};
 use sprawl_schemas::TimeUnit::{Micros, Millis, Nanos};
+use sprawl_schemas::{Notation, Shape};
 
 use crate::fixtures::*;
 
@@ -48,9 +48,55 @@ fn protobuf_names_follow_their_numbers() {
         |fields: &str| parse(Protobuf, format!("syntax = 'proto3'; message M {{ {fields} }}"));
     let old = message("int64 id = 1; int64 amount = 2;");
     let new = message("int64 id = 1; int64 cents = 2; double amount = 3;");
-    let found: Vec<_> = old.written_names(&new, &[0]).into_iter().collect();
+    let found: Vec<_> =
+        old.resolved_fields(&new, &[0]).expect("a message").written_names.into_iter().collect();
     let cents = ("cents".to_owned(), Some("amount".to_owned()));
     assert_eq!(found, [("amount".to_owned(), None), cents]);
+}
+
+#[test]
+fn resolved_value_has_the_notation_of_the_type_that_reads_it() {
+    let millis = json!({"type": "int", "logicalType": "time-millis"});
+    let micros = json!({"type": "long", "logicalType": "time-micros"});
+    for (written, wanted, expected) in [
+        (millis.clone(), json!(["null", micros]), Some(Notation::TimeOfDay(Micros))),
+        (json!("string"), json!("bytes"), Some(Notation::Bytes)),
+        (json!("bytes"), json!("string"), None),
+        (json!("bytes"), json!("long"), Some(Notation::Bytes)),
+        (millis, json!("string"), Some(Notation::TimeOfDay(Millis))),
+    ] {
+        let row = |fields| parse(Avro, json!({"type": "record", "name": "R", "fields": fields}));
+        let old = row(json!([{"name": "a", "type": written}]));
+        let added = json!({"name": "c", "type": "int", "default": 1});
+        let new = row(json!([{"name": "b", "aliases": ["a"], "type": wanted}, added]));
+        let fields = old.resolved_fields(&new, &[]).expect("a record");
+        assert_eq!(fields.notations.get("b").copied(), expected, "{written} as {wanted}");
+        let names: Vec<_> = fields.written_names.into_iter().collect();
+        assert_eq!(names, [("b".to_owned(), Some("a".to_owned())), ("c".to_owned(), None)]);
+    }
+}
+
+#[test]
+fn nested_values_have_notations_in_every_format() {
+    let micros = json!({"type": "long", "connect.name": "io.debezium.time.MicroTimestamp"});
+    let list = json!({"type": "array", "items": micros});
+    let fields = json!([{"name": "at", "type": list}, {"name": "next", "type": ["null", "Row"]}]);
+    let row = json!(["null", {"type": "record", "name": "Row", "fields": fields}]);
+    let avro = json!({"type": "record", "name": "R", "fields": [{"name": "after", "type": row}]});
+    let protobuf =
+        "message R { Row after = 1; } message Row { repeated bytes at = 1; Row next = 2; }";
+    let item = json!({"type": "integer", "title": "io.debezium.time.Date"});
+    let row = json!({"properties": {"at": {"items": item}, "next": {"$ref": "#/$defs/row"}}});
+    let json = json!({"properties": {"after": {"$ref": "#/$defs/row"}}, "$defs": {"row": row}});
+    for (schema, expected) in [
+        (parse(Avro, avro), Notation::LocalTimestamp(Micros)),
+        (parse(Protobuf, proto3(protobuf)), Notation::Bytes),
+        (parse(Json, json), Notation::Date),
+    ] {
+        let shape = schema.columns().expect("a record").columns.remove(0).shape.expect("a shape");
+        let item = shape.member("at").and_then(|list| list.item()).expect("an item");
+        assert_eq!(**item, Shape::Value(expected));
+    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The branches of Avro's unions survive the way through JSON.
+//! The branches of Avro's unions survive decoding and encoding.
 
 use serde_json::{Value, json};
 use sprawl_schemas::Format::{Avro, Protobuf};
@@ -40,16 +40,18 @@ fn branch_is_named_only_where_it_could_be_mistaken() {
         (json!(["int", time]), vec![2, 2], named("long", json!(1))),
     ] {
         let schema = parse(Avro, &union);
-        let json = schema.to_exact_json(&body).expect("a valid message");
+        let document = schema.decode_exact(&body).expect("a valid message");
+        assert_eq!(schema.encode(document.root()).as_ref(), Ok(&body), "{union}");
+        let json = document.into_explicit_json();
         assert_eq!(serde_json::from_str::<Value>(&json).expect("JSON"), expected, "{union}");
-        assert_eq!(schema.encode(json.as_bytes()), Ok(body), "{union}");
+        assert_eq!(schema.body_of(&json), Ok(body), "{union}");
     }
 }
 
 #[test]
 fn record_is_never_written_as_another_type() {
     let refusal = |format, schema: String, json: Value| {
-        parse(format, schema).encode(json.to_string().as_bytes()).expect_err("a refusal").message
+        parse(format, schema).body_of(&json.to_string()).expect_err("a refusal").message
     };
     let deleted = || json!({"@branch": "Deleted", "id": 1});
     let events = json!([event("Created"), event("Deleted")]).to_string();
@@ -65,20 +67,27 @@ fn record_is_never_written_as_another_type() {
 
 #[test]
 fn named_value_fits_a_field_without_that_branch() {
-    let json = br#"{"id":{"@branch" :"int","@value":1}}"#;
-    assert_eq!(parse(Avro, event("R")).encode(json), Ok(vec![2]));
+    let fields = json!([{"name": "id", "type": ["int", "long"]}]);
+    let writer = parse(Avro, json!({"type": "record", "name": "R", "fields": fields}));
+    let row = writer.decode_exact(&[2, 2]).expect("a valid message");
+    assert!(row.root().has_tags());
+    assert_eq!(parse(Avro, event("R")).encode(row.root()), Ok(vec![2]));
     let message = parse(Protobuf, proto3("message R { int64 id = 1; }"));
-    assert_eq!(message.encode(json), Ok(vec![0, 8, 1]));
+    assert_eq!(message.encode(row.root()), Ok(vec![0, 8, 1]));
 }
 
 #[test]
 fn object_of_a_user_names_a_branch_only_in_a_union_with_a_choice() {
     let object = r#"{"@branch":"string","@value":"a"}"#;
     let map = json!({"type": "map", "values": "string"});
-    let encode = |schema: Value| parse(Avro, schema).encode(object.as_bytes());
+    let encode = |schema: Value| parse(Avro, schema).body_of(object);
     let text = [long(object.len() as i64), object.as_bytes().to_vec()].concat();
     assert_eq!(encode(json!(["null", "string"])), Ok([vec![2], text].concat()));
     assert_eq!(encode(json!(["bytes", "string"])), Ok(b"\x02\x02a".to_vec()));
     let body = encode(map.clone()).expect("a map");
-    assert_eq!(parse(Avro, map).to_exact_json(&body).expect("a valid message"), object);
+    assert_eq!(parse(Avro, &map).json_of(&body).expect("a valid message"), object);
+    let either = parse(Avro, json!([map, "string"]));
+    let body = [vec![0], body].concat();
+    let decoded = either.decode_exact(&body).expect("a valid message");
+    assert_eq!(either.encode(decoded.root()), Ok(body));
 }

@@ -7,10 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use lru::LruCache;
 use sprawl_core::cluster::metadata::{SettingValue, View};
 use sprawl_core::small_limits::Limit;
+use sprawl_core::streams::{Document, Part};
 use sprawl_schemas::wire::schema_id;
-use sprawl_schemas::{
-    Format, Notations, REFERENCES_MAX, Reference, Schema, Violation, WrittenNames,
-};
+use sprawl_schemas::{Format, REFERENCES_MAX, Reference, Schema, Violation};
 
 use super::error::RegistryError;
 use super::readers::IndexCache;
@@ -34,7 +33,7 @@ pub enum DecodeError {
     /// The view has no schema with the payload's id. A newer view may have it.
     #[error("{} does not exist", schema_label(*.0))]
     UnknownId(u32),
-    /// The payload starts with the id of a schema that only other topics have, so it may be any
+    /// The payload starts with the id of a schema that its topic does not have, so it may be any
     /// binary data. In a newer view, its topic may have the schema.
     #[error("schema {0} is not a schema of this topic; register it under the topic's subject")]
     OtherTopic(u32),
@@ -75,44 +74,30 @@ fn schema_label(id: u32) -> String {
 }
 
 impl SchemaCache {
-    /// Converts a payload in wire format to JSON. Call it off the threads that serve connections.
+    /// Decodes a payload in wire format. Call it off the threads that serve connections.
+    pub fn decode(&self, view: &View, payload: &[u8]) -> Result<Document<'static>, DecodeError> {
+        let (id, body) = split(payload)?;
+        self.convert(view, id, |schema| schema.decode(body))
+    }
+
+    /// Like [`Self::decode`], but returns the JSON that clients see.
     pub fn to_json(&self, view: &View, payload: &[u8]) -> Result<String, DecodeError> {
-        let (id, body) = split(payload)?;
-        self.convert(view, id, |schema| schema.to_json(body))
+        Ok(self.decode(view, payload)?.into_explicit_json().into_owned())
     }
 
-    /// Like [`Self::to_json`], but a date is text, and the milliseconds of a time have a fraction.
-    pub fn to_exact_json(&self, view: &View, payload: &[u8]) -> Result<String, DecodeError> {
-        let (id, body) = split(payload)?;
-        self.convert(view, id, |schema| schema.to_exact_json(body))
-    }
-
-    /// Returns the notations of the fields of a payload in wire format.
-    pub fn notations(&self, view: &View, payload: &[u8]) -> Result<Arc<Notations>, DecodeError> {
-        let (id, body) = split(payload)?;
-        self.convert(view, id, |schema| schema.notations(body))
-    }
-
-    /// Returns the names that a payload in wire format has for the fields of the schema `reader`,
-    /// where they differ.
-    pub fn written_names(
+    /// Like [`Self::decode`], but a date is text, and the milliseconds of a time have a fraction.
+    pub fn decode_exact(
         &self,
         view: &View,
-        reader: u32,
         payload: &[u8],
-    ) -> Result<WrittenNames, DecodeError> {
+    ) -> Result<Document<'static>, DecodeError> {
         let (id, body) = split(payload)?;
-        if id == reader {
-            return Ok(WrittenNames::new());
-        }
-        self.convert(view, reader, |reader| {
-            Ok(self.convert(view, id, |writer| Ok(writer.written_names(reader, body))))
-        })?
+        self.convert(view, id, |schema| schema.decode_exact(body))
     }
 
-    /// Converts JSON to a payload in wire format.
-    pub fn encode(&self, view: &View, id: u32, json: &[u8]) -> Result<Vec<u8>, DecodeError> {
-        let body = self.convert(view, id, |schema| schema.encode(json))?;
+    /// Converts a value to a payload in wire format.
+    pub fn encode(&self, view: &View, id: u32, value: Part<'_>) -> Result<Vec<u8>, DecodeError> {
+        let body = self.convert(view, id, |schema| schema.encode(value))?;
         Ok([&[0][..], &id.to_be_bytes(), &body].concat())
     }
 

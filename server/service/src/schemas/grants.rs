@@ -22,7 +22,7 @@ pub(super) fn topic_of(subject: &SubjectName) -> Option<TopicName> {
 }
 
 /// Returns whether a subject is named after a file that other schemas import.
-pub(super) fn is_file(subject: &SubjectName) -> bool {
+fn is_file(subject: &SubjectName) -> bool {
     FILE_ENDINGS.iter().any(|end| subject.as_str().ends_with(end))
 }
 

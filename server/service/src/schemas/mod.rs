@@ -40,8 +40,10 @@ pub use policy::Config;
 pub use registration::{NewReference, NewSchema};
 pub use requirement::required_subject;
 pub(super) use requirement::{check_requirement, missing_subject_warning, requirement_update};
+pub use rows::DecodedRow;
 pub(super) use runner::SchemaState;
 pub use search::VersionFilter;
+pub use sprawl_schemas::Shape;
 pub use sprawl_schemas::{Format, Metadata};
 pub use subject::{Compatibility, Mode, SubjectName, VersionSelector};
 

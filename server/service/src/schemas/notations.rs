@@ -5,22 +5,19 @@ use std::sync::Arc;
 
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
-use sprawl_schemas::{Notation, Notations};
+use sprawl_schemas::{Notations, Shape};
 
 use super::cache::SchemaCache;
 use super::rows::value_subject;
 use super::store::Registry;
 
-/// The fields of a topic that have a notation, by name.
+/// The fields of a topic that have a notation or hold one, by name.
 #[derive(Debug, Default)]
-pub struct TopicNotations(BTreeMap<String, FieldNotation>);
+pub struct TopicNotations(BTreeMap<String, FieldShape>);
 
 #[derive(Debug)]
-struct FieldNotation {
-    notation: Notation,
-    is_array: bool,
-    /// The names that the field had in older schemas.
-    aliases: Vec<String>,
+struct FieldShape {
+    shape: Arc<Shape>,
     /// Whether a job copies the field from another topic, so that no schema of this one shows it.
     is_copied: bool,
 }
@@ -41,57 +38,49 @@ impl SchemaCache {
         let older = self.older_schemas(view, &subject);
         let columns = schema.and_then(|one| one.input_columns_after(&older)).map(|all| all.columns);
         let fields = columns.into_iter().flatten().filter_map(|column| {
-            let field = FieldNotation {
-                notation: column.notation?,
-                is_array: column.is_array,
-                aliases: column.aliases,
-                is_copied: false,
-            };
-            Some((column.name, field))
+            Some((column.name, FieldShape { shape: column.shape?, is_copied: false }))
         });
         TopicNotations(fields.collect())
     }
 }
 
 impl TopicNotations {
-    /// Returns the names of the fields.
-    pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.keys().map(String::as_str)
+    /// Returns the shape of a whole payload.
+    pub fn shape(&self) -> Arc<Shape> {
+        let fields = self.0.iter().map(|(name, field)| (name.clone(), Arc::clone(&field.shape)));
+        Arc::new(Shape::Record(fields.collect()))
     }
 
-    /// Records that a job writes the field `from` of `source` unchanged, as the field `name`.
-    pub fn add_copy(&mut self, name: &str, source: &Self, from: &str) {
-        if let Some(&FieldNotation { notation, is_array, .. }) = source.0.get(from) {
-            let copy = FieldNotation { notation, is_array, aliases: Vec::new(), is_copied: true };
-            self.0.entry(name.to_owned()).or_insert(copy);
-        }
+    /// Records that a job writes a value of this shape unchanged, as the field `name`.
+    pub fn add_copy(&mut self, name: String, shape: Arc<Shape>) {
+        self.0.entry(name).or_insert(FieldShape { shape, is_copied: true });
     }
 
-    /// Returns those of the fields that are not arrays.
+    /// Returns those of the fields that are not nested.
     pub fn of_scalars(&self) -> Notations {
-        let scalars = self.0.iter().filter(|(_, field)| !field.is_array);
-        scalars.map(|(name, field)| (name.clone(), field.notation)).collect()
+        let scalars = self.0.iter().filter_map(|(name, field)| match *field.shape {
+            Shape::Value(notation) => Some((name.clone(), notation)),
+            Shape::Array(_) | Shape::Map(_) | Shape::Record(_) => None,
+        });
+        scalars.collect()
     }
 
     /// Returns those of a message that names no schema.
     pub fn of_plain_message(&self) -> Notations {
-        self.0.iter().map(|(name, field)| (name.clone(), field.notation)).collect()
+        let fields = self.0.iter();
+        fields.filter_map(|(name, field)| Some((name.clone(), field.shape.notation()?))).collect()
     }
 
-    /// Returns those of a message whose schema has the notations `written`. As in Avro's own
-    /// resolution, a plain integer of an older schema has the unit that the newest one gives it.
-    pub fn of_message(&self, written: Arc<Notations>) -> Arc<Notations> {
-        let mut all = written;
+    /// Completes those of a decoded message. A JSON Schema has no rules of evolution, so a plain
+    /// integer of an older one gets the unit of the newest one here.
+    pub fn of_message(&self, decoded: Arc<Notations>) -> Arc<Notations> {
+        let mut all = decoded;
         for (name, field) in &self.0 {
-            let own = field.notation;
-            let Some(notation) = (if field.is_copied { Some(own) } else { own.of_older_value() })
-            else {
-                continue;
-            };
-            for name in std::iter::once(name).chain(&field.aliases) {
-                if !all.contains_key(name) {
-                    Arc::make_mut(&mut all).insert(name.clone(), notation);
-                }
+            if let Some(notation) = field.shape.notation()
+                && (field.is_copied || notation.is_count())
+                && !all.contains_key(name)
+            {
+                Arc::make_mut(&mut all).insert(name.clone(), notation);
             }
         }
         all

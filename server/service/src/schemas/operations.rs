@@ -1,5 +1,6 @@
 //! The operations of the registry that clients can request.
 
+use sprawl_core::streams::Part;
 use sprawl_schemas::{Format, Metadata};
 
 use super::cache::SchemaCache;
@@ -79,10 +80,10 @@ impl Schemas<'_> {
     }
 
     /// Converts JSON to a payload in the wire format of a schema.
-    pub async fn encode_payload(self, caller: &Caller, id: u32, json: Vec<u8>) -> Outcome<Vec<u8>> {
+    pub async fn encode_payload(self, caller: &Caller, id: u32, json: String) -> Outcome<Vec<u8>> {
         self.find_readable_schema(caller, id).await?;
         let encoded = self.with_registry(Lane::Requests, move |registry, cache| {
-            cache.encode(registry.0, id, &json)
+            cache.encode(registry.0, id, Part::plain(&json))
         });
         encoded.await?.map_err(|error| ServiceError::invalid("payload", error).into())
     }

@@ -6,7 +6,7 @@
 //! - the subject that the topic requires, `TOPIC-value`, `TOPIC-key`, or `TOPIC-RECORD`;
 //! - such a subject of the topic that the message came from, through a restore under another name,
 //!   as a dead letter, or as a key that a job has passed on;
-//! - a subject of no topic, such as one that is named after a record, but not an imported file.
+//! - the subject `RECORD`, which is named after a record, if the topic has `TOPIC-RECORD`.
 //!
 //! A header cannot name a schema by accident, so it may name any schema, and any origin. Neither
 //! grants access: reads and SQL check the client's right to the schema, and sinks belong to admins.
@@ -23,7 +23,7 @@ use sprawl_core::streams::RowType;
 use sprawl_schemas::wire::schema_id;
 
 use super::cache::{DecodeError, SchemaCache};
-use super::grants::{is_file, topic_of};
+use super::grants::topic_of;
 use super::guid::{KEY_SCHEMA_HEADER, VALUE_SCHEMA_HEADER, with_schema_id};
 use super::readers::Reader;
 use super::requirement::required_subject;
@@ -103,39 +103,19 @@ impl SchemaCache {
         }
         let Some((id, _)) = schema_id(bytes) else { return Ok(None) };
         let reader = self.reader(view, None);
-        let subjects = Subjects { view, names: reader.subjects_of(id), part };
+        let subjects = Subjects { view, reader: &reader, names: reader.subjects_of(id), part };
         // A mirror copies a schema before its subjects.
         let applies = subjects.names.is_empty()
             || subjects.include_one_of(topic)
-            || subjects.include_shared()
-            || subjects.include_inherited(&reader, topic, message);
+            || subjects.include_inherited(topic, message);
         if applies { Ok(Some(bytes.clone())) } else { Err(DecodeError::OtherTopic(id)) }
-    }
-
-    /// Returns whether a part of a message is known to be encoded. If only a subject of no topic
-    /// has its schema and it does not fit that, it is more likely other binary data.
-    pub fn names_own_schema(
-        &self,
-        view: &View,
-        topic: &TopicName,
-        message: &ExtendedMessage,
-        part: MessagePart,
-    ) -> bool {
-        if part.header(message).is_some() {
-            return true;
-        }
-        let Some((id, _)) = part.bytes(message).and_then(|bytes| schema_id(bytes)) else {
-            return false;
-        };
-        let reader = self.reader(view, None);
-        let subjects = Subjects { view, names: reader.subjects_of(id), part };
-        subjects.include_inherited(&reader, topic, message)
     }
 }
 
 /// The subjects that have one schema as a version.
 struct Subjects<'a> {
     view: &'a View,
+    reader: &'a Reader<'a>,
     /// The names, in ascending order. Thousands of topics may share a schema such as `"string"`.
     names: &'a [SubjectName],
     part: MessagePart,
@@ -150,7 +130,7 @@ impl Subjects<'_> {
             let is_one_level = ending.strip_prefix('-').is_some_and(|rest| !rest.contains('-'));
             ending.is_empty() || (is_one_level && ending != self.part.other().suffix())
         };
-        endings.any(is_own) || self.include_required(topic)
+        endings.any(is_own) || self.include_required(topic) || self.include_record_of(topic)
     }
 
     fn include_required(&self, topic: &TopicName) -> bool {
@@ -160,25 +140,13 @@ impl Subjects<'_> {
             })
     }
 
-    fn include_shared(&self) -> bool {
-        self.names.iter().any(|name| {
-            let has_suffix = [MessagePart::Key, MessagePart::Value]
-                .iter()
-                .any(|part| name.as_str().ends_with(part.suffix()));
-            // A name such as `order-events` belongs to a topic only if `order` is one.
-            let has_topic =
-                || topic_of(name).is_some_and(|one| self.view.topics.contains_key(&one));
-            !has_suffix && !is_file(name) && !has_topic()
-        })
+    /// Serializers that name subjects after records register each new version only there.
+    fn include_record_of(&self, topic: &TopicName) -> bool {
+        self.names.iter().any(|name| self.reader.is_subject(&format!("{topic}-{name}")))
     }
 
     /// Follows a message back through the topics in which it may have been stored before.
-    fn include_inherited(
-        &self,
-        reader: &Reader<'_>,
-        topic: &TopicName,
-        message: &ExtendedMessage,
-    ) -> bool {
+    fn include_inherited(&self, topic: &TopicName, message: &ExtendedMessage) -> bool {
         let mut unvisited: Vec<TopicName> = origin_topics(message).collect();
         let copied_from = KAFKA_ORIGIN_HEADERS.iter().filter_map(|name| header(message, name));
         unvisited.extend(copied_from.filter_map(|name| TopicName::parse_any(name).ok()));
@@ -195,7 +163,7 @@ impl Subjects<'_> {
                 unvisited.extend(TopicName::parse_any(rest));
             }
             if self.part == MessagePart::Key {
-                match reader.job_sources().get(&topic) {
+                match self.reader.job_sources().get(&topic) {
                     Some(sources) => unvisited.extend_from_slice(sources),
                     // The job was dropped, or runs in another cluster. Its sources are not known.
                     None if RowType::of_topic(self.view, &topic).is_some() => return true,

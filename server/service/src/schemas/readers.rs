@@ -37,6 +37,8 @@ struct Index {
 
 #[derive(Debug, Default)]
 struct SchemaUsage {
+    /// The names of all subjects that have a version.
+    names: BTreeSet<String>,
     /// The subjects that have each id as a version, in ascending order.
     subjects: BTreeMap<u32, Vec<SubjectName>>,
     /// The schemas that refer to each id, and to each version.
@@ -109,6 +111,11 @@ impl Reader<'_> {
         self.uses().subjects.get(&id).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns whether a subject exists, whether or not the client may read it.
+    pub(super) fn is_subject(&self, name: &str) -> bool {
+        self.uses().names.contains(name)
+    }
+
     /// Returns the topics that the jobs read, by the topic of their results.
     pub(super) fn job_sources(&self) -> &BTreeMap<TopicName, Vec<TopicName>> {
         self.index.job_sources.get_or_init(|| find_job_sources(self.view))
@@ -137,6 +144,7 @@ impl Reader<'_> {
 fn find_uses(registry: Registry<'_>) -> Result<SchemaUsage, RegistryError> {
     let mut uses = SchemaUsage::default();
     for subject in registry.subjects()? {
+        uses.names.extend(subject.versions.first().map(|_| subject.name.to_string()));
         for version in &subject.versions {
             uses.subjects.entry(version.id).or_default().push(subject.name.clone());
         }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use sprawl_core::cluster::access::Permissions;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
-use sprawl_core::streams::{self, DataType, Field, RowType};
-use sprawl_schemas::{Column, Evolution, Format, Schema};
+use sprawl_core::streams::{self, DataType, Document, Field, RowType};
+use sprawl_schemas::{Column, Evolution, Format, Notations, Schema, WrittenNames};
 
 use super::cache::{DecodeError, SchemaCache, split};
 use super::error::RegistryError;
@@ -16,6 +16,17 @@ use super::subject::{Subject, SubjectName, Version};
 
 /// The number of older versions that are searched for fields that have changed since.
 const VERSIONS_MAX: usize = 16;
+
+/// A key or a payload for a destination with columns.
+#[derive(Debug)]
+pub struct DecodedRow {
+    /// The value.
+    pub document: Document<'static>,
+    /// The notations of its top-level fields.
+    pub notations: Arc<Notations>,
+    /// The fields that an older schema has written under another name, or not at all.
+    pub written_names: WrittenNames,
+}
 
 impl SchemaCache {
     /// Returns the columns of the newest schema of a topic's values, if the client may read it.
@@ -97,26 +108,53 @@ impl SchemaCache {
         Some(best.id)
     }
 
-    /// Like [`Self::to_exact_json`], but reads a payload of `topic` as the schema `reader`. Once
+    /// Like [`Self::decode_exact`], but reads a payload of `topic` as the schema `reader`. Once
     /// that is deleted, only the messages of later schemas can be read. A top-level field that the
     /// reader has dropped stays only if `names_field` wants it.
-    pub fn to_resolved_json(
+    pub fn decode_for(
         &self,
         view: &View,
         topic: &TopicName,
         reader: u32,
         names_field: &dyn Fn(&str) -> bool,
         payload: &[u8],
-    ) -> Result<String, DecodeError> {
+    ) -> Result<Document<'static>, DecodeError> {
         let (id, body) = split(payload)?;
         if id == reader || id > reader && Registry(view).schema_entry(reader).is_none() {
-            return self.to_exact_json(view, payload);
+            return self.decode_exact(view, payload);
         }
         let evolution =
             Evolution { is_reader_newer: follows(view, topic, reader, id), names_field };
         self.convert(view, reader, |reader| {
-            Ok(self.convert(view, id, |writer| writer.to_resolved_json(reader, evolution, body)))
+            Ok(self.convert(view, id, |writer| writer.decode_for(reader, evolution, body)))
         })?
+    }
+
+    /// Decodes a payload of `topic` as the schema `reader`, if that is a later version of its own.
+    /// A top-level field that the reader has dropped stays, because a destination may still want it.
+    pub fn decode_row(
+        &self,
+        view: &View,
+        topic: &TopicName,
+        reader: Option<u32>,
+        payload: &[u8],
+    ) -> Result<DecodedRow, DecodeError> {
+        let (id, body) = split(payload)?;
+        let Some(reader) = reader.filter(|one| *one != id && follows(view, topic, *one, id)) else {
+            return self.convert(view, id, |schema| {
+                let document = schema.decode_exact(body)?;
+                let notations = schema.notations(body)?;
+                Ok(DecodedRow { document, notations, written_names: WrittenNames::new() })
+            });
+        };
+        let evolution = Evolution { is_reader_newer: true, names_field: &|_| true };
+        let resolve = |writer: &Schema, reader: &Schema| {
+            let document = writer.decode_for(reader, evolution, body)?;
+            let fields = writer.resolved_fields(reader, body)?;
+            let notations = Arc::new(fields.notations);
+            Ok(DecodedRow { document, notations, written_names: fields.written_names })
+        };
+        self.convert(view, reader, |reader| Ok(self.convert(view, id, |own| resolve(own, reader))))?
     }
 
     /// Returns the versions just before the newest one, and the first. That one knows the kind of

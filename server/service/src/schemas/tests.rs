@@ -278,7 +278,8 @@ fn order_of_versions_decides_whether_a_field_was_dropped() {
     let payload = [&[0][..], &wide.to_be_bytes(), b"\x02\x02x"].concat();
     let read = |topic: &str| {
         let topic = topic.parse().expect("a valid name");
-        fixture.cache.to_resolved_json(&fixture.view, &topic, narrow, &|_| false, &payload)
+        let read = fixture.cache.decode_for(&fixture.view, &topic, narrow, &|_| false, &payload);
+        read.map(|document| document.into_json())
     };
     assert_eq!(read("a").as_deref(), Ok(r#"{"id":1}"#));
     assert_eq!(read("other").as_deref(), Ok(r#"{"id":1,"note":"x"}"#));
@@ -292,6 +293,8 @@ fn prefix_counts_only_for_a_schema_of_the_topic() {
         let text = format!(r#"{{"type":"fixed","name":"F","size":{size}}}"#);
         fixture.register(subject, &schema(Format::Avro, &text)).expect("a new subject");
     }
+    // Any version links the record's own subject to the topic.
+    fixture.register("shop-com.acme.Order", &record(&[ID])).expect("a new subject");
     let topic = |name: &str| TopicName::parse_any(name).expect("a valid topic");
     let (key, value) = former_name_setting(&topic("restored"), &topic("a"));
     fixture.view.settings.put(key, Some(value));
@@ -315,24 +318,19 @@ fn prefix_counts_only_for_a_schema_of_the_topic() {
         (1..=6).filter(is_accepted).collect::<Vec<_>>()
     };
     for name in ["a", "_dead.a", "restored"] {
-        assert_eq!(accepted(name, MessagePart::Value, None), [1, 4, 5], "{name}");
-        assert_eq!(accepted(name, MessagePart::Key, None), [2, 4, 5], "{name}");
+        assert_eq!(accepted(name, MessagePart::Value, None), [1], "{name}");
+        assert_eq!(accepted(name, MessagePart::Key, None), [2], "{name}");
     }
     for name in ["a-b", "c"] {
-        assert_eq!(accepted(name, MessagePart::Value, None), [3, 4, 5], "{name}");
+        assert_eq!(accepted(name, MessagePart::Value, None), [3], "{name}");
     }
-    assert_eq!(accepted("frames", MessagePart::Value, None), [4, 5]);
+    assert!(accepted("frames", MessagePart::Value, None).is_empty());
+    assert_eq!(accepted("shop", MessagePart::Value, None), [4]);
     for origin in ["Sprawl-Dead-Topic", "sprawl-source-topic", "kafka_dlt-original-topic"] {
-        assert_eq!(accepted("failed", MessagePart::Value, Some((origin, "a"))), [1, 4, 5]);
+        assert_eq!(accepted("failed", MessagePart::Value, Some((origin, "a"))), [1]);
     }
     let named = Some(("__value_schema_id", "\0\0\0\0\x01"));
     assert_eq!(accepted("frames", MessagePart::Value, named).len(), 6);
-    let is_own = |id: &u8| {
-        let payload = Some(Bytes::from(vec![0, 0, 0, 0, *id]));
-        let message = ExtendedMessage { payload, ..ExtendedMessage::default() };
-        fixture.cache.names_own_schema(&fixture.view, &topic("a"), &message, MessagePart::Value)
-    };
-    assert_eq!((1..=6).filter(is_own).collect::<Vec<_>>(), [1]);
 }
 
 #[test]

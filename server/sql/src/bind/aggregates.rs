@@ -136,7 +136,12 @@ impl Binder<'_> {
         if !matches!(self.type_of(&value), T::Bool | T::Any | T::Json) {
             return refuse(self.at, format!("{name} needs a boolean"), CAST_HINT);
         }
-        Ok(self.filtered(function, cast(value, T::Bool), call))
+        // A cast would take any number or `'yes'`. AND takes only booleans, as WHERE does.
+        let value = match self.type_of(&value) {
+            T::Bool => cast(value, T::Bool),
+            _ => Expr::Operator(Operator::And, vec![value, Expr::Literal(Value::Bool(true))]),
+        };
+        Ok(self.filtered(function, value, call))
     }
 
     fn variance(&mut self, call: &Call, is_sample: bool, name: &str) -> Result<Expr> {

@@ -158,7 +158,7 @@ fn of_value(value: &Value) -> T {
         Value::Real(_) => T::Real,
         Value::Decimal(_) => DECIMAL,
         Value::Text(_) => T::Text,
-        Value::Json(_) => T::Json,
+        Value::Json(_) | Value::Tagged(_) => T::Json,
         Value::Date(_) => T::Date,
         Value::Timestamp(time) if time.has_zone => T::TimestampTz,
         Value::Timestamp(_) => T::Timestamp,

@@ -97,7 +97,8 @@ pub(super) fn plan_select(
         || select.having.is_some()
         || binder.slots().iter().any(|slot| matches!(slot, Slot::Aggregate(_)));
     let layout = Layout::new(binder);
-    let plan = Plan { join, filter, grace, ..Plan::of_source(source) };
+    let unites_alike_join_keys = join.is_some();
+    let plan = Plan { join, filter, grace, unites_alike_join_keys, ..Plan::of_source(source) };
     let mut plan = lay_out(&layout, plan, is_aggregated.then_some(grouping), results)?;
     add_reader_schemas(&mut plan, catalog);
     if let Some((mut array, unnest)) = array.zip(select.unnest.as_ref()) {

@@ -7,10 +7,7 @@ use sprawl_sql::{SqlError, Statement, compile};
 use super::fixture::Fixture;
 
 fn select(expression: &str) -> Result<String, SqlError> {
-    select_from(expression, r#"{"j":{"s":"a"}}"#)
-}
-
-fn select_from(expression: &str, row: &str) -> Result<String, SqlError> {
+    let row = r#"{"j":{"s":"a"}}"#;
     let sql = format!("SELECT {expression} AS v FROM t (j JSONB, absent JSONB)");
     let Statement::Select(query) = compile(&sql, &Fixture)? else { panic!("not a query") };
     let view = View::default();
@@ -55,38 +52,6 @@ fn json_is_merged_and_searched() {
         ("'[1, 2]'::jsonb @> '2'", "true"),
     ] {
         let row = select(expression).expect(expression);
-        assert_eq!(row, format!(r#"{{"v":{value}}}"#), "{expression}");
-    }
-}
-
-#[test]
-fn named_branch_is_passed_on_but_computed_with_as_its_value() {
-    const LONG: &str = r#"{"@branch" :"long","@value":5}"#;
-    let nested = format!(r#"{{"j":{{"n":{LONG},"list":[{LONG}]}}}}"#);
-    let plain = format!(r#"{{"j":{LONG}}}"#);
-    for (expression, row, value) in [
-        ("j", &plain, LONG),
-        ("COALESCE(absent, j)", &plain, LONG),
-        ("CASE absent IS NULL WHEN true THEN j END", &plain, LONG),
-        ("j::int + 1", &plain, "6"),
-        ("j -> 'n'", &nested, LONG),
-        ("j ->> 'n'", &nested, r#""5""#),
-        ("(j -> 'n') + 1", &nested, "6"),
-        ("5 = ANY(j -> 'list')", &nested, "true"),
-    ] {
-        let row = select_from(expression, row).expect(expression);
-        assert_eq!(row, format!(r#"{{"v":{value}}}"#), "{expression}");
-    }
-}
-
-#[test]
-fn object_that_only_looks_like_a_named_branch_stays_an_object() {
-    const OBJECT: &str = r#"{"@branch":"json","@value":null}"#;
-    let row = format!(r#"{{"j":{OBJECT}}}"#);
-    for (expression, value) in
-        [("j", OBJECT), ("j IS NULL", "false"), ("j ->> '@branch'", r#""json""#)]
-    {
-        let row = select_from(expression, &row).expect(expression);
         assert_eq!(row, format!(r#"{{"v":{value}}}"#), "{expression}");
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of the SQL language, from the text of a statement to its plan and its results.
 
+mod branches;
 mod clocks;
 mod expressions;
 mod fixture;

@@ -131,6 +131,14 @@ fn join_notices_a_key_of_another_type_after_many_of_one() {
 }
 
 #[test]
+fn logical_aggregates_take_only_booleans() {
+    let sql = "SELECT BOOL_OR(v) AS some, BOOL_AND(v) AS each FROM t";
+    let found = over(sql, &["false", "null", "1", "0.5", r#""yes""#]);
+    assert_eq!(found, Ok((r#"{"some":false,"each":false}"#.to_owned(), 3)));
+    assert_eq!(over(sql, &["true", "false"]), Ok((r#"{"some":true,"each":false}"#.to_owned(), 0)));
+}
+
+#[test]
 fn expressions_reject_values_without_a_common_type() {
     let messages = [("t", r#"{"a":5,"text":"unavailable","flag":true,"list":[5]}"#.to_owned())];
     for other in ["text", "flag", "list"] {

@@ -9,11 +9,12 @@ import json
 import os
 from concurrent.futures import ThreadPoolExecutor
 from datetime import time
+from decimal import Decimal
 
 import pytest
 import sql_jobs
-from connector_calls import connector_flags
-from formats.case import Column
+from connector_calls import connector_flags, create, table_config
+from formats.case import Column, instant
 from formats.destinations import ParquetReader, running_receiver, table_rows
 from formats.flow import Flow, Servers
 from nodes import Node, wait_for
@@ -73,14 +74,65 @@ def test_binary_frames_are_not_decoded_by_the_schema_of_another_topic(servers):
     assert servers.node.get(path)["messages"][0]["decoded"] == {"id": 1}
 
 
-def test_subject_of_a_record_decodes_what_fits_it_and_rejects_nothing(servers):
-    prefix = servers.register("shop.Row", record(id="long"))
-    servers.publish("mixed", [prefix + b"\x02", prefix + b"\xff"])
-    servers.add_bucket("mixed", "mixed", "ndjson")
-    servers.await_sink("mixed", 2)
-    row, frame = servers.receiver.envelopes("mixed")
-    assert row["payload"] == {"id": 1}
-    assert base64.b64decode(frame["payload_base64"]) == prefix + b"\xff"
+def test_subject_of_a_record_applies_only_to_a_topic_that_names_it(servers):
+    servers.register("shop.Row", record(id="int"))
+    servers.register("rows-shop.Row", record(id="int"))
+    frame = servers.register("shop.Row", record(id="long")) + b"\x02"
+    for topic in ("frames", "rows"):
+        servers.publish(topic, [frame])
+        servers.add_bucket(topic, topic, "ndjson")
+        servers.await_sink(topic, 1)
+    assert servers.receiver.envelopes("frames")[0]["payload_text"].encode() == frame
+    assert servers.receiver.envelopes("rows")[0]["payload"] == {"id": 1}
+
+
+def test_table_takes_old_rows_before_and_after_its_own_migration(servers):
+    old = servers.register("stock-value", record(id="long", n="long"))
+    newer = json.loads(record(id="long", amount="long", unit="string"))
+    newer["fields"][1]["aliases"] = ["n"]
+    newer["fields"][2]["default"] = "kg"
+    servers.register("stock-value", json.dumps(newer))
+    servers.publish("stock", [old + b"\x02\x0a"])
+    servers.add_table("stock", "stock", [Column("id", "bigint"), Column("n", "bigint")])
+    servers.await_sink("stock", 1)
+    servers.node.call("DELETE", "/connectors/stock")
+    servers.postgres.run("ALTER TABLE stock RENAME n TO amount; ALTER TABLE stock ADD unit text")
+    servers.publish("stock", [old + b"\x04\x0c"])
+    create(servers.node, "again", "postgres_sink", "stock", table_config(servers.postgres, "stock"))
+    servers.await_sink("again", 2)
+    rows = [{"id": 1, "amount": 5, "unit": "kg"}, {"id": 2, "amount": 6, "unit": "kg"}]
+    assert table_rows(servers.postgres, "stock", []) == rows
+
+
+def test_parquet_keeps_the_nanoseconds_that_its_column_lacks(servers):
+    nanos = {"type": "long", "logicalType": "timestamp-nanos"}
+    prefix = servers.register("ticks-value", record(id="long", t=nanos))
+    servers.publish("ticks", [prefix + b"\x02\xd0\x0f", prefix + b"\x04\xd2\x0f"])
+    servers.add_bucket("ticks", "ticks", "parquet")
+    servers.await_sink("ticks", 2)
+    columns = [Column("id", "bigint"), Column("t", "timestamptz")]
+    rows = servers.parquet.read("ticks", servers.receiver.received("ticks"), columns)
+    assert [row["t"] for row in rows] == [instant(1)] * 2
+    assert [row["sprawl_extra"] for row in rows] == [None, {"t": Decimal("0.001001")}]
+
+
+def test_nested_time_keeps_its_unit_through_jobs_and_aggregates(servers):
+    micros = {"type": "long", "connect.name": "io.debezium.time.MicroTimestamp"}
+    after = json.loads(record(id="long", t=micros)) | {"name": "Value"}
+    prefix = servers.register("changes-value", record(after=["null", after]))
+    servers.publish("changes", [prefix + b"\x02\x02\xd0\x0f"])
+    sql_jobs.run(servers.node, "CREATE STREAM afters AS SELECT after FROM changes")
+    select = "SELECT after.id::bigint AS id, MAX(after.t) AS t FROM afters GROUP BY 1"
+    sql_jobs.run(servers.node, f"CREATE TABLE latest AS {select}")
+    columns = [Column("id", "bigint"), Column("t", "timestamp")]
+    servers.add_table("latest", "latest", columns)
+    servers.add_bucket("files", "latest", "parquet")
+    for sink in ("latest", "files"):
+        servers.await_sink(sink, 1)
+    row = {"id": 1, "t": instant(1_000).replace(tzinfo=None)}
+    assert table_rows(servers.postgres, "latest", columns) == [row]
+    files = servers.receiver.received("files")
+    assert servers.parquet.read("files", files, columns) == [row | {"sprawl_extra": None}]
 
 
 def test_protobuf_rows_keep_their_types_once_another_message_contains_them(servers):

@@ -218,8 +218,23 @@ def test_elements_of_an_array_keep_their_branches(node, name):
     settle(node, f"{name}_out")
     named = {"@branch": "bytes", "@value": "YWJj"}
     assert results(node, f"{name}_out") == [{"part": named}, {"part": "YWJj"}]
-    # The mark has passed through a topic of plain JSON.
+    # The branch has passed through a topic of plain JSON.
     assert run(node, f"SELECT LENGTH(part) AS n FROM {name}_out")["rows"] == [{"n": 4}] * 2
+
+
+def test_table_keeps_the_branches_of_its_keys_and_aggregates(node, name):
+    schema = record("R", ("k", ["bytes", "string"]), ("n", ["int", "long"]))
+    for topic in (name, f"{name}_out"):
+        schema_id = client(node).register_schema(f"{topic}-value", schema)
+    node.call("PUT", f"/topics/{name}_out", {"schema": {"subject": f"{name}_out-value"}})
+    send(node, name, schema_id, b"\0\x06abc\x02\x0a")
+    run(node, f"CREATE TABLE {name}_max AS SELECT k, MAX(n) AS n FROM {name} GROUP BY k")
+    run(node, f"CREATE STREAM {name}_out AS SELECT * FROM {name}_max")
+    wait_for("the copy", lambda: messages(node, f"{name}_out"))
+    assert messages(node, f"{name}_out")[0]["payload"] == messages(node, name)[0]["payload"]
+    row = {"k": {"@branch": "bytes", "@value": "YWJj"}, "n": {"@branch": "long", "@value": 5}}
+    assert node.get(f"/tables/{name}_max/rows")["rows"] == [row]
+    assert run(node, f"SELECT k, n + 1 AS n FROM {name}_max")["rows"] == [row | {"n": 6}]
 
 
 def test_plain_json_with_the_members_of_a_named_branch_is_not_changed(node, name):

@@ -112,6 +112,8 @@ def test_record_name_that_no_role_mentions_is_private(node, red):
 def test_decoding_needs_the_right_to_read_the_schema(node, red, blue):
     number = blue.registry().register_schema("blue.raw-value", record("Raw"))
     payload = base64.b64encode(b"\0" + number.to_bytes(4) + b"\2").decode()
+    # This makes the other team's subject apply to the topic, but must not grant access to it.
+    red.registry().register_schema("red.raw-blue.raw-value", record("Link"))
     denial = f"token:red may not read schema {number}"
     for name, team, expected in [("blue", blue, "salary"), ("red", red, denial)]:
         node.call("POST", "/publish", {"topic": f"{name}.raw", "payload_base64": payload})

@@ -68,7 +68,7 @@ pub(super) const MEMBERS: [(&str, &[&str]); 27] = [
     ("server/kafka", &["core", "io", "server-formats", "server-service"]),
     ("server/mirrors", &["connectors", "core", "io", "server-formats", "server-service"]),
     ("server/mqtt", &["core", "io", "server-formats", "server-service"]),
-    ("server/schemas", &[]),
+    ("server/schemas", &["core"]),
     (
         "server/service",
         &[

@@ -68,7 +68,8 @@ pub(crate) fn call(
         },
         (Operation::JsonText, [value]) => Value::Text(value.to_json()),
         (Operation::JsonText, [value, path @ ..]) => {
-            json::locate(value, path, charge)?.map_or(Value::Null, |json| Value::Text(json.into()))
+            let member = json::locate(value, path, charge)?;
+            member.map_or(Value::Null, |member| Value::Text(member.json().into()))
         }
         (Operation::EnumRank, [label, labels]) => {
             let index = labels.array_elements()?.iter().position(|known| *known == **label);
@@ -101,10 +102,12 @@ fn strict(
             return Err(ValueError::Undefined("cast both values to JSONB to merge them").into());
         }
         (F::Append, _) => text::concatenate("", arguments.iter().map(|one| one.to_sql_text()))?,
-        (F::Member | F::MemberText, [value, path @ ..]) => {
-            let data_type = if function == F::Member { DataType::Any } else { DataType::Text };
-            Value::read_as(json::locate(value, path, charge)?.unwrap_or("null"), data_type)?
-        }
+        (F::Member | F::MemberText, [value, path @ ..]) => match json::locate(value, path, charge)?
+        {
+            Some(member) if function == F::Member => Value::of_part(member)?,
+            Some(member) => Value::read_as(member.json(), DataType::Text)?,
+            None => Value::Null,
+        },
         (F::Like | F::ILike, [value, pattern, escape @ ..]) => {
             let escape = escape.first().map_or(Ok("\\"), |escape| expect(escape))?;
             let escape = Some(escape).filter(|escape| !escape.is_empty());

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Deserializer as _};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::Charge;
+use crate::streams::document::{DocumentWriter, Part};
 use crate::streams::encode::Members;
 use crate::streams::expression::text::check_size;
 use crate::streams::row_error::RowError;
@@ -13,20 +14,25 @@ use crate::streams::value::{Value, canonical_json};
 
 /// Merges two objects, in which the right one wins. Any other values are joined as arrays.
 pub(super) fn merge(left: &Value, right: &Value) -> Result<Value, RowError> {
-    let left = left.to_json();
-    let right = right.to_json();
-    let merged = if left.starts_with('{') && right.starts_with('{') {
+    let sides = [left.to_document(), right.to_document()];
+    let mut out = DocumentWriter::default();
+    if sides.iter().all(|side| side.json().starts_with('{')) {
         let mut members = Members::default();
-        for object in [&left, &right] {
-            let mut parser = serde_json::Deserializer::from_str(object);
-            parser.deserialize_map(&mut members).map_err(RowError::Json)?;
+        for side in &sides {
+            members.insert_all(side.root()).map_err(RowError::Json)?;
         }
-        members.to_json()
+        members.finish(&mut out);
     } else {
-        format!("[{}]", [elements(&left)?, elements(&right)?].concat().join(","))
-    };
-    check_size(merged.len())?;
-    Ok(Value::Json(merged))
+        out.text().push(b'[');
+        let all = [parts(sides[0].root())?, parts(sides[1].root())?].concat();
+        for (index, element) in all.into_iter().enumerate() {
+            out.text().extend((index > 0).then_some(b','));
+            out.push(element);
+        }
+        out.text().push(b']');
+    }
+    check_size(out.bytes())?;
+    Ok(Value::of_container(out.finish()))
 }
 
 /// Whether the left value has all members or elements of the right one.
@@ -69,11 +75,16 @@ fn has_part(whole: &str, part: &str, charge: Charge<'_>) -> Result<bool, RowErro
 }
 
 /// The elements of an array. Any other value is its own only element.
-fn elements(json: &str) -> Result<Vec<&str>, RowError> {
-    if !json.starts_with('[') {
-        return Ok(vec![json]);
+fn parts(value: Part<'_>) -> Result<Vec<Part<'_>>, RowError> {
+    if value.json().starts_with('[') {
+        value.items().map_err(RowError::Json)
+    } else {
+        Ok(vec![value])
     }
-    Ok(parse::<Vec<&RawValue>>(json)?.into_iter().map(RawValue::get).collect())
+}
+
+fn elements(json: &str) -> Result<Vec<&str>, RowError> {
+    Ok(parts(Part::plain(json))?.into_iter().map(Part::json).collect())
 }
 
 fn parse<'a, T: Deserialize<'a>>(json: &'a str) -> Result<T, RowError> {

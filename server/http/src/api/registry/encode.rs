@@ -55,6 +55,9 @@ pub(in crate::api) async fn encode_payload(
         return Err(Problem::new(Kind::TooLarge, detail).into());
     }
     let id: u32 = id.parse().map_err(|_| RegistryError::NoSchema(id))?;
-    let payload = service.schemas().encode_payload(&caller, id, json.to_vec()).await?;
+    let payload = service
+        .schemas()
+        .encode_payload(&caller, id, String::from_utf8_lossy(&json).into_owned())
+        .await?;
     reply(&RegistryEncoded { payload_base64: STANDARD.encode(payload) })
 }

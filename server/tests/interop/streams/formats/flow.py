@@ -79,9 +79,8 @@ class Flow:
         self.json = f"{self.source}_json"
         self.copy = f"{self.source}_copy"
         self.old, self.new = self.case.columns
-        names = {column.name for column in self.new}
-        # The sink of the source writes each field under the name that its message has.
-        self.all_columns = self.new + [column for column in self.old if column.name not in names]
+        kept = {column.former for column in self.new}
+        self.removed = [column for column in self.old if column.name not in kept]
         self.selected = {
             job: self.generator.choice(["*", ", ".join(column.name for column in self.new)])
             for job in (self.json, self.copy)
@@ -120,7 +119,7 @@ class Flow:
         servers.add_webhook(f"{self.source}-hook", self.source)
         servers.add_bucket(f"{self.source}-lines", self.source, "ndjson")
         servers.add_bucket(f"{self.source}-files", self.source, "parquet")
-        servers.add_table(f"{self.source}-table", self.source, self.all_columns)
+        servers.add_table(f"{self.source}-table", self.source, self.new + self.removed)
         servers.add_bucket(f"{self.source}-job-files", self.json, "parquet")
         servers.add_table(f"{self.source}-job-table", self.json, self.new)
 
@@ -177,12 +176,10 @@ class Flow:
             self.compare(sink, [envelope["payload"] for envelope in envelopes], plain)
 
     def check_parquet(self) -> None:
-        kept = {column.former for column in self.new}
-        removed = [column.name for column in self.old if column.name not in kept]
         direct = []
         for message in self.case.messages:
-            extra = {name: message.written.exact[name] for name in removed if message.version == 0}
-            direct.append(self.sink_cells(message) | {"sprawl_extra": extra or None})
+            extra = self.removed_fields(message, message.written.exact)
+            direct.append(message.resolved.cells | {"sprawl_extra": extra or None})
         resolved = [message.resolved.cells for message in self.case.messages]
         for sink, wanted in (("files", direct), ("job-files", resolved)):
             name = self.await_sink(sink)
@@ -190,25 +187,20 @@ class Flow:
             self.compare(sink, self.servers.parquet.read(name, files, self.new), wanted)
 
     def check_tables(self) -> None:
-        direct = []
-        for message in self.case.messages:
-            cells = self.sink_cells(message)
-            kept = {one.name: cells[one.name] for one in self.new if one.former == one.name}
-            direct.append(message.written.cells | kept)
+        direct = [
+            message.resolved.cells | self.removed_fields(message, message.written.cells)
+            for message in self.case.messages
+        ]
         for sink in ("table", "job-table"):
             self.await_sink(sink)
         postgres = self.servers.postgres
-        self.compare("table", table_rows(postgres, self.source, self.all_columns), direct)
+        self.compare("table", table_rows(postgres, self.source, self.new + self.removed), direct)
         resolved = [message.resolved.cells for message in self.case.messages]
         self.compare("job-table", table_rows(postgres, self.json, self.new), resolved)
 
-    def sink_cells(self, message: Message) -> Fields:
-        """Returns the columns of the newest schema. A sink stores nested values as they are."""
-        cells = dict(message.resolved.cells)
-        for column in self.new:
-            if message.version == 0 and column.former and column.sql_type == "jsonb":
-                cells[column.name] = message.written.cells[column.former]
-        return cells
+    def removed_fields(self, message: Message, written: Fields) -> Fields:
+        """A sink of the source keeps the fields that the newest schema has dropped."""
+        return {one.name: written[one.name] for one in self.removed if message.version == 0}
 
     def compare(self, place: str, found: Iterable[Fields], wanted: list[Fields]) -> None:
         """Compares rows in their order. A top-level field that is missing counts as null."""

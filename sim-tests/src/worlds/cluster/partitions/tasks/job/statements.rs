@@ -97,7 +97,10 @@ impl JobPlan {
             (options.errors_topic, TopicConfig::default()),
             (topic.clone(), job_topic_config(options.parallelism)),
         ];
-        let definition = self.define(sql, cluster)?;
+        let mut definition = self.define(sql, cluster)?;
+        if let Some(old) = kept_since.and(JobDefinition::of(&cluster.view(), &topic)) {
+            definition = definition.with_state_of(&old);
+        }
         let mut revision = JobRevision::default();
         revision.number = number;
         revision.kept_since = kept_since;
