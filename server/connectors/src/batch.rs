@@ -82,7 +82,7 @@ pub struct SinkMessage {
     pub notations: Option<Arc<Notations>>,
     /// The same for the key.
     pub key_notations: Option<Arc<Notations>>,
-    /// The fields of the payload that an older schema has written under another name, or not at all.
+    /// The payload's fields that an older schema has written under another name, or not at all.
     pub written_names: WrittenNames,
 }
 

@@ -126,7 +126,7 @@ impl DeadLetterQueue {
         let described = node.find(&format!("/topics/{named}")).await?;
         let config = described.as_ref().map(models::Topic::read).unwrap_or_default().config;
         let configured = models::TopicConfig::read(&config).dead_letter_topic;
-        // The node puts a placeholder, which is no valid name, in place of a hidden target.
+        // The node puts `[hidden]`, which is no valid name, in place of a hidden target.
         let custom = configured.as_deref().map(str::parse).transpose().map_err(|_| {
             anyhow::anyhow!("topic '{named}' sends its dead letters to one that you may not see")
         })?;

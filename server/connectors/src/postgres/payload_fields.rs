@@ -1,7 +1,7 @@
 //! Finds the columns of a sink's table for the fields of a payload.
 //!
-//! A message of an older schema arrives with the names and the defaults of the newest one. The table
-//! may be migrated later than the schema, and must still take such a message until then.
+//! A message of an older schema arrives with the names and the defaults of the newest one. The
+//! table may be migrated later than the schema, and must still take such a message until then.
 
 use std::collections::BTreeMap;
 

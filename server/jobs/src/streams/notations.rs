@@ -1,4 +1,4 @@
-//! The notations of a topic's fields: those of its schema, and those of the values that jobs pass on.
+//! The notations of a topic's fields: those of its schema, and those of the values that jobs copy.
 //!
 //! SQL reads a time of day or one of Debezium's timestamps as the count that its schema stores, and
 //! bytes as base64. A sink behind the job still has to know what they are.

@@ -54,6 +54,7 @@ impl<'a> Encoder<'a> {
         let Ok(value) = Input::of(value) else { return true };
         self.out.clear();
         match self.union(branches, value, 0) {
+            Ok(chosen) if value.branch().is_some() => chosen != node,
             Ok(chosen) => chosen != node && !is_conversion(&self.schema.nodes[chosen], value),
             // The plain form of a date fits no branch, and so looks like no other.
             Err(_) => self.work_left == 0 || value.json().starts_with('{'),

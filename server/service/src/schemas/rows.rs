@@ -131,7 +131,7 @@ impl SchemaCache {
     }
 
     /// Decodes a payload of `topic` as the schema `reader`, if that is a later version of its own.
-    /// A top-level field that the reader has dropped stays, because a destination may still want it.
+    /// A top-level field that the reader has dropped stays, because a table may still want it.
     pub fn decode_row(
         &self,
         view: &View,

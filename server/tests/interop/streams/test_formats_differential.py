@@ -95,7 +95,7 @@ def test_table_takes_old_rows_before_and_after_its_own_migration(servers):
     servers.publish("stock", [old + b"\x02\x0a"])
     servers.add_table("stock", "stock", [Column("id", "bigint"), Column("n", "bigint")])
     servers.await_sink("stock", 1)
-    servers.node.call("DELETE", "/connectors/stock")
+    assert servers.node.request("DELETE", "/connectors/stock")[0] == 204
     servers.postgres.run("ALTER TABLE stock RENAME n TO amount; ALTER TABLE stock ADD unit text")
     servers.publish("stock", [old + b"\x04\x0c"])
     create(servers.node, "again", "postgres_sink", "stock", table_config(servers.postgres, "stock"))
@@ -118,18 +118,18 @@ def test_parquet_keeps_the_nanoseconds_that_its_column_lacks(servers):
 
 def test_nested_time_keeps_its_unit_through_jobs_and_aggregates(servers):
     micros = {"type": "long", "connect.name": "io.debezium.time.MicroTimestamp"}
-    after = json.loads(record(id="long", t=micros)) | {"name": "Value"}
+    after = json.loads(record(id="long", made=micros)) | {"name": "Value"}
     prefix = servers.register("changes-value", record(after=["null", after]))
     servers.publish("changes", [prefix + b"\x02\x02\xd0\x0f"])
     sql_jobs.run(servers.node, "CREATE STREAM afters AS SELECT after FROM changes")
-    select = "SELECT after.id::bigint AS id, MAX(after.t) AS t FROM afters GROUP BY 1"
+    select = "SELECT after.id::bigint AS id, MAX(after.made) AS made FROM afters GROUP BY 1"
     sql_jobs.run(servers.node, f"CREATE TABLE latest AS {select}")
-    columns = [Column("id", "bigint"), Column("t", "timestamp")]
+    columns = [Column("id", "bigint"), Column("made", "timestamp")]
     servers.add_table("latest", "latest", columns)
     servers.add_bucket("files", "latest", "parquet")
     for sink in ("latest", "files"):
         servers.await_sink(sink, 1)
-    row = {"id": 1, "t": instant(1_000).replace(tzinfo=None)}
+    row = {"id": 1, "made": instant(1_000).replace(tzinfo=None)}
     assert table_rows(servers.postgres, "latest", columns) == [row]
     files = servers.receiver.received("files")
     assert servers.parquet.read("files", files, columns) == [row | {"sprawl_extra": None}]

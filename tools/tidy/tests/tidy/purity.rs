@@ -107,6 +107,8 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/streams/row_type.rs", None),
     ("core/src/streams/value/interval.rs", None),
     ("core/src/streams/value/mod.rs", None),
+    ("core/src/streams/value/tagged.rs", Some("Tagged")),
+    ("core/src/streams/document/mod.rs", Some("Tag")),
     ("core/src/streams/value/sum.rs", None),
     ("core/src/streams/value/timestamp.rs", None),
     ("core/src/streams/watermark.rs", None),

@@ -15,7 +15,7 @@ use utoipa::{PartialSchema, ToSchema};
 
 /// A topic name or subscription id.
 pub(crate) enum Name {}
-/// A topic name, or the placeholder that the client has read in its place.
+/// A topic name, or the `[hidden]` that the client has read in its place.
 pub(crate) enum NameOrHidden {}
 /// The id of a subscription or of a group member.
 pub(crate) enum Consumer {}
