@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use sprawl_core::streams::{Document, Part, Tags};
+use sprawl_core::streams::{Document, Tags};
 use sprawl_core::tasks::connectors::InsertRecord;
 use sprawl_schemas::{Notations, WrittenNames};
 
@@ -92,11 +92,6 @@ impl SinkMessage {
         let (json, tags) = document.into_parts();
         self.payload = Some(json.into());
         self.tags = tags;
-    }
-
-    /// Returns the payload with its tags, if it is text.
-    pub(crate) fn document(&self) -> Option<Part<'_>> {
-        Some(Part::new(str::from_utf8(self.payload.as_ref()?).ok()?, &self.tags))
     }
 }
 

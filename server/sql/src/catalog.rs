@@ -18,6 +18,12 @@ pub trait Catalog {
         None
     }
 
+    /// Returns the unit of the value at a path in a topic's payloads, if it is a number that stands
+    /// for a time.
+    fn time_count(&self, _topic: &TopicName, _path: &[Step<'_>]) -> Option<TimeCount> {
+        None
+    }
+
     /// Returns the id of the schema that has a topic's columns, if it is Avro or Protobuf.
     fn reader_schema(&self, _topic: &TopicName) -> Option<u32> {
         None
@@ -40,6 +46,42 @@ pub trait Catalog {
 
     /// Lists the custom functions that an error may suggest.
     fn function_names(&self) -> Vec<String>;
+}
+
+/// A step of the path to a nested value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step<'a> {
+    /// A field of a record, or a value of a map.
+    Member(&'a str),
+    /// An item of an array.
+    Item,
+}
+
+/// The meaning of a number that stands for a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeCount {
+    /// Days since 1970.
+    Date,
+    /// A count since the start of 1970.
+    Timestamp {
+        /// The units in a millisecond, which is a power of ten.
+        per_milli: u32,
+    },
+    /// A count since midnight.
+    TimeOfDay {
+        /// As for a timestamp.
+        per_milli: u32,
+    },
+    /// A length of time.
+    Duration {
+        /// As for a timestamp.
+        per_milli: u32,
+    },
+}
+
+impl TimeCount {
+    /// The unit that SQL gives any number that is used as a time.
+    pub const MILLISECONDS: Self = Self::Timestamp { per_milli: 1 };
 }
 
 /// The properties of a topic that affect a plan.

@@ -21,7 +21,7 @@ use sprawl_core::streams::{Expr, Plan, Value};
 use sqlparser::tokenizer::Location;
 
 pub use self::bind::is_builtin_function;
-pub use self::catalog::{Catalog, JobEntry, TopicEntry};
+pub use self::catalog::{Catalog, JobEntry, Step, TimeCount, TopicEntry};
 pub use self::error::SqlError;
 pub use self::planner::key_type;
 pub use self::statement::{

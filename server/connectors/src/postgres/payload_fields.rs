@@ -11,6 +11,7 @@ use sprawl_schemas::Notation;
 use super::row::RowError;
 use super::table::{Table, ValueKind};
 use crate::batch::SinkMessage;
+use crate::column_value;
 
 /// Returns the JSON of each field of a payload, by column index.
 pub(super) fn payload_values(
@@ -18,7 +19,8 @@ pub(super) fn payload_values(
     message: &SinkMessage,
     ignores_unknown_fields: bool,
 ) -> Result<BTreeMap<usize, String>, RowError> {
-    let payload = message.document().ok_or(RowError::NotText)?;
+    let payload = column_value::payload(message).filter(|text| !text.json().starts_with('\0'));
+    let payload = payload.ok_or(RowError::Binary)?;
     let fields: BTreeMap<String, Part<'_>> = payload.members().map_err(RowError::NotAnObject)?;
     let mut values = BTreeMap::new();
     for (field, value) in &fields {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::value::RawValue;
-use sprawl_core::streams::{DataType, JSON_NULLS_HEADER, RowType, Value};
+use sprawl_core::streams::{DataType, RowType, Value};
 use time::format_description::well_known::Rfc3339;
 use time::{OffsetDateTime, UtcOffset};
 
@@ -57,8 +57,8 @@ pub(super) enum RowError {
     OtherKey(String),
     #[error("the payload is not a JSON object: {0}")]
     NotAnObject(serde_json::Error),
-    #[error("the payload is not a JSON object: it is not UTF-8")]
-    NotText,
+    #[error("the payload is not a JSON object, but binary, and names no schema of its topic")]
+    Binary,
     #[error("the payload has no column of the table")]
     NoKnownColumn,
     #[error("key column {column} is missing or null")]
@@ -348,12 +348,10 @@ impl RowMapping<'_> {
 
 /// Returns the indexes of the columns for which a message's `null` is the JSON value.
 fn json_null_columns(table: &Table, message: &SinkMessage) -> Vec<usize> {
-    let header = |wanted: &str| message.headers.iter().find(|(name, _)| name == wanted);
-    let listed = header(JSON_NULLS_HEADER).and_then(|(_, json)| serde_json::from_slice(json).ok());
-    let names: Vec<String> = listed.unwrap_or_default();
+    let names = column_value::json_null_fields(message);
     let mut indexes: Vec<usize> = names.iter().filter_map(|name| table.position(name)).collect();
     // A source names them all. Another writer may have computed one, or know no such header.
-    if message.payload.is_none() || header(LSN_HEADER).is_none() {
+    if message.payload.is_none() || message.headers.iter().all(|(name, _)| name != LSN_HEADER) {
         indexes.extend(&table.required);
     }
     indexes.retain(|index| table.columns[*index].kind == ValueKind::Json);

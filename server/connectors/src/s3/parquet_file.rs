@@ -20,9 +20,9 @@ use super::parquet_column::{Cell, ColumnBuffer};
 use super::parquet_field::ParquetField;
 use super::time_path::TimePath;
 use crate::batch::SinkMessage;
-use crate::envelope;
 use crate::error::ConfigError;
 use crate::key_fields::KeyFields;
+use crate::{column_value, envelope};
 
 /// The columns that every file has after the fields, without their prefix. `None` is binary.
 const MESSAGE_COLUMNS: [(&str, Option<DataType>); 8] = [
@@ -177,7 +177,7 @@ impl<'a> ParquetLayout<'a> {
     }
 
     fn cells(&self, partition: u32, message: &SinkMessage) -> Vec<Option<Cell>> {
-        let document = message.document();
+        let document = column_value::payload(message);
         let object: Option<BTreeMap<String, Part<'_>>> =
             document.and_then(|one| one.members().ok());
         let raw = match document {
@@ -188,6 +188,7 @@ impl<'a> ParquetLayout<'a> {
         let mut extra = object.unwrap_or_default();
         let mut cells = Vec::new();
         let notations = message.notations.as_deref();
+        let json_nulls = column_value::json_null_fields(message);
         for field in &self.fields {
             if message.payload.is_none() {
                 cells.push(self.key_cell(message, field));
@@ -200,7 +201,11 @@ impl<'a> ParquetLayout<'a> {
                 continue;
             };
             let notation = notations.and_then(|all| all.get(name)).copied();
-            let cell = field.cell(value, notation);
+            let is_json_null = value.json() == "null" && json_nulls.iter().any(|one| one == name);
+            let cell = match field.stored {
+                Some(DataType::Json) if is_json_null => Some(Cell::Bytes("null".into())),
+                _ => field.cell(value, notation),
+            };
             // A topic can gain a field that a folder hides. Its value stays readable as an extra.
             let is_whole = cell.is_some()
                 && !self.is_hidden(&field.name)

@@ -1,14 +1,20 @@
 //! The columns of a topic: those of the table, the jobs or the schema that its messages come from.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use sprawl_core::cluster::access::Permissions;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
 use sprawl_core::streams::{Column, DataType, Field, Plan, RowType};
 use sprawl_core::tasks::connectors::SourceTable;
-use sprawl_server_service::schemas::SchemaCache;
+use sprawl_server_service::schemas::{SchemaCache, Shape};
 use sprawl_server_service::{Caller, Service, ServiceError};
+use sprawl_sql::{Step, TimeCount};
+
+use super::notations::topic_notations;
+use super::time_units::count_at;
 
 /// The maximum number of topics that are searched for the columns that `*` passes on.
 const ANCESTORS_MAX: usize = 32;
@@ -17,11 +23,14 @@ const ANCESTORS_MAX: usize = 32;
 pub(super) struct TopicColumns {
     schemas: SchemaCache,
     granted: Option<Permissions>,
+    /// The shape of each topic that a statement has asked for; `None` if its columns are unknown.
+    shapes: RefCell<BTreeMap<TopicName, Option<Arc<Shape>>>>,
 }
 
 /// Returns the columns of a topic, without checking access to its schema.
 pub(crate) fn topic_columns(service: &Service, view: &View, topic: &TopicName) -> Option<RowType> {
-    TopicColumns { schemas: service.schemas().cache().clone(), granted: None }.of(view, topic)
+    let schemas = service.schemas().cache().clone();
+    TopicColumns { schemas, granted: None, shapes: RefCell::default() }.of(view, topic)
 }
 
 /// Says so if a plan reads a typed column that its source's table does not have.
@@ -47,6 +56,7 @@ impl TopicColumns {
         Ok(Self {
             schemas: service.schemas().cache().clone(),
             granted: service.access().permissions(caller)?,
+            shapes: RefCell::default(),
         })
     }
 
@@ -77,6 +87,17 @@ impl TopicColumns {
 
     pub(super) fn reader_schema(&self, view: &View, topic: &TopicName) -> Option<u32> {
         self.schemas.reader_schema(view, self.granted.as_ref(), topic)
+    }
+
+    pub(super) fn time_count(
+        &self,
+        view: &View,
+        topic: &TopicName,
+        path: &[Step<'_>],
+    ) -> Option<TimeCount> {
+        let find =
+            || self.own(view, topic).map(|_| topic_notations(&self.schemas, view, topic).shape());
+        count_at(self.shapes.borrow_mut().entry(topic.clone()).or_insert_with(find).as_ref()?, path)
     }
 
     fn own(&self, view: &View, topic: &TopicName) -> Option<RowType> {

@@ -26,6 +26,7 @@ use super::advice::is_change_stream;
 use super::job::{JobEntry, UNNAMED_TOPIC, check_name};
 use super::job_control::check_state_limit;
 use super::query::topics_in_order;
+use super::time_units::check_output;
 use crate::Jobs;
 
 /// The pool of jobs of a cluster.
@@ -147,7 +148,9 @@ impl Jobs {
     ) -> Result<Option<u32>, ServiceError> {
         let JobDefinition { plan, output, .. } = &*job.definition;
         let Some(row_type) = plan.row_type.as_ref() else { return Ok(None) };
-        self.service.schemas().output_schema(caller, output, plan.format, row_type).await
+        let schemas = self.service.schemas();
+        let schema = schemas.output_schema(caller, output, plan.format, row_type).await?;
+        check_output(schemas.cache(), &self.service.view(), &job.definition).map(|()| schema)
     }
 
     /// Returns the ends of a plan's sources, except those of a joined table, which is read whole.

@@ -23,6 +23,7 @@ use super::history::PartitionCursor;
 use super::job::JobEntry;
 use super::job_control::Intent;
 use super::job_creation::{check_definition, creation, output_type};
+use super::time_units::check_successor;
 use crate::Jobs;
 
 /// The interval at which a task is asked whether it has the new definition.
@@ -48,6 +49,7 @@ impl Jobs {
         let accepts_loss = statement.options.accepts_data_loss;
         let mut new = self.define_job(caller, sql, statement).await?;
         check_replacement(&old, &new)?;
+        check_successor(self.service.schemas().cache(), basis, &old.definition, &new.definition)?;
         let succession = self.succession(caller, basis, &old, &new).await?;
         let before = &*old.definition;
         let after = (*new.definition).clone();

@@ -37,6 +37,7 @@ mod source_types;
 mod staleness;
 mod statement;
 mod tables;
+mod time_units;
 mod untyped_keys;
 #[cfg(not(madsim))]
 mod wasm;

@@ -13,7 +13,7 @@ use sprawl_core::tasks::jobs::JobDefinition;
 use sprawl_server_service::authorization::{Need, Visibility};
 use sprawl_server_service::catalog::function_definition::FunctionDefinition;
 use sprawl_server_service::{Caller, ServiceError};
-use sprawl_sql::{Catalog, TopicEntry};
+use sprawl_sql::{Catalog, Step, TimeCount, TopicEntry};
 
 use super::columns::TopicColumns;
 use super::job::JobEntry;
@@ -50,6 +50,10 @@ impl Catalog for VisibleNames {
 
     fn source_type(&self, topic: &TopicName, column: &str) -> Option<String> {
         super::source_types::source_type(&self.view, topic, column)
+    }
+
+    fn time_count(&self, topic: &TopicName, path: &[Step<'_>]) -> Option<TimeCount> {
+        self.visible.has_topic(topic).then(|| self.types.time_count(&self.view, topic, path))?
     }
 
     fn reader_schema(&self, topic: &TopicName) -> Option<u32> {

@@ -9,9 +9,13 @@ use std::sync::Arc;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
 use sprawl_core::streams::expression::{Function, Operation, Operator};
-use sprawl_core::streams::{AggregateFunction, Column, Expr, Plan, RowType, Selected, Value};
+use sprawl_core::streams::{
+    AggregateFunction, Column, DataType, Expr, OutputFormat, Plan, RowType, Selected, Value,
+};
 use sprawl_core::tasks::jobs::JobDefinition;
-use sprawl_server_service::schemas::{SchemaCache, Shape, TopicNotations, required_subject};
+use sprawl_server_service::schemas::{
+    Notation, SchemaCache, Shape, TopicNotations, required_subject,
+};
 
 /// The maximum number of jobs through which the fields of one topic are followed.
 const JOBS_MAX: usize = 32;
@@ -23,6 +27,14 @@ pub(crate) fn topic_notations(
     topic: &TopicName,
 ) -> TopicNotations {
     Search { schemas, view, jobs: 0 }.of(topic, None)
+}
+
+/// The shapes of the results of one `SELECT`, by name.
+pub(super) type ResultShapes = BTreeMap<String, Arc<Shape>>;
+
+/// Returns the shapes of the results of each `SELECT` of a plan.
+pub(super) fn branch_shapes(schemas: &SchemaCache, view: &View, plan: &Plan) -> Vec<ResultShapes> {
+    Search { schemas, view, jobs: 0 }.branches(plan)
 }
 
 struct Search<'a> {
@@ -40,16 +52,29 @@ impl Search<'_> {
     fn of(&mut self, topic: &TopicName, reader: Option<u32>) -> TopicNotations {
         let mut found = self.schemas.topic_notations(self.view, topic, reader);
         let Some(plan) = self.writer(topic) else { return found };
-        let sources: BTreeMap<_, _> = (plan.sources())
-            .map(|one| (&one.topic, self.of(&one.topic, plan.reader_schema(&one.topic))))
-            .collect();
-        let mut branches = plan.branches().map(|branch| result_shapes(branch, &sources));
+        let mut branches = self.branches(&plan).into_iter();
         let mut shapes = branches.next().unwrap_or_default();
         for other in branches {
             shapes.retain(|name, shape| other.get(name) == Some(shape));
         }
+        // The schema that such a job registers has JSON as a string.
+        if matches!(plan.format, Some(OutputFormat::Avro | OutputFormat::Protobuf)) {
+            let fields = plan.row_type.iter().flat_map(|row| &row.fields);
+            for field in fields.filter(|field| field.data_type == DataType::Json) {
+                if !matches!(shapes.get(&field.name).map(Arc::as_ref), Some(Shape::Value(_))) {
+                    shapes.insert(field.name.clone(), Arc::new(Shape::Value(Notation::JsonText)));
+                }
+            }
+        }
         shapes.into_iter().for_each(|(name, shape)| found.add_copy(name, shape));
         found
+    }
+
+    fn branches(&mut self, plan: &Plan) -> Vec<ResultShapes> {
+        let sources: BTreeMap<_, _> = (plan.sources())
+            .map(|one| (&one.topic, self.of(&one.topic, plan.reader_schema(&one.topic))))
+            .collect();
+        plan.branches().map(|branch| result_shapes(branch, &sources)).collect()
     }
 
     /// Returns the plan of the job that decides about the types of a topic's fields.
@@ -64,11 +89,7 @@ impl Search<'_> {
     }
 }
 
-/// Returns the shapes of the results of one `SELECT`, by name.
-fn result_shapes(
-    plan: &Plan,
-    sources: &BTreeMap<&TopicName, TopicNotations>,
-) -> BTreeMap<String, Arc<Shape>> {
+fn result_shapes(plan: &Plan, sources: &BTreeMap<&TopicName, TopicNotations>) -> ResultShapes {
     let row = result_row(plan, sources);
     let mut shapes = BTreeMap::new();
     // A later item replaces an earlier one of the same name.

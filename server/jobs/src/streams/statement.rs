@@ -17,6 +17,7 @@ use super::job_status::JobInfo;
 use super::live::LiveQuery;
 use super::names::VisibleNames;
 use super::query::QueryRows;
+use super::time_units::check_union;
 use crate::Jobs;
 
 /// A compiled statement.
@@ -117,6 +118,9 @@ impl Jobs {
             if source.topic.is_internal() {
                 return Err(ServiceError::invalid("sql", "no query can read a _sys topic"));
             }
+        }
+        if let Some((plan, _)) = statement.plan() {
+            check_union(self.service.schemas().cache(), &view, plan)?;
         }
         Ok(match statement {
             Statement::Select(query) if query.is_live => {

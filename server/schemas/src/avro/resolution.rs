@@ -198,6 +198,8 @@ impl<'a> Resolver<'a> {
 pub(super) fn reads(reader: &Node, writer: &Node) -> bool {
     match (&reader.kind, &writer.kind) {
         (Kind::Fixed { size, .. }, Kind::Fixed { size: written, .. }) if size != written => false,
+        // A time is converted to the reader's unit, so it needs no promotion.
+        _ if reader.time_unit().is_some() && writer.time_unit().is_some() => true,
         _ => resolves(reader, writer),
     }
 }

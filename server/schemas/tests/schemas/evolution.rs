@@ -34,6 +34,7 @@ fn avro_values_get_the_type_of_the_reader_at_every_depth() {
         (micros(), json!("long"), long(1_500), json!(1_500)),
         (logical("long", "timestamp-millis"), micros(), long(7), json!(7)),
         (debezium, logical("long", "timestamp-millis"), long(7_000), json!(7)),
+        (logical("long", "time-micros"), logical("int", "time-millis"), long(7_000), json!(7)),
         (date(), micros(), long(1), json!(86_400_000)),
         (json!("bytes"), decimal, vec![2, 123], json!(1.23)),
         (json!("bytes"), json!("string"), b"\x06abc".into(), json!("abc")),

@@ -35,7 +35,7 @@ pub enum DecodeError {
     UnknownId(u32),
     /// The payload starts with the id of a schema that its topic does not have, so it may be any
     /// binary data. In a newer view, its topic may have the schema.
-    #[error("schema {0} is not a schema of this topic; register it under the topic's subject")]
+    #[error("schema {0} is not a schema of this topic; register it as TOPIC-value or TOPIC-RECORD")]
     OtherTopic(u32),
     /// The payload does not fit its schema.
     #[error("{0}")]

@@ -43,8 +43,8 @@ pub(super) use requirement::{check_requirement, missing_subject_warning, require
 pub use rows::DecodedRow;
 pub(super) use runner::SchemaState;
 pub use search::VersionFilter;
-pub use sprawl_schemas::Shape;
 pub use sprawl_schemas::{Format, Metadata};
+pub use sprawl_schemas::{Notation, Shape, TimeUnit};
 pub use subject::{Compatibility, Mode, SubjectName, VersionSelector};
 
 use crate::Service;

@@ -63,7 +63,7 @@ impl Binder<'_> {
             Builtin::ToChar => bind_arguments(self).and_then(|all| self.formatted_time(all))?,
             Builtin::Date => {
                 let time = bind_arguments(self)?.remove(0);
-                self.typed_cast(time, DataType::Date)?
+                self.typed_cast(self.count_as_time(time), DataType::Date)?
             }
             Builtin::DateTrunc | Builtin::DatePart => {
                 let mut arguments = bind_arguments(self)?;

@@ -16,7 +16,7 @@ pub(super) const CAST_HINT: &str = "convert a value with CAST; see docs/referenc
 impl Binder<'_> {
     /// Types an operation whose operands are typed. A second call changes nothing.
     pub(super) fn typed(&self, expr: Expr) -> Result<Expr> {
-        match expr {
+        match self.convert_counts(expr) {
             Expr::Operator(operator, all) => self.typed_operator(operator, self.align_offsets(all)),
             Expr::Function(function, all) => self.typed_function(function, self.align_offsets(all)),
             other => Ok(other),

@@ -59,7 +59,8 @@ impl Binder<'_> {
                 return refuse(self.at, message, suggest(&name.value, known, hint));
             }
         };
-        Ok(self.refer(Slot::Input(source, column)))
+        let column = self.refer(Slot::Input(source, column));
+        self.check_declared_time(&column).map(|()| column)
     }
 
     /// The type of `_payload` or `_headers`, if the name is one of them and the rows are messages.

@@ -10,6 +10,7 @@ mod builtins;
 mod call;
 mod coercion;
 mod columns;
+mod counts;
 mod expression;
 mod inference;
 mod json;
@@ -66,6 +67,8 @@ pub(crate) struct Binder<'a> {
     sources: [RowType; 2],
     /// The names that `UNNEST` adds, each with its qualifier.
     defined: Vec<(String, String, Expr)>,
+    /// The array of `UNNEST`, once it is bound.
+    unnested: Option<Expr>,
     has_window: bool,
     /// Whether the first source is a table's rows, which are not messages.
     scans_table: bool,
@@ -93,6 +96,7 @@ impl<'a> Binder<'a> {
             qualifiers,
             sources: [(); 2].map(|()| RowType::new(Vec::new(), true)),
             defined: Vec::new(),
+            unnested: None,
             has_window,
             scans_table,
             slots: Vec::new(),
@@ -141,6 +145,11 @@ impl<'a> Binder<'a> {
             self.slots.len() - 1
         });
         Expr::Column(index as u32)
+    }
+
+    /// Records the array whose elements `UNNEST` yields.
+    pub(crate) fn set_unnested(&mut self, array: Option<Expr>) {
+        self.unnested = array;
     }
 
     pub(crate) fn slots(&self) -> &[Slot] {

@@ -37,6 +37,7 @@ impl Binder<'_> {
     /// Binds `TO_CHAR(time, 'pattern')` as `FORMAT_TIMESTAMP`.
     pub(super) fn formatted_time(&self, mut arguments: Vec<Expr>) -> Result<Expr> {
         const HINT: &str = "write a time, and a constant with YYYY MM DDD DD HH24 MI SS MS IW ID";
+        arguments[0] = self.count_as_time(arguments[0].clone());
         let own = self.type_of(&arguments[0]);
         let pattern = if own.is_time() || own == DataType::Any { arguments.pop() } else { None };
         let Some(Expr::Literal(Value::Text(pattern))) = pattern else {
@@ -71,7 +72,7 @@ impl Binder<'_> {
                 *operand = match self.type_of(operand) {
                     DataType::Interval => continue,
                     DataType::Date => self.typed_cast(operand.clone(), DataType::Timestamp)?,
-                    _ => self.to_time(operand.clone())?,
+                    _ => self.to_time(self.count_as_time(operand.clone()))?,
                 };
             }
         }

@@ -6,6 +6,7 @@ use sprawl_core::streams::{DataType as T, Expr, Value};
 use sqlparser::ast::{self, CastKind, CharacterLength};
 
 use super::coercion::{CAST_HINT, cast, is_quoted, narrowed, rewrite, scalar};
+use super::counts::is_temporal;
 use super::literal::{self, evaluate};
 use super::source_types::label_of;
 use super::{Binder, Slot};
@@ -93,6 +94,7 @@ impl Binder<'_> {
             Operation::ArrayToString => all[0] = self.container(all[0].clone(), T::TextArray)?,
             Operation::DateBin => {
                 all[0] = self.typed_cast(all[0].clone(), T::Interval)?;
+                all[1..].iter_mut().for_each(|time| rewrite(time, |one| self.count_as_time(one)));
                 rewrite(&mut all[1], scalar);
                 if let [Expr::Literal(_), _, Expr::Literal(_)] = &all[..] {
                     let sample = vec![all[0].clone(), all[2].clone(), all[2].clone()];
@@ -122,7 +124,7 @@ impl Binder<'_> {
     pub(super) fn checked(&self, operation: Operation, mut all: Vec<Expr>) -> Result<Expr> {
         let is_regex = matches!(operation, Operation::Regex(_));
         if !is_regex {
-            rewrite(&mut all[0], |time| self.operand(scalar(time)));
+            rewrite(&mut all[0], |time| self.operand(scalar(self.count_as_time(time))));
         }
         if all[1..].iter().all(|one| matches!(one, Expr::Literal(_))) {
             let sample = if is_regex { Value::Text(String::new()) } else { Value::Int(0) };
@@ -176,6 +178,7 @@ impl Binder<'_> {
         let value = match target {
             T::Json => self.json_text(&value).unwrap_or_else(|| self.to_array(value)),
             T::Text => self.json_text(&value).unwrap_or_else(|| self.with_netmask(value)),
+            _ if is_temporal(target) => self.count_as_time(value),
             _ => value,
         };
         let result = match kind {

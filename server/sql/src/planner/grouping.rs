@@ -81,7 +81,7 @@ impl Grouping {
         });
         let time = binder.bind_part(arguments[0], at, Clause::GroupBy)?;
         check_input(binder, &time, at)?;
-        self.time = Some(Located { at, value: binder.to_time(time)? });
+        self.time = Some(Located { at, value: binder.to_time(binder.count_as_time(time))? });
         Ok(())
     }
 }

@@ -71,6 +71,7 @@ pub(super) fn plan_select(
     let right = select.join.as_ref().map(|join| Input::bind(binder, 1, &join.relation, catalog));
     let right = right.transpose()?;
     let array = select.unnest.as_ref().map(|unnest| bind_unnest(binder, unnest)).transpose()?;
+    binder.set_unnested(array.clone());
     let output = Output::bind(binder, select, names, is_job)?;
     let mut source = Source { topic: left.topic, columns: Vec::new(), time: None };
     let join =

@@ -3,9 +3,12 @@
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
 use sprawl_core::streams::plan::{Column, Selected};
-use sprawl_core::streams::{DataType, Environment, Extensions, FunctionError, QueryRun, Value};
+use sprawl_core::streams::{
+    DataType, Environment, Extensions, Field, FunctionError, QueryRun, RowType, Value,
+};
 use sprawl_sql::{
-    Catalog, CreateJob, Direction, JobEntry, Query, SqlError, Statement, TopicEntry, compile,
+    Catalog, CreateJob, Direction, JobEntry, Query, SqlError, Statement, Step, TimeCount,
+    TopicEntry, compile,
 };
 
 const STREAMS: [&str; 6] = ["orders", "payments", "t", "shop.eu", "customer-changes", "_sys.x"];
@@ -22,7 +25,30 @@ pub(crate) struct Fixture;
 impl Catalog for Fixture {
     fn topic(&self, name: &TopicName) -> Option<TopicEntry> {
         let is_compacted = COMPACTED.contains(&name.as_str());
-        (is_compacted || STREAMS.contains(&name.as_str())).then_some(TopicEntry { is_compacted })
+        let exists = is_compacted || STREAMS.contains(&name.as_str()) || name.as_str() == "counts";
+        exists.then_some(TopicEntry { is_compacted })
+    }
+
+    fn columns(&self, topic: &TopicName) -> Option<RowType> {
+        let fields =
+            ["micros", "millis", "day", "tod"].map(|name| Field::new(name, DataType::BigInt));
+        (topic.as_str() == "counts").then(|| RowType::new(fields.to_vec(), true))
+    }
+
+    fn time_count(&self, topic: &TopicName, path: &[Step<'_>]) -> Option<TimeCount> {
+        let ([Step::Member(field)]
+        | [Step::Member("after"), Step::Member(field)]
+        | [Step::Member("all"), Step::Item, Step::Member(field)]) = path
+        else {
+            return None;
+        };
+        match (topic.as_str(), *field) {
+            ("counts", "micros") => Some(TimeCount::Timestamp { per_milli: 1_000 }),
+            ("counts", "millis") => Some(TimeCount::MILLISECONDS),
+            ("counts", "day") => Some(TimeCount::Date),
+            ("counts", "tod") => Some(TimeCount::TimeOfDay { per_milli: 1_000 }),
+            _ => None,
+        }
     }
 
     fn job(&self, name: &str) -> Option<JobEntry> {

@@ -2,6 +2,7 @@
 
 mod branches;
 mod clocks;
+mod counts;
 mod expressions;
 mod fixture;
 mod functions;

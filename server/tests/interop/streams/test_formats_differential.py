@@ -135,6 +135,51 @@ def test_nested_time_keeps_its_unit_through_jobs_and_aggregates(servers):
     assert servers.parquet.read("files", files, columns) == [row | {"sprawl_extra": None}]
 
 
+def test_times_of_different_units_do_not_meet_in_one_column(servers):
+    node = servers.node
+    micros = {"type": "long", "connect.name": "io.debezium.time.MicroTimestamp"}
+    millis = {"type": "long", "logicalType": "timestamp-millis"}
+    prefix = servers.register("events-value", record(made=micros, sent=millis))
+    servers.publish("events", [prefix + b"\xd0\x0f\x02"])
+    assert sql_jobs.run(node, "SELECT made = sent AS same FROM events")["rows"] == [{"same": True}]
+    servers.register("slots-value", record(slot={"type": "int", "logicalType": "time-millis"}))
+    node.create_topic("slots")
+    servers.register("strict-value", record(made=millis))
+    node.create_topic("strict", schema={"subject": "strict-value"})
+    sql_jobs.run(node, "CREATE STREAM loose AS SELECT sent AS made FROM events")
+    for sql in [
+        "CREATE STREAM strict AS SELECT made FROM events",
+        "CREATE OR REPLACE STREAM loose AS SELECT made FROM events",
+        "SELECT made FROM events UNION ALL SELECT slot FROM slots",
+    ]:
+        status, text = node.request("POST", "/sql", {"sql": sql})
+        assert (status, "in another unit" in text) == (422, True), text
+    select = "SELECT made::timestamp::text AS made FROM events"
+    sql_jobs.run(node, f"CREATE STREAM strict AS {select}")
+    sql_jobs.settle(node, "strict")
+    assert sql_jobs.run(node, "SELECT made FROM strict")["rows"] == [{"made": 1}]
+
+
+def test_json_stays_json_through_an_avro_job_and_in_parquet(servers):
+    node = servers.node
+    message = {"topic": "docs", "headers": {"postgres-json-nulls": '["doc"]'}}
+    for row in ({"id": 1, "doc": {"a": None}}, {"id": 2, "doc": None}):
+        node.call("POST", "/publish", message | {"payload": row})
+    select = "SELECT id, doc FROM docs (id BIGINT, doc JSONB)"
+    sql_jobs.run(node, f"CREATE STREAM encoded WITH (format = 'avro') AS {select}")
+    sql_jobs.run(node, f"CREATE STREAM plain AS {select}")
+    columns = [Column("id", "bigint"), Column("doc", "jsonb")]
+    servers.add_table("encoded", "encoded", columns)
+    servers.add_bucket("plain", "plain", "parquet")
+    for sink in ("encoded", "plain"):
+        servers.await_sink(sink, 2)
+    types = "SELECT string_agg(jsonb_typeof(doc), ' ' ORDER BY id) FROM encoded"
+    assert servers.postgres.run(types).strip() == "object null"
+    as_text = [columns[0], Column("doc", "text")]
+    rows = servers.parquet.read("plain", servers.receiver.received("plain"), as_text)
+    assert rows[1]["doc"] == "null"
+
+
 def test_protobuf_rows_keep_their_types_once_another_message_contains_them(servers):
     order = 'syntax = "proto3"; message Order { int64 id = 1; bytes tag = 2; uint64 size = 3; }'
     texts = [order, order + " message Batch { repeated Order orders = 1; }"]
