@@ -1,4 +1,4 @@
-//! What a checkpoint knows about the partitions of a split table (rule F6k).
+//! The partitions of a split table, as a checkpoint records them (rule F6k).
 //!
 //! The log names such a partition in place of its table. The catalog cannot tell whose it was,
 //! because it may be dropped before the source reads its last changes.

@@ -370,7 +370,7 @@ impl Connector for PostgresSource {
             let session = database.connect_source().await?;
             slot.protect(&session).await?;
             SnapshotReader::give_way(&session).await?;
-            // A partition that cannot be added harms nobody, and is reported once the source reads.
+            // A partition that cannot be added fails no statement. The next read reports it.
             drop(slot.add_new_partitions(&session).await);
             slot.lag(&session).await
         })

@@ -173,9 +173,9 @@ fn shape_of(expr: &Expr, row: &RowShapes) -> Option<Arc<Shape>> {
     }
 }
 
-/// Returns the shape that all alternatives other than NULL have.
+/// Returns the shape that all alternatives have. A constant, such as 0 for a count, fits any.
 fn common_shape<'a>(all: impl Iterator<Item = &'a Expr>, row: &RowShapes) -> Option<Arc<Shape>> {
-    let values = all.filter(|one| **one != Expr::Literal(Value::Null));
+    let values = all.filter(|one| !matches!(one, Expr::Literal(Value::Null | Value::Int(_))));
     let mut shapes = values.map(|one| shape_of(one, row));
     let first = shapes.next()??;
     shapes.all(|other| other.as_ref() == Some(&first)).then_some(first)
