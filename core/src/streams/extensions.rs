@@ -103,7 +103,7 @@ pub enum FormatError {
     #[error("schema {0} is not registered")]
     UnknownSchema(u32),
     /// Only other topics have the schema with this id. In a newer view, this one may have it too.
-    #[error("schema {0} is not a schema of this topic; register it under the topic's subject")]
+    #[error("schema {0} is not a schema of this topic; register it as TOPIC-value or TOPIC-RECORD")]
     OtherTopic(u32),
     /// The payload does not match its schema.
     #[error("{0}")]

@@ -30,6 +30,12 @@ pub(super) struct SourceRow {
     pub(super) is_matched: bool,
 }
 
+impl Side {
+    pub(super) fn other(self) -> Self {
+        if self == Self::Left { Self::Right } else { Self::Left }
+    }
+}
+
 /// Returns a row's join key; `None` if it contains NULL, and so matches nothing.
 pub(super) fn key_of(
     join: &Join,

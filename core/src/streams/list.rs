@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::accumulator::Sign;
-use super::document::{Document, DocumentWriter};
+use super::document::{Document, DocumentWriter, Part};
 use super::expression::{Expr, Operation, WORK_MAX};
 use super::plan::Aggregate;
 use super::state::invert;
@@ -44,6 +44,14 @@ pub(super) fn element(value: &Value, order: &[Cow<'_, Value>]) -> Result<Value, 
     value.write_to(&mut out);
     let packed = String::from_utf8(out.pack()).expect("a packed document is UTF-8");
     Ok(Value::Text(format!("{key}{SEPARATOR}{packed}")))
+}
+
+/// Returns what tells an element from others of the same sort key, if its tags do.
+fn tagged_identity(element: Part<'_>) -> Option<Value> {
+    if !element.has_tags() {
+        return None;
+    }
+    Value::of_part(element).ok().filter(Value::is_distinct_by_tags)?.identity().ok()
 }
 
 impl List {
@@ -86,7 +94,9 @@ impl List {
         for (element, count) in &self.counts {
             let (key, packed) = element.rsplit_once(SEPARATOR).unwrap_or_default();
             let document = Document::unpack(packed);
-            let is_new = previous.replace(key) != Some(key);
+            let value = (key, self.is_distinct.then(|| tagged_identity(document.root())));
+            let is_new = previous.as_ref() != Some(&value);
+            previous = Some(value);
             let repeats = if self.is_distinct { i64::from(is_new) } else { *count };
             for _ in 0..repeats {
                 if array.bytes() > WORK_MAX {

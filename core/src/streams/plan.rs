@@ -63,10 +63,14 @@ pub struct Plan {
     pub clock_tolerance: Option<i64>,
     /// Whether a job's results are retained messages for MQTT.
     pub retains_for_mqtt: bool,
-    /// Whether join keys that print alike, such as `2` and `"2"`, belong to one task, which can
-    /// then report them. The state depends on it, and only feature level 11 can store it.
+    /// Whether the state has the keys of feature level 11, which alone can store this and the next
+    /// flag. Tags then keep groups apart, and join keys that print alike, such as `2` and `"2"`,
+    /// belong to one task, which can report them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub unites_alike_join_keys: bool,
+    pub has_typed_keys: bool,
+    /// Whether a JSON column is encoded as its text, because the output's schema has a string.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub writes_json_as_text: bool,
 }
 
 /// Repeats each row of the source for each element of an array.
@@ -246,7 +250,8 @@ impl Plan {
             reader_schemas: Vec::new(),
             clock_tolerance: None,
             retains_for_mqtt: false,
-            unites_alike_join_keys: false,
+            has_typed_keys: false,
+            writes_json_as_text: false,
         }
     }
 

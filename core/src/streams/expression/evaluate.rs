@@ -49,6 +49,19 @@ impl Expr {
         }
     }
 
+    /// Computes the value by which a row is told from others. Tags count if `has_typed_keys`.
+    pub(crate) fn identity_for(
+        &self,
+        row: &[Value],
+        has_typed_keys: bool,
+        env: &Environment<'_>,
+    ) -> Result<Value, RowError> {
+        if has_typed_keys {
+            return Ok(self.result_for(row, env)?.into_owned().identity()?);
+        }
+        Ok(self.value_for(row, env)?.canonical()?)
+    }
+
     /// Tests a condition on a row. NULL counts as false.
     pub(crate) fn holds_for(&self, row: &[Value], env: &Environment<'_>) -> Result<bool, RowError> {
         Ok(Evaluation { row, env, work: 0 }.truth(self)? == Some(true))

@@ -40,10 +40,14 @@ impl Contribution {
         time: i64,
         env: &Environment<'_>,
     ) -> Result<Self, RowError> {
-        let kept = |key: Value| if form.is_revised { key } else { key.normalized() };
+        let kept = |key: Value| match (form.is_revised, form.has_typed_keys) {
+            (false, _) => key.normalized(),
+            (true, false) => key.without_json_null(),
+            (true, true) => key,
+        };
         let keys = aggregation.keys.iter().map(|key| passed_on(key, row, env).map(kept));
         let keys = keys.collect::<Result<Vec<_>, _>>()?;
-        let key = if form.is_revised { group_key(&keys)? } else { bounded_key(&keys)? };
+        let key = if form.is_revised { group_key(form, &keys)? } else { bounded_key(&keys)? };
         let (windows, groups) = match form.layout {
             Layout::Windows(hop) => (hop.windows_per_row(), hop.windows_per_row()),
             Layout::Slices(hop) => (hop.windows_per_row(), 1),
@@ -53,16 +57,17 @@ impl Contribution {
         let mut group_bytes = key.len() + GROUP_OVERHEAD_BYTES;
         for aggregate in &aggregation.aggregates {
             use AggregateFunction::{Avg, Count, CountDistinct, Max, Min, Sum};
+            let expr = &aggregate.argument;
             let mut argument = match aggregate.function {
-                Min | Max => passed_on(&aggregate.argument, row, env)?,
-                Count | CountDistinct | Sum | Avg => aggregate.argument.value_for(row, env)?,
+                Min | Max => passed_on(expr, row, env)?.without_json_null(),
+                CountDistinct if form.is_revised => {
+                    expr.identity_for(row, form.has_typed_keys, env)?
+                }
+                Count | CountDistinct | Sum | Avg => expr.value_for(row, env)?,
             };
-            if form.is_revised && matches!(argument.plain(), Value::Json(_)) {
-                argument = match aggregate.function {
-                    CountDistinct => argument.canonical()?,
-                    Min | Max => argument.sortable()?,
-                    Count | Sum | Avg => argument,
-                };
+            let is_ordered = matches!(aggregate.function, Min | Max);
+            if form.is_revised && is_ordered && matches!(argument.plain(), Value::Json(_)) {
+                argument = argument.sortable()?;
             }
             check_argument(aggregate.function, &argument, form.is_revised)?;
             if form.is_retractable && form.has_value_rows(aggregate.function) {
@@ -86,9 +91,9 @@ impl Contribution {
         wire::encode(&(&self.keys, &self.arguments, self.time)).into()
     }
 
-    pub(in crate::streams) fn decode(encoded: &[u8]) -> Option<Self> {
+    pub(in crate::streams) fn decode(form: Form, encoded: &[u8]) -> Option<Self> {
         let (keys, arguments, time): (Vec<Value>, _, _) = wire::decode(encoded).ok()?;
-        let key = group_key(&keys).ok()?;
+        let key = group_key(form, &keys).ok()?;
         Some(Self { key, keys, arguments, time, bytes: GROUP_OVERHEAD_BYTES })
     }
 
@@ -106,15 +111,16 @@ impl Contribution {
 
 /// Evaluates a value that a group shows in its result, and that so keeps its branch.
 fn passed_on(expr: &Expr, row: &[Value], env: &Environment<'_>) -> Result<Value, RowError> {
-    Ok(expr.result_for(row, env)?.into_owned().without_json_null())
+    Ok(expr.result_for(row, env)?.into_owned())
 }
 
 /// Encodes keys so that equal JSON shares a group. The group keeps the first spelling, so the limit
 /// applies to both.
-fn group_key(keys: &[Value]) -> Result<Vec<u8>, RowError> {
+fn group_key(form: Form, keys: &[Value]) -> Result<Vec<u8>, RowError> {
     let key = bounded_key(keys)?;
-    if !keys.iter().any(|one| matches!(one.plain(), Value::Json(_))) {
+    if !keys.iter().any(|one| matches!(one, Value::Json(_) | Value::Tagged(_))) {
         return Ok(key);
     }
-    bounded_key(&keys.iter().cloned().map(Value::canonical).collect::<Result<Vec<_>, _>>()?)
+    let identity = if form.has_typed_keys { Value::identity } else { Value::canonical };
+    bounded_key(&keys.iter().cloned().map(identity).collect::<Result<Vec<_>, _>>()?)
 }

@@ -16,6 +16,7 @@ use crate::streams::plan::{AggregateFunction, Plan, Window};
 pub(in crate::streams) struct Form {
     pub(super) layout: Layout,
     pub(super) is_revised: bool,
+    pub(super) has_typed_keys: bool,
     /// Whether rows can leave their groups.
     pub(super) is_retractable: bool,
     /// Whether a group holds its distinct values itself, instead of having a row for each.
@@ -61,7 +62,8 @@ impl Form {
         let is_in_table = is_revised
             && mode.is_table()
             && plan.aggregation.iter().any(|one| one.window.is_none() && one.having.is_none());
-        Self { layout, is_revised, is_retractable, has_sets, is_in_table }
+        let has_typed_keys = plan.has_typed_keys;
+        Self { layout, is_revised, has_typed_keys, is_retractable, has_sets, is_in_table }
     }
 
     /// The number of groups that a row changes.

@@ -4,15 +4,22 @@
 //! for that reason fails too, instead of counting as unmatched.
 
 use super::Step;
+use super::evaluation::FAN_OUT_MAX;
 use super::key_collisions::colliding_value;
+use super::rows::failed;
 use crate::streams::expression::{Expr, Operation};
 use crate::streams::family::mixed_error;
 use crate::streams::join::{self, Side, SourceRow, TableChange};
 use crate::streams::plan::{Column, Join, Source};
 use crate::streams::row_error::RowError;
 use crate::streams::row_type::DataType;
-use crate::streams::state::Section;
+use crate::streams::state::{Section, successor};
 use crate::streams::value::{Value, key_length, sort_key, text_of_key};
+
+/// The bytes of the waiting rows that one row reports, so that the reports fit in its step.
+const REPORTED_BYTES_MAX: usize = 64 << 10;
+/// The bytes that a report counts in addition to the row's values.
+const REPORT_OVERHEAD_BYTES: usize = 512;
 
 /// A key in which one value has the other type.
 struct AlikeKey {
@@ -25,7 +32,7 @@ impl Step<'_> {
     /// Whether this pipeline has the rows of a join key. A text has the place of the value that
     /// prints like it, so that one pipeline sees both.
     pub(super) fn owns_join_key(&self, key: &[u8]) -> bool {
-        if self.share.count == 1 || !self.plan.unites_alike_join_keys {
+        if self.share.count == 1 || !self.plan.has_typed_keys {
             return self.share.owns(key);
         }
         let mut united = Vec::with_capacity(key.len());
@@ -56,6 +63,44 @@ impl Step<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Fails the stored rows of an interval join that lack a partner, and would have this one but
+    /// for the type of its key. They keep waiting, but a LEFT JOIN no longer calls them unmatched.
+    pub(super) fn report_waiting_rows(
+        &mut self,
+        join: &Join,
+        side: Side,
+        key: &[u8],
+        row: &SourceRow,
+    ) {
+        let mut reported_bytes = 0;
+        // The row's key has been evaluated before.
+        for alike in self.alike_keys(join, side, key, row).unwrap_or_default() {
+            let mut from = Vec::new();
+            for _ in 0..FAN_OUT_MAX {
+                let candidate = |side, time, from| {
+                    join::next_candidate(join.kind, side, &alike.encoded, time, from, &self.state)
+                };
+                let Some((state_key, Ok(waiting))) = candidate(side, row.time, &from) else {
+                    break;
+                };
+                let is_settled =
+                    waiting.is_matched || candidate(side.other(), waiting.time, &[]).is_some();
+                from = successor(&state_key);
+                if is_settled {
+                    continue;
+                }
+                let error = mixed_error("JOIN", &alike.other, &alike.own);
+                self.reject_values(failed(error), &waiting.values);
+                reported_bytes += REPORT_OVERHEAD_BYTES;
+                reported_bytes += waiting.values.iter().map(Value::bytes).sum::<usize>();
+                self.state.write(state_key, &SourceRow { is_matched: true, ..waiting });
+                if reported_bytes > REPORTED_BYTES_MAX {
+                    return;
+                }
+            }
+        }
     }
 
     /// Joins the left rows again that fail, or no longer do, because a right row has come or gone.

@@ -237,6 +237,7 @@ impl Step<'_> {
         }
         let mut outcome = Ok(());
         let env = self.env;
+        let form = self.groups.form;
         let mut update = |row: &Contribution, sign| {
             self.groups.update(aggregation, row, sign, self.watermark, &mut self.state);
             if outcome.is_ok() {
@@ -255,7 +256,7 @@ impl Step<'_> {
             *version.contributions.entry(encoded).or_default() += 1;
         }
         for (encoded, count) in old.into_iter().filter(|(_, count)| *count > 0) {
-            if let Some(row) = Contribution::decode(&encoded) {
+            if let Some(row) = Contribution::decode(form, &encoded) {
                 (0..count).for_each(|_| update(&row, Sign::Retract));
             } else {
                 env.report_damaged_state();

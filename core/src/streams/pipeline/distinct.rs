@@ -62,7 +62,7 @@ impl Step<'_> {
     ) -> Result<Candidate, RowError> {
         let mut on = Vec::new();
         for part in &distinct.on {
-            on.push(part.value_for(values, self.env)?.canonical()?);
+            on.push(part.identity_for(values, self.root.has_typed_keys, self.env)?);
         }
         let key = short_key(&sort_key(&on));
         let mut rank = Vec::new();

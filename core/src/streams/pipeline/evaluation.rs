@@ -18,7 +18,7 @@ use crate::streams::plan::Column;
 use crate::streams::results::ResultRow;
 use crate::streams::row_error::RowError;
 use crate::streams::state::{bounded_key, short_key};
-use crate::streams::value::{Value, sort_key};
+use crate::streams::value::{Value, sort_key, text_of_key};
 
 /// The maximum number of rows that a join or UNNEST makes of one.
 pub(super) const FAN_OUT_MAX: usize = 2_000;
@@ -134,11 +134,12 @@ impl Step<'_> {
             self.is_revised && (self.mode.is_table() || self.plan.aggregation.is_some());
         let mut key = Vec::new();
         for part in &self.plan.key {
-            let value = part.value_for(values, self.env)?;
             key.push(match self.mode {
-                Mode::Batch => value.canonical()?.sortable()?,
-                _ if is_identity => value.canonical()?,
-                _ => value,
+                Mode::Batch => part.value_for(values, self.env)?.canonical()?.sortable()?,
+                _ if is_identity => {
+                    part.identity_for(values, self.root.has_typed_keys, self.env)?
+                }
+                _ => part.value_for(values, self.env)?,
             });
         }
         let key = match (self.mode, key.is_empty(), &self.plan.aggregation) {
@@ -298,6 +299,10 @@ impl Evaluated {
         let [only] = &values[..] else { return None };
         let Value::Text(text) = only.plain() else { return None };
         let key = sort_key(&[colliding_value(text)?]);
+        // The key of text with a branch may be JSON instead.
+        if only.is_distinct_by_tags() && text_of_key(&self.key()).is_none() {
+            return None;
+        }
         Some(if matches!(self, Self::Candidate(_)) { short_key(&key) } else { key })
     }
 

@@ -80,6 +80,10 @@ impl Step<'_> {
         row: &SourceRow,
     ) -> Result<(), RowError> {
         if let (JoinKind::Interval { lower, upper }, Some(key)) = (join.kind, key) {
+            // A row that has met no candidate has just looked for alike keys, and found none.
+            if self.is_revised && (row.is_matched || join.condition.is_some()) {
+                self.report_waiting_rows(join, side, key, row);
+            }
             self.progress.arrivals += 1;
             join::store(lower, upper, side, key, self.progress.arrivals, row, &mut self.state);
         } else if side == Side::Left {

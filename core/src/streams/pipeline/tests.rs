@@ -381,7 +381,7 @@ fn keyed(is_left: bool, key: u8, json: Option<&str>) -> InputMessage {
 }
 
 fn left_join() -> Plan {
-    Plan { distinct: None, unites_alike_join_keys: true, ..plan(Some(true), [false; 3]) }
+    Plan { distinct: None, has_typed_keys: true, ..plan(Some(true), [false; 3]) }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! One spelling for the JSON values that are equal as `jsonb`.
+//! One spelling for the values that are equal: as `jsonb`, and in their tags.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,27 @@ use super::error::ValueError;
 
 /// The maximum nesting of JSON values that are compared. Each level scans its text again.
 pub(super) const JSON_DEPTH_MAX: usize = 32;
+/// The identity of JSON `null`. No canonical JSON has white space, so no other value has it.
+const JSON_NULL_IDENTITY: &str = r#"{"@json": null}"#;
 
 impl Value {
+    /// Returns the value by which rows are grouped. Unlike [`Self::canonical`], it differs for the
+    /// bytes `abc` and the string `"YWJj"` of one union, and for JSON `null` and NULL.
+    pub(crate) fn identity(self) -> Result<Self, ValueError> {
+        if !self.is_distinct_by_tags() {
+            return self.canonical();
+        }
+        if self.is_json_null() {
+            return Ok(Self::Json(JSON_NULL_IDENTITY.to_owned()));
+        }
+        Ok(Self::Json(canonical_json(&self.to_document().into_explicit_json())?))
+    }
+
+    /// Whether the value differs from its plain form. Equal numbers are equal in any branch.
+    pub(crate) fn is_distinct_by_tags(&self) -> bool {
+        matches!(self, Self::Tagged(_)) && !self.plain().is_number()
+    }
+
     /// Returns an object or an array without white space, with sorted members and with its numbers
     /// in their shortest form. Any other value only loses its tags.
     pub(crate) fn canonical(self) -> Result<Self, ValueError> {

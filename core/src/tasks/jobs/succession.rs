@@ -84,7 +84,11 @@ impl JobDefinition {
     #[must_use]
     pub fn with_state_of(mut self, old: &Self) -> Self {
         self.starts.clone_from(&old.starts);
-        self.plan.unites_alike_join_keys = old.plan.unites_alike_join_keys;
+        self.plan.has_typed_keys = old.plan.has_typed_keys;
+        // The rows of one format keep one notation.
+        if self.plan.format == old.plan.format {
+            self.plan.writes_json_as_text &= old.plan.writes_json_as_text;
+        }
         self
     }
 }
@@ -269,13 +273,21 @@ fn can_change_results(old: &JobDefinition, new: &JobDefinition) -> bool {
         && old.plan.retains_for_mqtt == new.plan.retains_for_mqtt
 }
 
-/// Returns a plan without its reader schemas, the division of its join, and the options that decide
-/// when its watermark moves.
+/// Returns a plan without its reader schemas, the forms that a successor takes over, and the
+/// options that decide when its watermark moves.
 fn without_options(plan: &Plan) -> Plan {
-    let mut plan =
-        Plan { grace: 0, clock_tolerance: None, unites_alike_join_keys: false, ..plan.clone() };
+    let mut plan = Plan {
+        grace: 0,
+        clock_tolerance: None,
+        has_typed_keys: false,
+        writes_json_as_text: false,
+        ..plan.clone()
+    };
     plan.reader_schemas.clear();
-    plan.union_all.iter_mut().for_each(|branch| branch.reader_schemas.clear());
+    for branch in &mut plan.union_all {
+        branch.reader_schemas.clear();
+        branch.has_typed_keys = false;
+    }
     plan
 }
 

@@ -98,9 +98,9 @@ pub(super) fn plan_select(
         || select.having.is_some()
         || binder.slots().iter().any(|slot| matches!(slot, Slot::Aggregate(_)));
     let layout = Layout::new(binder);
-    let unites_alike_join_keys = join.is_some();
-    let plan = Plan { join, filter, grace, unites_alike_join_keys, ..Plan::of_source(source) };
+    let plan = Plan { join, filter, grace, ..Plan::of_source(source) };
     let mut plan = lay_out(&layout, plan, is_aggregated.then_some(grouping), results)?;
+    plan.has_typed_keys = has_keys(&plan);
     add_reader_schemas(&mut plan, catalog);
     if let Some((mut array, unnest)) = array.zip(select.unnest.as_ref()) {
         layout.over_source(&mut array);
@@ -112,6 +112,13 @@ pub(super) fn plan_select(
     }
     continuous::check(select, &plan, purpose, left.has_changes)?;
     Ok(Planned { plan, names, row_type, order })
+}
+
+fn has_keys(plan: &Plan) -> bool {
+    plan.join.is_some()
+        || plan.aggregation.is_some()
+        || plan.distinct.is_some()
+        || !plan.key.is_empty()
 }
 
 fn add_reader_schemas(plan: &mut Plan, catalog: &dyn Catalog) {

@@ -4,7 +4,9 @@ use sprawl_core::broker::log::ExtendedMessage;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::Offset;
 use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
-use sprawl_core::streams::{BRANCH_HEADER, BRANCH_VALUE, Environment, InputMessage, QueryRun};
+use sprawl_core::streams::{
+    BRANCH_HEADER, BRANCH_VALUE, Environment, InputMessage, JSON_NULLS_HEADER, QueryRun,
+};
 use sprawl_core::time::WallTime;
 
 use super::fixture::{Fixture, query};
@@ -14,19 +16,26 @@ const LONG: &str = r#"{"@branch":"long","@value":5}"#;
 /// Runs a query over one message of the topic `t`, as a job writes it or else as a user does. In
 /// the payload and the result, `LONG` stands for that wrapper.
 fn run(sql: &str, payload: &str, is_from_job: bool) -> String {
+    let header = is_from_job.then_some((BRANCH_HEADER, BRANCH_VALUE));
+    run_over(sql, &[(payload, header)])
+}
+
+/// The same for several payloads, each with at most one header.
+fn run_over(sql: &str, messages: &[(&str, Option<(&str, &'static str)>)]) -> String {
     let view = View { level: SAFE_DEFAULTS_LEVEL, ..View::default() };
     let env = Environment::new(&view, &Fixture);
-    let header = is_from_job.then(|| (BRANCH_HEADER.to_owned(), Some(BRANCH_VALUE.into())));
-    let message = ExtendedMessage {
-        payload: Some(payload.replace("LONG", LONG).into()),
-        headers: header.into_iter().collect(),
-        ..ExtendedMessage::default()
-    };
-    let topic = "t".parse().expect("a name");
-    let input =
-        InputMessage { topic, partition: 0, offset: Offset(0), stored: WallTime(0), message };
     let mut run = QueryRun::once(query(sql).plan, Vec::new(), 100);
-    run.push(&input, &env).expect("a small state");
+    for (offset, (payload, header)) in (0..).map(Offset).zip(messages) {
+        let header = header.map(|(name, value)| (name.to_owned(), Some(value.into())));
+        let message = ExtendedMessage {
+            payload: Some(payload.replace("LONG", LONG).into()),
+            headers: header.into_iter().collect(),
+            ..ExtendedMessage::default()
+        };
+        let topic = "t".parse().expect("a name");
+        let input = InputMessage { topic, partition: 0, offset, stored: WallTime(0), message };
+        run.push(&input, &env).expect("a small state");
+    }
     let rows = run.finish(&env).rows;
     assert_eq!(run.first_error(), None, "{sql}");
     String::from_utf8_lossy(&rows.concat()).replace(LONG, "LONG")
@@ -108,4 +117,40 @@ fn object_of_a_user_is_never_a_branch() {
             expected.replace(LONG, "LONG")
         );
     }
+}
+
+/// Returns the number of different values of `v`, which every way of counting must agree on.
+fn distinct_values(messages: &[(&str, Option<(&str, &'static str)>)]) -> usize {
+    let rows = |sql| run_over(sql, messages).matches(r#""one":1"#).count();
+    let groups = rows("SELECT 1 AS one FROM t GROUP BY v");
+    assert_eq!(rows("SELECT DISTINCT v, 1 AS one FROM t"), groups);
+    assert_eq!(rows("SELECT DISTINCT ON (v) 1 AS one FROM t"), groups);
+    groups
+}
+
+#[test]
+fn branches_keep_values_apart_unless_they_are_numbers() {
+    let header = Some((BRANCH_HEADER, BRANCH_VALUE));
+    let bytes = r#"{"@branch":"bytes","@value":"YWJj"}"#;
+    for (tagged, plain, count) in [
+        (bytes.to_owned(), r#""YWJj""#, 2),
+        (format!("[{bytes}]"), r#"["YWJj"]"#, 2),
+        (LONG.to_owned(), "5", 1),
+    ] {
+        let tagged = format!(r#"{{"v":{tagged}}}"#);
+        let plain = format!(r#"{{"v":{plain}}}"#);
+        let messages = [(tagged.as_str(), header), (&plain, None), (&tagged, header)];
+        assert_eq!(distinct_values(&messages), count, "{tagged}");
+        let sql = "SELECT COUNT(DISTINCT v) AS a, CARDINALITY(ARRAY_AGG(DISTINCT v)) AS b FROM t";
+        assert_eq!(run_over(sql, &messages), format!(r#"{{"a":{count},"b":{count}}}"#));
+    }
+}
+
+#[test]
+fn json_null_is_a_value_of_its_own() {
+    let null = r#"{"v":null}"#;
+    let header = Some((JSON_NULLS_HEADER, r#"["v"]"#));
+    let messages = [(null, header), (null, None), (null, header), (r#"{"v":"null"}"#, None)];
+    assert_eq!(distinct_values(&messages), 3);
+    assert_eq!(run_over("SELECT COUNT(DISTINCT v) AS n FROM t", &messages), r#"{"n":2}"#);
 }

@@ -105,7 +105,9 @@ fn list_fails_if_its_order_depends_on_types() {
 #[test]
 fn join_rejects_a_key_that_differs_only_in_type() {
     let row = |topic, id: &str| (topic, format!(r#"{{"id":{id},"ts":1}}"#));
-    for (right, bounds) in [("customers", ""), ("payments", "AND b.ts BETWEEN a.ts AND a.ts + 1")] {
+    // The right rows of an interval join miss their partners too.
+    let interval = "AND b.ts BETWEEN a.ts AND a.ts + 1";
+    for (right, bounds, failed) in [("customers", "", 2), ("payments", interval, 4)] {
         let sql = format!("SELECT a.id, b.ts FROM t a LEFT JOIN {right} b ON a.id = b.id {bounds}");
         let messages = [
             row(right, "1"),
@@ -114,7 +116,22 @@ fn join_rejects_a_key_that_differs_only_in_type() {
             row("t", "2.0"),
             row("t", "3"),
         ];
-        assert_eq!(run(&sql, &messages), Ok((r#"{"id":3,"ts":null}"#.to_owned(), 2)), "{sql}");
+        let unmatched = r#"{"id":3,"ts":null}"#.to_owned();
+        assert_eq!(run(&sql, &messages), Ok((unmatched, failed)), "{sql}");
+    }
+}
+
+#[test]
+fn interval_join_counts_a_missed_partner_in_any_order() {
+    let row = |topic, id: &str| (topic, format!(r#"{{"id":{id},"ts":1}}"#));
+    let sql = "SELECT a.id, b.ts FROM t a LEFT JOIN payments b \
+        ON a.id = b.id AND b.ts BETWEEN a.ts AND a.ts";
+    let mut messages = [row("t", "2"), row("t", r#""2""#), row("payments", r#""2""#)];
+    for _ in 0..messages.len() {
+        let (rows, failed) = run(sql, &messages).expect("a result");
+        assert_eq!(rows, r#"{"id":"2","ts":1}"#, "{messages:?}");
+        assert!(failed > 0, "{messages:?}");
+        messages.rotate_left(1);
     }
 }
 
@@ -125,9 +142,9 @@ fn join_notices_a_key_of_another_type_after_many_of_one() {
     let mut messages = vec![row("t", "1"), row("payments", "2"), row("t", "3")];
     assert_eq!(run(sql, &messages), Ok((String::new(), 0)));
     messages.extend([row("payments", r#""4""#), row("t", "4"), row("payments", r#""3""#)]);
-    assert_eq!(run(sql, &messages), Ok((String::new(), 2)));
+    assert_eq!(run(sql, &messages), Ok((String::new(), 4)));
     messages.push(row("payments", "4"));
-    assert_eq!(run(sql, &messages), Ok((r#"{"id":4}"#.to_owned(), 2)));
+    assert_eq!(run(sql, &messages), Ok((r#"{"id":4}"#.to_owned(), 4)));
 }
 
 #[test]

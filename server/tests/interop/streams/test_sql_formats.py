@@ -237,6 +237,22 @@ def test_table_keeps_the_branches_of_its_keys_and_aggregates(node, name):
     assert run(node, f"SELECT k, n + 1 AS n FROM {name}_max")["rows"] == [row | {"n": 6}]
 
 
+@pytest.mark.parametrize("tasks", [1, 3])
+def test_table_keeps_bytes_apart_from_the_string_of_their_base64(node, name, tasks):
+    schema = record("R", ("k", ["bytes", "string"]))
+    schema_id = client(node).register_schema(f"{name}-value", schema)
+    as_bytes = b"\0\x06" + base64.b64decode("1234")
+    for body in (as_bytes, b"\x02\x081234", as_bytes):
+        send(node, name, schema_id, body)
+    select = f"SELECT k, COUNT(*) AS n FROM {name} GROUP BY k"
+    run(node, f"CREATE TABLE {name}_counts WITH (parallelism = {tasks}) AS {select}")
+    settle(node, f"{name}_counts")
+    rows = [{"k": "1234", "n": 1}, {"k": {"@branch": "bytes", "@value": "1234"}, "n": 2}]
+    assert run(node, f"SELECT * FROM {name}_counts ORDER BY n")["rows"] == rows
+    keys = {message["key"] for message in messages(node, f"{name}_counts")}
+    assert keys == {"1234", '{"@branch":"bytes","@value":"1234"}'}
+
+
 def test_plain_json_with_the_members_of_a_named_branch_is_not_changed(node, name):
     rows = [{"j": {"@branch": kind, "@value": None}} for kind in ("json", "string")]
     publish(node, name, [json.dumps(row, separators=(",", ":")) for row in rows])
