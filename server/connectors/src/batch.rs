@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sprawl_core::streams::{Document, Tags};
 use sprawl_core::tasks::connectors::InsertRecord;
-use sprawl_schemas::{Notations, WrittenNames};
+use sprawl_schemas::{Notations, NumberUnits, WrittenNames};
 
 /// The maximum number of messages and dead letters in a [`SourceBatch`].
 pub const SOURCE_MESSAGES_MAX: usize = 1_000;
@@ -82,6 +82,8 @@ pub struct SinkMessage {
     pub notations: Option<Arc<Notations>>,
     /// The same for the key.
     pub key_notations: Option<Arc<Notations>>,
+    /// The units that columns of numbers keep for the payload's times.
+    pub number_units: Option<Arc<NumberUnits>>,
     /// The payload's fields that an older schema has written under another name, or not at all.
     pub written_names: WrittenNames,
 }

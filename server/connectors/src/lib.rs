@@ -61,7 +61,7 @@ pub use s3::S3SinkConfig;
 pub use secrets::Secrets;
 #[cfg(madsim)]
 pub use simulated::{ConnectorConfig, Environment, has_outside_systems, open, set_outside_systems};
-pub use sprawl_schemas::Notations;
+pub use sprawl_schemas::{Notations, NumberUnits};
 #[cfg(not(madsim))]
 pub use tls::{check_ca_pem, tls_client_config};
 pub use traffic::{count_outside_bytes, outside_bytes};

@@ -41,6 +41,7 @@ mod schema_text;
 mod shape;
 #[cfg(madsim)]
 mod simulated;
+mod stored_shape;
 pub mod wire;
 
 pub use columns::{Column, Columns};
@@ -48,7 +49,7 @@ pub use error::{SchemaError, Violation};
 pub use evolution::{Evolution, ResolvedFields, WrittenNames};
 pub use limits::{MESSAGE_DEPTH_MAX, REFERENCES_MAX, SCHEMA_BYTES_MAX};
 pub use metadata::Metadata;
-pub use notation::{Notation, Notations, TimeUnit};
+pub use notation::{Notation, Notations, NumberUnits, TimeUnit};
 pub use reference::Reference;
 pub use schema::{Format, Schema, can_read};
 pub use shape::Shape;

@@ -3,8 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use bigdecimal::BigDecimal;
 use jiff::SignedDuration;
 use jiff::civil::Time;
+use serde::{Deserialize, Serialize};
 
 use crate::input::{EPOCH, Input};
 use crate::output::Output;
@@ -12,14 +14,17 @@ use crate::output::Output;
 /// The notation of each top-level field that has one, by name. That of an array is its items'.
 pub type Notations = BTreeMap<String, Notation>;
 
+/// The unit in which a column of numbers counts the time of a top-level field, by name.
+pub type NumberUnits = BTreeMap<String, TimeUnit>;
+
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
 pub(crate) const NANOS_PER_DAY: i128 = 86_400_000_000_000;
 /// The counts that Debezium writes for PostgreSQL's infinite timestamps, whatever their unit.
 const DEBEZIUM_INFINITY: i64 = 9_223_372_036_825_200_000;
 const DEBEZIUM_MINUS_INFINITY: i64 = -9_223_372_036_832_400_000;
 
-/// The meaning of a field's JSON.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The meaning of a field's JSON. It is stored by the names of its variants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Notation {
     /// Days since the Unix epoch.
     Date,
@@ -43,8 +48,8 @@ pub enum Notation {
     Unsigned,
 }
 
-/// The unit of a count.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The unit of a count. It is stored by the names of its variants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TimeUnit {
     /// Milliseconds.
     Millis,
@@ -93,6 +98,27 @@ impl Notation {
             self,
             Self::Date | Self::TimeOfDay(_) | Self::LocalTimestamp(_) | Self::Duration(_)
         )
+    }
+
+    /// Returns the unit in which a message stores the time.
+    pub fn stored_unit(self) -> Option<TimeUnit> {
+        match self {
+            Self::TimeOfDay(unit) | Self::LocalTimestamp(unit) => Some(unit),
+            Self::Timestamp(unit) | Self::Duration(unit) => Some(unit),
+            _ => None,
+        }
+    }
+
+    /// Returns the unit of the number in the time's JSON.
+    pub fn json_unit(self) -> Option<TimeUnit> {
+        if let Self::Timestamp(_) = self { Some(TimeUnit::Millis) } else { self.stored_unit() }
+    }
+
+    /// Converts the JSON of a time to another unit. Returns `None` if it is not such a number.
+    pub fn number_in(self, unit: TimeUnit, json: &str) -> Option<String> {
+        let number = Input::parse(json).ok()?.decimal().ok()?;
+        let nanos = number * BigDecimal::from(self.json_unit()?.nanos());
+        Some((nanos / BigDecimal::from(unit.nanos())).normalized().to_plain_string())
     }
 
     /// Returns PostgreSQL's name for the type.

@@ -41,6 +41,12 @@ pub(super) fn bytea_text(bytes: &[u8]) -> String {
     format!(r"\x{}", hex(bytes))
 }
 
+/// Returns whether a column has numbers, or arrays of them.
+pub(super) fn holds_numbers(column: &Column) -> bool {
+    DataType::of_postgres(column.sql_type.trim_end_matches("[]")).is_number()
+        || matches!(column.kind, ValueKind::Integer | ValueKind::Decimal)
+}
+
 fn field(
     column: &Column,
     json: &str,
@@ -67,8 +73,7 @@ fn value(column: &Column, json: &str, notation: Option<Notation>) -> Result<Stri
     }
     let element = column.sql_type.trim_end_matches("[]");
     let data_type = DataType::of_postgres(element);
-    let holds_numbers =
-        data_type.is_number() || matches!(column.kind, ValueKind::Integer | ValueKind::Decimal);
+    let holds_numbers = holds_numbers(column);
     let keeps_count = holds_numbers || matches!(data_type, DataType::Text | DataType::Char);
     let is_number = json.starts_with(|c: char| c.is_ascii_digit() || c == '-');
     // A message key has a count as text.

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use sprawl_core::streams::Part;
 use sprawl_schemas::Notation;
 
+use super::field_value::holds_numbers;
 use super::row::RowError;
-use super::table::{Table, ValueKind};
+use super::table::{Column, Table, ValueKind};
 use crate::batch::SinkMessage;
 use crate::column_value;
 
@@ -39,7 +40,10 @@ pub(super) fn payload_values(
             Some(index) if table.columns[index].kind == ValueKind::Json => {
                 values.insert(index, value.explicit_json().into_owned());
             }
-            Some(index) => drop(values.insert(index, value.json().to_owned())),
+            Some(index) => {
+                let count = in_unit_of_column(&table.columns[index], message, field, value.json());
+                values.insert(index, count.unwrap_or_else(|| value.json().to_owned()));
+            }
             None if ignores_unknown_fields => {}
             None => {
                 let table = table.quoted.clone();
@@ -59,6 +63,26 @@ pub(super) fn payload_notation(message: &SinkMessage, column: &str) -> Option<No
         Some(_) | None => column,
     };
     message.notations.as_ref()?.get(field).copied()
+}
+
+/// Converts a time for a column of numbers, whose unit stays while the field's schema evolves.
+fn in_unit_of_column(
+    column: &Column,
+    message: &SinkMessage,
+    field: &str,
+    json: &str,
+) -> Option<String> {
+    let unit = *message.number_units.as_ref()?.get(field)?;
+    let notation = *message.notations.as_ref()?.get(field)?;
+    if notation.json_unit() == Some(unit) || !holds_numbers(column) {
+        return None;
+    }
+    if !json.starts_with('[') {
+        return notation.number_in(unit, json);
+    }
+    let items = Part::plain(json).items().ok()?.into_iter().map(Part::json);
+    let items = items.map(|item| notation.number_in(unit, item).unwrap_or_else(|| item.to_owned()));
+    Some(format!("[{}]", items.collect::<Vec<_>>().join(",")))
 }
 
 /// Whether a column gets the schema's default for a field that a message lacks. As a key, it would

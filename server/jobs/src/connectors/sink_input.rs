@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use sprawl_connectors::{Batching, Notations, SinkBatch, SinkMessage};
+use sprawl_connectors::{Batching, Notations, NumberUnits, SinkBatch, SinkMessage};
 use sprawl_core::broker::log::{ExtendedMessage, Record};
 use sprawl_core::broker::origin_headers::is_for_other;
 use sprawl_core::broker::request::{FetchFrom, Request};
@@ -66,6 +66,7 @@ struct BatchNotations {
     topic: TopicNotations,
     /// Those of the messages that name no schema.
     plain: Option<Arc<Notations>>,
+    number_units: Option<Arc<NumberUnits>>,
     /// The newest schema, if its format has rules of evolution.
     reader: Option<u32>,
 }
@@ -269,8 +270,9 @@ impl Connectors {
                 message.set_document(document);
                 message.content_type = Some("application/json".to_owned());
                 if input.is_exact {
-                    message.notations =
-                        Some(self.batch_notations(input).topic.of_message(notations));
+                    let known = self.batch_notations(input);
+                    message.notations = Some(known.topic.of_message(notations));
+                    message.number_units.clone_from(&known.number_units);
                     message.written_names = written_names;
                 }
             }
@@ -293,7 +295,9 @@ impl Connectors {
             let reader = schemas.reader_schema(&view, None, &input.topic);
             let topic = topic_notations(schemas, &view, &input.topic);
             let plain = Some(topic.of_plain_message()).filter(|all| !all.is_empty());
-            BatchNotations { topic, plain: plain.map(Arc::new), reader }
+            let units = Some(schemas.number_units(&view, &input.topic));
+            let number_units = units.filter(|all| !all.is_empty()).map(Arc::new);
+            BatchNotations { topic, plain: plain.map(Arc::new), number_units, reader }
         })
     }
 

@@ -1,7 +1,7 @@
 //! Recognizes the topics that a job or a source connector once wrote.
 
 use sprawl_core::cluster::metadata::{
-    CatalogChange, SettingKey, SettingScope, SettingValue, View, WriteMode,
+    SettingKey, SettingScope, SettingUpdate, SettingValue, View, WriteMode,
 };
 use sprawl_core::ids::TopicName;
 use sprawl_core::streams::RowType;
@@ -30,13 +30,12 @@ pub(super) fn removal(view: &View, topic: &TopicName) -> Option<&'static str> {
     }
 }
 
-/// Returns the change that marks a job's output, unless its recorded columns do so already.
-pub(super) fn mark(view: &View, topic: &TopicName) -> Option<CatalogChange> {
+/// Returns the update that marks a job's output, unless its recorded columns do so already.
+pub(super) fn mark(view: &View, topic: &TopicName) -> Option<SettingUpdate> {
     let is_needed = view.topics.contains_key(topic)
         && !matches!(view.settings.write_mode(topic), WriteMode::Mirror(_))
         && removal(view, topic).is_none();
-    let updates = vec![(key(topic), Some(SettingValue::Flag(true)))];
-    is_needed.then_some(CatalogChange { updates, topics: Vec::new() })
+    is_needed.then(|| (key(topic), Some(SettingValue::Flag(true))))
 }
 
 fn key(topic: &TopicName) -> SettingKey {

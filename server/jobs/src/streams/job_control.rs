@@ -11,8 +11,10 @@ use sprawl_server_formats::size;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError};
 
+use super::former_writers;
 use super::job::{JobEntry, check_name, no_job};
 use super::job_status::{JobInfo, JobState};
+use super::notations::record_last;
 use crate::Jobs;
 
 /// The maximum number of times that a resumed job's status is read again while it shows a failure.
@@ -103,9 +105,15 @@ impl Jobs {
     }
 
     pub(super) async fn delete_job(&self, job: &JobEntry) -> Result<(), ServiceError> {
-        let mark = |view: &View| super::former_writers::mark(view, &job.definition.output);
-        if mark(&self.service.view()).is_some() {
-            let plan = |view: &View| Ok((mark(view).unwrap_or_default(), ()));
+        let schemas = self.service.schemas().cache().clone();
+        // The topic keeps what its rows need from the job.
+        let last_updates = |view: &View| -> Vec<_> {
+            let mark = former_writers::mark(view, &job.definition.output);
+            mark.into_iter().chain(record_last(&schemas, view, &job.definition)).collect()
+        };
+        if !last_updates(&self.service.view()).is_empty() {
+            let change = |updates| CatalogChange { updates, topics: Vec::new() };
+            let plan = |view: &View| Ok((change(last_updates(view)), ()));
             match self.service.edit_catalog(plan).await {
                 // A full catalog must not prevent the deletion that makes room in it.
                 Ok(()) | Err(ServiceError::Refused(Refused::Settings(_))) => {}

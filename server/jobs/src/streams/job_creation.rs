@@ -8,7 +8,7 @@ use sprawl_core::cluster::metadata::{CatalogChange, SettingKey, SettingUpdate, V
 use sprawl_core::cluster::topic::{DEAD_LETTERS, TopicConfig};
 use sprawl_core::fair_share::FairShare;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
-use sprawl_core::streams::{Division, Plan, RowType};
+use sprawl_core::streams::{Division, OutputFormat, Plan, RowType};
 use sprawl_core::tasks::INPUTS_MAX;
 use sprawl_core::tasks::jobs::{
     JOB_PREFIX, JobControl, JobDefinition, JobRevision, PARALLELISM_MAX, job_topic,
@@ -25,8 +25,9 @@ use sprawl_sql::{CreateJob, JobKind, Start, custom_functions};
 use super::advice::is_change_stream;
 use super::job::{JobEntry, UNNAMED_TOPIC, check_name};
 use super::job_control::check_state_limit;
+use super::notations::record_new;
 use super::query::topics_in_order;
-use super::time_units::check_output;
+use super::time_units::{check_output, check_successor};
 use crate::Jobs;
 
 /// The pool of jobs of a cluster.
@@ -46,7 +47,9 @@ impl Jobs {
         let partitions = statement.options.partitions;
         let mut job = self.define_job(caller, sql, statement).await?;
         let exists = basis.topics.contains_key(&job.topic);
+        let schemas = self.service.schemas().cache().clone();
         if !exists {
+            check_successor(&schemas, basis, None, &job.definition)?;
             self.service.memory().check_for_state()?;
             job.revision.schema = self.schema_of_results(caller, &job).await?;
         }
@@ -67,7 +70,11 @@ impl Jobs {
                 check_job(view, basis, &job)?;
                 check_share(view, granted.as_ref()).inspect_err(|_| is_over_share = true)?;
                 let mut change = creation(view, &job, partitions);
-                change.updates.extend(output_type(view, &job.definition, false));
+                // Like its columns, the notations of a job do not apply to the rows of others.
+                if let Some(columns) = output_type(view, &job.definition, false) {
+                    change.updates.push(columns);
+                    change.updates.extend(record_new(&schemas, view, &job.definition));
+                }
                 Ok((change, (job.clone(), true)))
             }
         });
@@ -93,7 +100,11 @@ impl Jobs {
         sql: String,
         statement: CreateJob,
     ) -> Result<JobEntry, ServiceError> {
-        let CreateJob { name, kind, plan, options, explanation, .. } = statement;
+        let CreateJob { name, kind, mut plan, options, explanation, .. } = statement;
+        // Such a job registers its own schema.
+        plan.writes_json_as_text =
+            matches!(plan.format, Some(OutputFormat::Avro | OutputFormat::Protobuf))
+                && required_subject(&self.service.view(), &options.topic).is_none();
         let mut definition = JobDefinition {
             sql,
             explanation,

@@ -23,6 +23,7 @@ use super::history::PartitionCursor;
 use super::job::JobEntry;
 use super::job_control::Intent;
 use super::job_creation::{check_definition, creation, output_type};
+use super::notations::record_new;
 use super::time_units::check_successor;
 use crate::Jobs;
 
@@ -49,7 +50,8 @@ impl Jobs {
         let accepts_loss = statement.options.accepts_data_loss;
         let mut new = self.define_job(caller, sql, statement).await?;
         check_replacement(&old, &new)?;
-        check_successor(self.service.schemas().cache(), basis, &old.definition, &new.definition)?;
+        let schemas = self.service.schemas().cache().clone();
+        check_successor(&schemas, basis, Some(&old.definition), &new.definition)?;
         let succession = self.succession(caller, basis, &old, &new).await?;
         let before = &*old.definition;
         let after = (*new.definition).clone();
@@ -76,6 +78,7 @@ impl Jobs {
             check_definition(view, basis, &job)?;
             let mut change = creation(view, &job, partitions);
             change.updates.extend(output_type(view, &job.definition, true));
+            change.updates.extend(record_new(&schemas, view, &job.definition));
             Ok((change, job))
         });
         let job = self.service.quotas().within_topic_quota(caller, outputs, replace).await?;

@@ -31,6 +31,7 @@ mod missing_readers;
 mod names;
 mod notations;
 mod query;
+mod recorded_shapes;
 mod restoration;
 mod slots;
 mod source_types;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::metadata::{SettingUpdate, View, WriteMode};
 use sprawl_core::ids::TopicName;
 use sprawl_core::streams::expression::{Function, Operation, Operator};
 use sprawl_core::streams::{
@@ -16,6 +16,8 @@ use sprawl_core::tasks::jobs::JobDefinition;
 use sprawl_server_service::schemas::{
     Notation, SchemaCache, Shape, TopicNotations, required_subject,
 };
+
+use super::recorded_shapes;
 
 /// The maximum number of jobs through which the fields of one topic are followed.
 const JOBS_MAX: usize = 32;
@@ -37,6 +39,33 @@ pub(super) fn branch_shapes(schemas: &SchemaCache, view: &View, plan: &Plan) -> 
     Search { schemas, view, jobs: 0 }.branches(plan)
 }
 
+/// Returns the update that records the notations of a job that is created or replaced. The columns
+/// that only older rows have keep theirs.
+pub(super) fn record_new(
+    schemas: &SchemaCache,
+    view: &View,
+    job: &JobDefinition,
+) -> Option<SettingUpdate> {
+    let row = job.plan.row_type.as_ref()?;
+    let mut shapes = recorded_shapes::read(view, &job.output);
+    shapes.retain(|name, _| !row.is_open && row.field(name).is_none());
+    shapes.extend(Search { schemas, view, jobs: 0 }.written(&job.plan));
+    recorded_shapes::update(view, &job.output, shapes)
+}
+
+/// Returns the update that records what a job has come to copy since its creation.
+pub(super) fn record_last(
+    schemas: &SchemaCache,
+    view: &View,
+    job: &JobDefinition,
+) -> Option<SettingUpdate> {
+    let is_local = !matches!(view.settings.write_mode(&job.output), WriteMode::Mirror(_));
+    RowType::of_topic(view, &job.output).filter(|_| is_local)?;
+    let mut shapes = recorded_shapes::read(view, &job.output);
+    shapes.extend(Search { schemas, view, jobs: 0 }.written(&job.plan));
+    recorded_shapes::update(view, &job.output, shapes)
+}
+
 struct Search<'a> {
     schemas: &'a SchemaCache,
     view: &'a View,
@@ -51,8 +80,20 @@ impl Search<'_> {
     /// `reader` is the schema with which a job reads the topic.
     fn of(&mut self, topic: &TopicName, reader: Option<u32>) -> TopicNotations {
         let mut found = self.schemas.topic_notations(self.view, topic, reader);
-        let Some(plan) = self.writer(topic) else { return found };
-        let mut branches = self.branches(&plan).into_iter();
+        if required_subject(self.view, topic).is_some() {
+            return found;
+        }
+        let mut shapes = recorded_shapes::read(self.view, topic);
+        if let Some(plan) = self.writer(topic) {
+            shapes.extend(self.written(&plan));
+        }
+        shapes.into_iter().for_each(|(name, shape)| found.add_copy(name, shape));
+        found
+    }
+
+    /// Returns the shapes that all results of a plan have.
+    fn written(&mut self, plan: &Plan) -> ResultShapes {
+        let mut branches = self.branches(plan).into_iter();
         let mut shapes = branches.next().unwrap_or_default();
         for other in branches {
             shapes.retain(|name, shape| other.get(name) == Some(shape));
@@ -66,8 +107,7 @@ impl Search<'_> {
                 }
             }
         }
-        shapes.into_iter().for_each(|(name, shape)| found.add_copy(name, shape));
-        found
+        shapes
     }
 
     fn branches(&mut self, plan: &Plan) -> Vec<ResultShapes> {
@@ -80,7 +120,7 @@ impl Search<'_> {
     /// Returns the plan of the job that decides about the types of a topic's fields.
     fn writer(&mut self, topic: &TopicName) -> Option<Plan> {
         self.jobs += 1;
-        if self.jobs > JOBS_MAX || required_subject(self.view, topic).is_some() {
+        if self.jobs > JOBS_MAX {
             return None;
         }
         // Only the output of a job has this, and looking for the job can decode all of them.

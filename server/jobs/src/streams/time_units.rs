@@ -7,13 +7,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::streams::{DataType, Plan};
+use sprawl_core::streams::{DataType, Plan, RowType};
 use sprawl_core::tasks::jobs::JobDefinition;
 use sprawl_server_service::ServiceError;
 use sprawl_server_service::schemas::{Notation, SchemaCache, Shape, TimeUnit, required_subject};
 use sprawl_sql::{Step, TimeCount};
 
 use super::notations::{ResultShapes, branch_shapes};
+use super::recorded_shapes;
 
 /// The maximum number of nested values that are compared for one column.
 const COMPARISONS_MAX: usize = 10_000;
@@ -76,38 +77,48 @@ pub(super) fn check_output(
     results.try_for_each(|own| check(&own, required, "the topic's schema", advice))
 }
 
-/// Checks that the new rows of a stream agree with those that it has written.
+/// Checks that the new rows of a stream agree with those that its topic has. `old` is the job that
+/// it replaces.
 pub(super) fn check_successor(
     schemas: &SchemaCache,
     view: &View,
-    old: &JobDefinition,
+    old: Option<&JobDefinition>,
     new: &JobDefinition,
 ) -> Result<(), ServiceError> {
     // A table writes its rows again, and a required schema gives all rows one unit.
     if new.is_table || required_subject(view, &new.output).is_some() {
         return Ok(());
     }
-    let Some(written) = with_typed_times(schemas, view, &old.plan).next() else { return Ok(()) };
+    let mut written = recorded_shapes::read(view, &new.output);
+    if let Some(old) = old {
+        written.extend(branch_shapes(schemas, view, &old.plan).into_iter().take(1).flatten());
+    }
+    add_typed_times(&mut written, RowType::of_topic(view, &new.output).as_ref());
     let advice = "rename the column, or create a job with another topic";
     let mut results = with_typed_times(schemas, view, &new.plan);
     results.try_for_each(|own| check(&own, &written, "the rows already written", advice))
 }
 
-/// Returns the shapes of each `SELECT`, in which a computed timestamp counts milliseconds.
+/// Returns the shapes of each `SELECT`, with those of its timestamps.
 fn with_typed_times<'a>(
     schemas: &SchemaCache,
     view: &View,
     plan: &'a Plan,
 ) -> impl Iterator<Item = ResultShapes> + use<'a> {
     branch_shapes(schemas, view, plan).into_iter().map(|mut shapes| {
-        for field in plan.row_type.iter().flat_map(|row| &row.fields) {
-            if matches!(field.data_type, DataType::Timestamp | DataType::TimestampTz) {
-                let millis = || Arc::new(Shape::Value(Notation::Timestamp(TimeUnit::Millis)));
-                shapes.entry(field.name.clone()).or_insert_with(millis);
-            }
-        }
+        add_typed_times(&mut shapes, plan.row_type.as_ref());
         shapes
     })
+}
+
+/// A computed timestamp counts milliseconds.
+fn add_typed_times(shapes: &mut ResultShapes, row: Option<&RowType>) {
+    for field in row.iter().flat_map(|row| &row.fields) {
+        if matches!(field.data_type, DataType::Timestamp | DataType::TimestampTz) {
+            let millis = || Arc::new(Shape::Value(Notation::Timestamp(TimeUnit::Millis)));
+            shapes.entry(field.name.clone()).or_insert_with(millis);
+        }
+    }
 }
 
 fn check(

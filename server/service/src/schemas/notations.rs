@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::TopicName;
-use sprawl_schemas::{Notations, Shape};
+use sprawl_schemas::{Column, Format, Notations, NumberUnits, Shape, TimeUnit};
 
 use super::cache::SchemaCache;
 use super::rows::value_subject;
@@ -42,6 +42,48 @@ impl SchemaCache {
         });
         TopicNotations(fields.collect())
     }
+
+    /// Finds the times whose JSON has changed its unit with a version of a topic's Avro schema. A
+    /// column of numbers keeps the first unit, because it has rows in that.
+    pub fn number_units(&self, view: &View, topic: &TopicName) -> NumberUnits {
+        let subject = value_subject(view, topic).and_then(|name| Registry(view).subject(&name));
+        let Ok(subject) = subject else { return NumberUnits::new() };
+        let newest = subject.live().next_back().map(|one| self.get(Registry(view), one.id));
+        let avro = newest.and_then(Result::ok).filter(|one| one.format() == Format::Avro);
+        let mut columns = avro.and_then(|one| one.columns()).map_or(Vec::new(), |all| all.columns);
+        columns.retain(|column| json_unit(column).is_some());
+        let mut units = NumberUnits::new();
+        if columns.is_empty() {
+            return units;
+        }
+        // The oldest version comes last, and so decides.
+        for older in self.older_schemas(view, &subject).iter().filter_map(|one| one.columns()) {
+            for column in &columns {
+                let is_same =
+                    |one: &&Column| one.name == column.name || column.aliases.contains(&one.name);
+                let former = older.columns.iter().find(is_same);
+                let Some(unit) = former.and_then(|former| former_unit(former, column)) else {
+                    continue;
+                };
+                for name in std::iter::once(&column.name).chain(&column.aliases) {
+                    units.insert(name.clone(), unit);
+                }
+            }
+        }
+        units
+    }
+}
+
+fn json_unit(column: &Column) -> Option<TimeUnit> {
+    column.shape.as_ref()?.notation()?.json_unit()
+}
+
+/// As in Avro, a plain integer is a count in the unit that a later version gives it.
+fn former_unit(former: &Column, newest: &Column) -> Option<TimeUnit> {
+    if former.shape.is_none() && matches!(former.sql_type.as_str(), "integer" | "bigint") {
+        return newest.shape.as_ref()?.notation()?.stored_unit();
+    }
+    json_unit(former)
 }
 
 impl TopicNotations {

@@ -160,11 +160,49 @@ def test_times_of_different_units_do_not_meet_in_one_column(servers):
     assert sql_jobs.run(node, "SELECT made FROM strict")["rows"] == [{"made": 1}]
 
 
+def test_topic_keeps_its_units_without_its_job_and_the_source(servers):
+    node = servers.node
+    micros = {"type": "long", "connect.name": "io.debezium.time.MicroTimestamp"}
+    prefix = servers.register("events-value", record(id="long", made=micros))
+    servers.publish("events", [prefix + b"\x02\xd0\x0f"])
+    sql_jobs.run(node, "CREATE STREAM copies AS SELECT id, made FROM events")
+    sql_jobs.settle(node, "copies")
+    node.call("DELETE", "/registry/subjects/events-value")
+    sql_jobs.run(node, "DROP STREAM copies")
+    rows = sql_jobs.run(node, "SELECT made::timestamp::text AS made FROM copies")["rows"]
+    assert rows == [{"made": "1970-01-01 00:00:00.001"}]
+    columns = [Column("id", "bigint"), Column("made", "timestamp")]
+    servers.add_table("copies", "copies", columns)
+    servers.await_sink("copies", 1)
+    row = {"id": 1, "made": instant(1_000).replace(tzinfo=None)}
+    assert table_rows(servers.postgres, "copies", columns) == [row]
+    again = "CREATE STREAM copies AS SELECT _timestamp AS made FROM events"
+    status, text = node.request("POST", "/sql", {"sql": again})
+    assert (status, "in another unit" in text) == (422, True), text
+
+
+def test_column_of_numbers_keeps_its_unit_while_the_schema_evolves(servers):
+    def time_type(base, name):
+        return {"type": base, "logicalType": name}
+
+    old = record(id="long", made="long", slot=time_type("int", "time-millis"))
+    new = record(
+        id="long", made=time_type("long", "timestamp-micros"), slot=time_type("long", "time-micros")
+    )
+    old, new = (servers.register("shifts-value", schema) for schema in (old, new))
+    servers.publish("shifts", [old + b"\x02\xd2\x0f\x02", new + b"\x04\xd2\x0f\xd0\x0f"])
+    columns = [Column(name, "bigint") for name in ("id", "made", "slot")]
+    servers.add_table("shifts", "shifts", columns)
+    servers.await_sink("shifts", 2)
+    rows = [{"id": number, "made": 1_001, "slot": 1} for number in (1, 2)]
+    assert table_rows(servers.postgres, "shifts", columns) == rows
+
+
 def test_json_stays_json_through_an_avro_job_and_in_parquet(servers):
     node = servers.node
     message = {"topic": "docs", "headers": {"postgres-json-nulls": '["doc"]'}}
-    for row in ({"id": 1, "doc": {"a": None}}, {"id": 2, "doc": None}):
-        node.call("POST", "/publish", message | {"payload": row})
+    for number, document in enumerate([{"a": None}, None, "5", 5, "true"]):
+        node.call("POST", "/publish", message | {"payload": {"id": number, "doc": document}})
     select = "SELECT id, doc FROM docs (id BIGINT, doc JSONB)"
     sql_jobs.run(node, f"CREATE STREAM encoded WITH (format = 'avro') AS {select}")
     sql_jobs.run(node, f"CREATE STREAM plain AS {select}")
@@ -172,9 +210,9 @@ def test_json_stays_json_through_an_avro_job_and_in_parquet(servers):
     servers.add_table("encoded", "encoded", columns)
     servers.add_bucket("plain", "plain", "parquet")
     for sink in ("encoded", "plain"):
-        servers.await_sink(sink, 2)
+        servers.await_sink(sink, 5)
     types = "SELECT string_agg(jsonb_typeof(doc), ' ' ORDER BY id) FROM encoded"
-    assert servers.postgres.run(types).strip() == "object null"
+    assert servers.postgres.run(types).strip() == "object null string number string"
     as_text = [columns[0], Column("doc", "text")]
     rows = servers.parquet.read("plain", servers.receiver.received("plain"), as_text)
     assert rows[1]["doc"] == "null"
