@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use sprawl_core::streams::Part;
+use serde::de::IgnoredAny;
+use sprawl_core::streams::{BRANCH, Part};
 use sprawl_schemas::Notation;
 
 use super::field_value::holds_numbers;
@@ -36,6 +37,11 @@ pub(super) fn payload_values(
         };
         match position {
             Some(index) if table.columns[index].is_generated => {}
+            Some(index)
+                if table.key.contains(&index) && is_ambiguous(table, index, message, *value) =>
+            {
+                return Err(RowError::AmbiguousKey { column: table.columns[index].quoted.clone() });
+            }
             // Only a JSON column has room for the branch of a union.
             Some(index) if table.columns[index].kind == ValueKind::Json => {
                 values.insert(index, value.explicit_json().into_owned());
@@ -63,6 +69,23 @@ pub(super) fn payload_notation(message: &SinkMessage, column: &str) -> Option<No
         Some(_) | None => column,
     };
     message.notations.as_ref()?.get(field).copied()
+}
+
+/// Whether a key column would take a value for another one, in its row or in its tombstone.
+fn is_ambiguous(table: &Table, index: usize, message: &SinkMessage, value: Part<'_>) -> bool {
+    let Some(key) = message.key.as_deref().and_then(|key| str::from_utf8(key).ok()) else {
+        return false;
+    };
+    if table.columns[index].kind != ValueKind::Json {
+        // The key of a job's row names the branch, for which the column has no room.
+        let has_choice = !value.json().starts_with(|c: char| c.is_ascii_digit() || c == '-');
+        return value.has_tags() && has_choice && key.contains(BRANCH);
+    }
+    // A job writes the key of the string "5" like that of the number, or with a suffix.
+    let Ok(text) = serde_json::from_str::<String>(value.json()) else { return false };
+    table.key.len() == 1
+        && key.trim_end_matches("::text") == text
+        && serde_json::from_str::<IgnoredAny>(&text).is_ok()
 }
 
 /// Converts a time for a column of numbers, whose unit stays while the field's schema evolves.

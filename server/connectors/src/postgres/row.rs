@@ -20,6 +20,9 @@ use crate::batch::SinkMessage;
 use crate::column_value;
 use crate::envelope::json_string;
 
+/// JSON `null` in the message key of a job's row, where `null` is SQL's.
+const JSON_NULL_KEY: &str = r#"{"@json": null}"#;
+
 /// The statement that a message needs. It holds nothing of the message's content.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RowStatement {
@@ -63,6 +66,10 @@ pub(super) enum RowError {
     NoKnownColumn,
     #[error("key column {column} is missing or null")]
     MissingKey { column: String },
+    #[error(
+        "key column {column} cannot tell this value from one of another type; cast it in a job"
+    )]
+    AmbiguousKey { column: String },
     #[error("mode insert cannot apply a tombstone")]
     TombstoneInInsertMode,
     #[error("a tombstone needs a key that is text")]
@@ -270,7 +277,8 @@ impl RowMapping<'_> {
                 None => return Err(RowError::OtherKey(evidence.obstacle())),
             }
         }
-        Ok(self.table.key.iter().copied().zip(parts).collect())
+        let value = |part: String| if part == JSON_NULL_KEY { "null".to_owned() } else { part };
+        Ok(self.table.key.iter().copied().zip(parts.into_iter().map(value)).collect())
     }
 
     /// Joins the texts of the key's values, so that `42` and `"42"` are the same row.

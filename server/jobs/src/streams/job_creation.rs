@@ -8,6 +8,7 @@ use sprawl_core::cluster::metadata::{CatalogChange, SettingKey, SettingUpdate, V
 use sprawl_core::cluster::topic::{DEAD_LETTERS, TopicConfig};
 use sprawl_core::fair_share::FairShare;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 use sprawl_core::streams::{Division, OutputFormat, Plan, RowType};
 use sprawl_core::tasks::INPUTS_MAX;
 use sprawl_core::tasks::jobs::{
@@ -102,9 +103,11 @@ impl Jobs {
     ) -> Result<JobEntry, ServiceError> {
         let CreateJob { name, kind, mut plan, options, explanation, .. } = statement;
         // Such a job registers its own schema.
+        let view = self.service.view();
         plan.writes_json_as_text =
             matches!(plan.format, Some(OutputFormat::Avro | OutputFormat::Protobuf))
-                && required_subject(&self.service.view(), &options.topic).is_none();
+                && required_subject(&view, &options.topic).is_none()
+                && view.level >= SAFE_DEFAULTS_LEVEL;
         let mut definition = JobDefinition {
             sql,
             explanation,

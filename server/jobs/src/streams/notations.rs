@@ -10,7 +10,7 @@ use sprawl_core::cluster::metadata::{SettingUpdate, View, WriteMode};
 use sprawl_core::ids::TopicName;
 use sprawl_core::streams::expression::{Function, Operation, Operator};
 use sprawl_core::streams::{
-    AggregateFunction, Column, DataType, Expr, OutputFormat, Plan, RowType, Selected, Value,
+    AggregateFunction, Column, DataType, Expr, Plan, RowType, Selected, Value,
 };
 use sprawl_core::tasks::jobs::JobDefinition;
 use sprawl_server_service::schemas::{
@@ -98,8 +98,7 @@ impl Search<'_> {
         for other in branches {
             shapes.retain(|name, shape| other.get(name) == Some(shape));
         }
-        // The schema that such a job registers has JSON as a string.
-        if matches!(plan.format, Some(OutputFormat::Avro | OutputFormat::Protobuf)) {
+        if plan.writes_json_as_text {
             let fields = plan.row_type.iter().flat_map(|row| &row.fields);
             for field in fields.filter(|field| field.data_type == DataType::Json) {
                 if !matches!(shapes.get(&field.name).map(Arc::as_ref), Some(Shape::Value(_))) {

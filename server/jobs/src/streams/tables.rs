@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use futures_util::future;
+use serde::de::IgnoredAny;
 use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::streams::{DataType, QUERY_BYTES_MAX, Value, row_message, sort_key};
@@ -42,6 +43,11 @@ impl KeyBound {
     /// Returns the text, without the quotes if it is a JSON string.
     fn as_text(&self) -> Value {
         if self.is_ambiguous() { Value::Text(self.text.clone()) } else { self.as_json() }
+    }
+
+    /// Returns whether this is an object or an array, as the message key of a row can be.
+    fn is_container(&self) -> bool {
+        self.text.starts_with(['{', '[']) && serde_json::from_str::<IgnoredAny>(&self.text).is_ok()
     }
 
     /// Returns whether this may be a text or another value, like `7` or `true`.
@@ -93,6 +99,9 @@ impl Jobs {
         let key_type = sprawl_sql::key_type(plan);
         let is_text = has_message_keys || key_type == DataType::Text;
         let value = |bound: &KeyBound| {
+            if key_type == DataType::Json && bound.is_container() {
+                return Value::Json(bound.text.clone());
+            }
             let value = if is_text { bound.as_text() } else { bound.as_json() };
             let written = match value {
                 _ if !plan.is_revised => return value,

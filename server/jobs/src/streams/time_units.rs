@@ -95,8 +95,15 @@ pub(super) fn check_successor(
     }
     add_typed_times(&mut written, RowType::of_topic(view, &new.output).as_ref());
     let advice = "rename the column, or create a job with another topic";
-    let mut results = with_typed_times(schemas, view, &new.plan);
-    results.try_for_each(|own| check(&own, &written, "the rows already written", advice))
+    for mut own in with_typed_times(schemas, view, &new.plan) {
+        // The older rows would lose their unit, and a number without one counts milliseconds.
+        let fields = new.plan.row_type.iter().flat_map(|row| &row.fields);
+        for field in fields.filter(|field| field.data_type != DataType::Date) {
+            own.entry(field.name.clone()).or_insert_with(milliseconds);
+        }
+        check(&own, &written, "the rows already written", advice)?;
+    }
+    Ok(())
 }
 
 /// Returns the shapes of each `SELECT`, with those of its timestamps.
@@ -115,10 +122,13 @@ fn with_typed_times<'a>(
 fn add_typed_times(shapes: &mut ResultShapes, row: Option<&RowType>) {
     for field in row.iter().flat_map(|row| &row.fields) {
         if matches!(field.data_type, DataType::Timestamp | DataType::TimestampTz) {
-            let millis = || Arc::new(Shape::Value(Notation::Timestamp(TimeUnit::Millis)));
-            shapes.entry(field.name.clone()).or_insert_with(millis);
+            shapes.entry(field.name.clone()).or_insert_with(milliseconds);
         }
     }
+}
+
+fn milliseconds() -> Arc<Shape> {
+    Arc::new(Shape::Value(Notation::Timestamp(TimeUnit::Millis)))
 }
 
 fn check(

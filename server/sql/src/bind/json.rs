@@ -48,7 +48,7 @@ impl Binder<'_> {
         is_column.then(|| Expr::Typed(Operation::JsonText, vec![expr.clone()]))
     }
 
-    /// Makes an equality compare JSON texts, if it tests JSON for NULL, `null` or strings.
+    /// Makes an equality of JSON and constants tell `5` from `"5"`, and `null` from NULL.
     pub(super) fn compare_json_texts(&self, all: &mut Vec<Expr>) {
         if all.iter().all(|one| self.json_text(one).is_none()) {
             return;
@@ -58,6 +58,10 @@ impl Binder<'_> {
         if constants + 1 == all.len() {
             let text = |one| self.json_text(one).or_else(|| constant_text(one));
             *all = all.iter().filter_map(text).collect();
+        } else if all.iter().filter(|one| constant_json(one).is_some()).count() + 1 == all.len() {
+            // Arrays are equal as `jsonb`, whatever the types of their elements.
+            let text = |one| self.json_text(one).or_else(|| constant_json(one));
+            *all = all.iter().filter_map(text).map(array_of_text).collect();
         }
     }
 
@@ -112,4 +116,23 @@ fn constant_text(expr: &Expr) -> Option<Expr> {
         }
         _ => None,
     }
+}
+
+/// Returns NULL as it is, and the text of a constant that spells any JSON.
+fn constant_json(expr: &Expr) -> Option<Expr> {
+    match expr {
+        Expr::Literal(Value::Null) => Some(expr.clone()),
+        Expr::Typed(Operation::Cast(T::Json), all) => constant_json(&all[0]),
+        Expr::Literal(Value::Text(_)) => {
+            evaluate(&cast(expr.clone(), T::Json)).ok().map(|_| expr.clone())
+        }
+        _ => None,
+    }
+}
+
+/// Returns the JSON array whose only element has this text, or NULL without a text.
+fn array_of_text(text: Expr) -> Expr {
+    let [open, close] = ["[", "]"].map(|bracket| Expr::Literal(Value::Text(bracket.to_owned())));
+    let append = |all| Expr::Typed(Operation::Function(Function::Append), all);
+    cast(append(vec![append(vec![open, text]), close]), T::Json)
 }

@@ -176,9 +176,36 @@ def test_topic_keeps_its_units_without_its_job_and_the_source(servers):
     servers.await_sink("copies", 1)
     row = {"id": 1, "made": instant(1_000).replace(tzinfo=None)}
     assert table_rows(servers.postgres, "copies", columns) == [row]
-    again = "CREATE STREAM copies AS SELECT _timestamp AS made FROM events"
-    status, text = node.request("POST", "/sql", {"sql": again})
-    assert (status, "in another unit" in text) == (422, True), text
+    for made in ("_timestamp", "1000"):
+        again = f"CREATE STREAM copies AS SELECT {made} AS made FROM events"
+        status, text = node.request("POST", "/sql", {"sql": again})
+        assert (status, "in another unit" in text) == (422, True), text
+
+
+def test_table_takes_no_key_that_it_would_confuse_with_another(servers):
+    node = servers.node
+    node.create_topic("docs", compaction=True)
+    message = {"topic": "docs", "headers": {"postgres-json-nulls": '["id"]'}}
+    for number, value in enumerate([None, "5", "x"]):
+        node.call("POST", "/publish", message | {"key": str(number), "payload": {"id": value}})
+    prefix = servers.register("blobs-value", record(id=["bytes", "string"]))
+    servers.publish("blobs", [prefix + b"\0\x06abc", prefix + b"\x02\x08YWJj"])
+    for topic, declared, sql_type in (("docs", "(id JSONB)", "jsonb"), ("blobs", "", "text")):
+        name = f"{topic}_counts"
+        select = f"SELECT id, COUNT(*) AS n FROM {topic} {declared} GROUP BY id"
+        sql_jobs.run(node, f"CREATE TABLE {name} AS {select}")
+        servers.add_table(name, name, [Column("id", sql_type), Column("n", "bigint")])
+        wait_for("the dead letter", lambda n=name: node.get(f"/connectors/{n}")["dead_letters"])
+        (letter,) = sql_jobs.messages(node, f"_dead.connectors.{name}")
+        assert "cannot tell this value" in letter["headers"]["Sprawl-Dead-Reason"]
+
+    def keys(table):
+        return sorted(servers.postgres.run(f"SELECT id FROM {table}").split())
+
+    wait_for("the string", lambda: keys("blobs_counts") == ["YWJj"])
+    wait_for("the other documents", lambda: keys("docs_counts") == ['"x"', "null"])
+    node.call("POST", "/publish", {"topic": "docs", "key": "0", "tombstone": True})
+    wait_for("the deletion of null", lambda: keys("docs_counts") == ['"x"'])
 
 
 def test_column_of_numbers_keeps_its_unit_while_the_schema_evolves(servers):

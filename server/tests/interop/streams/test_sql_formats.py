@@ -4,6 +4,7 @@ import base64
 import json
 from datetime import UTC, date, datetime
 from decimal import Decimal
+from urllib.parse import quote
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -250,7 +251,9 @@ def test_table_keeps_bytes_apart_from_the_string_of_their_base64(node, name, tas
     rows = [{"k": "1234", "n": 1}, {"k": {"@branch": "bytes", "@value": "1234"}, "n": 2}]
     assert run(node, f"SELECT * FROM {name}_counts ORDER BY n")["rows"] == rows
     keys = {message["key"] for message in messages(node, f"{name}_counts")}
-    assert keys == {"1234", '{"@branch":"bytes","@value":"1234"}'}
+    wrapped = '{"@branch":"bytes","@value":"1234"}'
+    assert keys == {"1234", wrapped}
+    assert node.get(f"/tables/{name}_counts/rows?key={quote(wrapped)}")["rows"] == rows[1:]
 
 
 def test_plain_json_with_the_members_of_a_named_branch_is_not_changed(node, name):

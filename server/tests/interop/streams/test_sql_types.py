@@ -19,7 +19,7 @@ INSERT INTO t VALUES (2, 9007199254740993, 19.90, 0.1, 2.5, 'NaN', 'Grüße 12_a
     '2026-01-31', '2026-10-25 00:30:10.123456Z', '2026-03-29 02:30', 'infinity',
     '1 year -2 days 03:04:05.5', '10:00', 'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11',
     '{"vip": true, "n": 1.10, "o": {"a": [1, 2]}}', '{a,"b,\"c",NULL}', '{3,4}', 'glad',
-    '{"s": "a", "z": null, "l": [1]}', '10.0.0.1', '::1', '10.0.0.1/8');
+    '{"s": "a", "z": null, "l": [1], "five": "5"}', '10.0.0.1', '::1', '10.0.0.1/8');
 CREATE FUNCTION attempt(expression text) RETURNS text LANGUAGE plpgsql SET timezone = 'UTC'
 SET datestyle = 'ISO' SET intervalstyle = 'postgres' SET extra_float_digits = 1 AS $$
 DECLARE found text;
@@ -74,7 +74,9 @@ m > 'sad'; m > 'other'; m BETWEEN 'sad' AND 'glad'; least(m, 'sad'); max(m); min
 ip; ip6; net; 'at ' || ip; concat(ip); doc -> 's'; doc -> 'z'; doc -> 'x'; count(doc -> 'z')
 doc -> 'z' IS NULL; doc -> 'x' IS NOT NULL; doc -> 'z' = 'null'; '"a"'::jsonb = doc -> 's'
 doc -> 's' IN ('"b"', '"a"'); coalesce(doc -> 'x', '5'); coalesce(doc -> 'z', '[7]') ->> 0
-((doc -> 'l') || (doc -> 's')) ->> 1
+((doc -> 'l') || (doc -> 's')) ->> 1; doc -> 'five' = '5'; doc -> 'five' <> '5'::jsonb
+doc -> 'z' <> '5'; doc -> 'x' = '5'; attrs -> 'n' IN ('"a"', '1.1'); doc -> 'l' = '[1.0]'
+attrs -> 'vip' = 'true'; doc -> 's' = '{}'; doc <> '5'
 """
 
 
