@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use futures_util::future;
-use serde::de::IgnoredAny;
 use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::streams::{DataType, QUERY_BYTES_MAX, Value, row_message, sort_key};
@@ -30,14 +29,15 @@ const AFTER_ALL_VALUES: u8 = 0xFF;
 pub struct KeyBound {
     /// The key, as the client wrote it.
     pub text: String,
-    /// The value of the text, if it is a JSON scalar.
+    /// The value of the text, if it is JSON.
     pub json: Option<Value>,
 }
 
 impl KeyBound {
-    /// Returns the JSON value, or else the text.
+    /// Returns the JSON scalar, or else the text.
     fn as_json(&self) -> Value {
-        self.json.clone().unwrap_or_else(|| Value::Text(self.text.clone()))
+        let scalar = self.json.clone().filter(|_| !self.is_container());
+        scalar.unwrap_or_else(|| Value::Text(self.text.clone()))
     }
 
     /// Returns the text, without the quotes if it is a JSON string.
@@ -47,12 +47,12 @@ impl KeyBound {
 
     /// Returns whether this is an object or an array, as the message key of a row can be.
     fn is_container(&self) -> bool {
-        self.text.starts_with(['{', '[']) && serde_json::from_str::<IgnoredAny>(&self.text).is_ok()
+        matches!(self.json, Some(Value::Json(_)))
     }
 
     /// Returns whether this may be a text or another value, like `7` or `true`.
     fn is_ambiguous(&self) -> bool {
-        self.json.as_ref().is_some_and(|json| !matches!(json, Value::Text(_)))
+        self.json.as_ref().is_some_and(|json| !matches!(json, Value::Text(_) | Value::Json(_)))
     }
 }
 

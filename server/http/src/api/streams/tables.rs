@@ -53,5 +53,5 @@ pub(crate) async fn table_rows(
 fn key_bound(text: String) -> KeyBound {
     let json = decode::parse::<&RawValue>(text.as_bytes()).ok();
     let json = json.and_then(|json| Value::from_json(json.get()));
-    KeyBound { json: json.filter(|json| !matches!(json, Value::Json(_))), text }
+    KeyBound { json, text }
 }
