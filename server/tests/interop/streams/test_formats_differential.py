@@ -204,7 +204,7 @@ def test_table_takes_no_key_that_it_would_confuse_with_another(servers):
 
     wait_for("the string", lambda: keys("blobs_counts") == ["YWJj"])
     wait_for("the other documents", lambda: keys("docs_counts") == ['"x"', "null"])
-    node.call("POST", "/publish", {"topic": "docs", "key": "0", "tombstone": True})
+    node.call("POST", "/publish", {"topic": "docs", "key": "0", "payload": None})
     wait_for("the deletion of null", lambda: keys("docs_counts") == ['"x"'])
 
 
