@@ -174,7 +174,7 @@ fn bugs() -> io::Result<String> {
     let record = RecordedStats::read()?;
     let mut table = "| bug | effect | rule | invariant | world and conditions ".to_owned();
     table += "| median seeds | median runs | maximum runs |\n|---|---|---|---|---|---|---|---|\n";
-    for PlantedBug { name, rule, invariant, world, needs } in ZOO {
+    for PlantedBug { name, rule, invariant, world, needs, .. } in ZOO {
         let what = entry_comment(&source, name)?;
         let world = format!("{world:?}").to_lowercase();
         let place = [&[world.as_str()], *needs].concat().join(", ");

@@ -1,6 +1,7 @@
 //! `zoo`: checks that each planted bug is caught by its expected invariant, within the run limit
 //! and not much later than recorded.
 
+mod gate;
 mod quick;
 mod search;
 mod short;
@@ -19,7 +20,7 @@ use crate::worlds::cluster::partitions::TaskWorld;
 /// Number of searches per bug, each from a different first seed, over which the median is taken.
 const SEARCHES: u64 = 10;
 
-#[derive(Args)]
+#[derive(Args, Default)]
 pub(super) struct ZooArgs {
     /// Search only for these bugs
     #[arg(long, value_delimiter = ',', value_parser = zoo::find_bug)]
@@ -43,6 +44,9 @@ pub(super) struct ZooArgs {
     /// Catch each bug once: try its cached seed, and search only if that fails
     #[arg(long, conflicts_with_all = ["budget", "with", "short", "from", "runs", "at_least"])]
     quick: bool,
+    /// Catch the bugs that are marked for `make test`, each in the world that its row names
+    #[arg(long, conflicts_with_all = ["bug", "shard", "budget", "with", "bless", "quick", "short"])]
+    gate: bool,
     /// Search short plans once for each bug, ignoring the cached seeds
     #[arg(long, conflicts_with = "budget")]
     short: bool,
@@ -75,6 +79,7 @@ struct Shard {
 impl ZooArgs {
     pub(super) fn run(self) -> u8 {
         let result = match self {
+            Self { gate: true, .. } => self.run_gate(),
             Self { quick: true, .. } => self.run_quick(),
             Self { short: true, .. } => self.run_short(),
             _ => self.try_run(),

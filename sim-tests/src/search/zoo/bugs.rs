@@ -1,13 +1,14 @@
 //! The list of planted bugs. Each entry gives the world in which to search, the name that the
 //! product passes to `is_planted`, the protocol rule in `docs/internals/design/` that the bug
 //! breaks, the invariant that must catch it, and the conditions that a plan must meet. The comment
-//! above an entry describes the bug, and `tables` prints it.
+//! above an entry describes the bug, and `tables` prints it. `gate` adds a bug to `make test`, and
+//! names the world that has to catch it there.
 
-use super::PlantedBug;
 use super::entry::{
     ageing, churn, cluster, coordinator, gossip, job, mirror, node, partitions, sessions, storage,
     third, twice,
 };
+use super::{Gate, PlantedBug};
 
 /// All planted bugs.
 pub(crate) const ZOO: &[PlantedBug] = &[
@@ -157,12 +158,15 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // Partition placement ignores zones.
     cluster("zone-ignored", "M4", "ReplicasSpread", &["spare-nodes", "zones"]),
     // A leader commits entries as soon as its own disk has them.
-    cluster("followers-not-awaited", "P4", "CommittedIsImmutable", &["few-nodes"]),
+    cluster("followers-not-awaited", "P4", "CommittedIsImmutable", &["few-nodes"])
+        .gate(Gate::Partitions),
     // A follower reports entries as durable before syncing them.
-    cluster("replica-answered-early", "P4", "InSyncHoldsCommitted", &["few-nodes"]),
+    cluster("replica-answered-early", "P4", "InSyncHoldsCommitted", &["few-nodes"])
+        .gate(Gate::Partitions),
     // A leader commits entries using an ISR change that it has proposed but that is not committed
     // yet.
-    cluster("set-changed-before-agreed", "P4", "InSyncHoldsCommitted", &["few-nodes"]),
+    cluster("set-changed-before-agreed", "P4", "InSyncHoldsCommitted", &["few-nodes"])
+        .gate(Gate::Partitions),
     // A replica stays in sync after an unclean shutdown, although its topic acknowledges before
     // syncing.
     cluster(
@@ -172,11 +176,13 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         &["few-nodes", "early-answers", "power-failure-at-an-answer"],
     ),
     // The ISR may shrink below its minimum size.
-    cluster("set-below-min", "P4a", "BoundsHold", &["few-nodes"]),
+    cluster("set-below-min", "P4a", "BoundsHold", &["few-nodes"]).gate(Gate::Partitions),
     // A new leader truncates the entries that it does not know to be committed.
-    cluster("leader-cuts-its-tail", "P3", "NothingObservedIsLost", &["few-nodes"]),
+    cluster("leader-cuts-its-tail", "P3", "NothingObservedIsLost", &["few-nodes"])
+        .gate(Gate::Partitions),
     // A new leader serves its whole log before its `Start` entry is committed.
-    cluster("serves-before-start", "P3", "InSyncHoldsCommitted", &["few-nodes"]),
+    cluster("serves-before-start", "P3", "InSyncHoldsCommitted", &["few-nodes"])
+        .gate(Gate::Partitions),
     // A leader that cannot read an entry reports it only to the reader.
     cluster(
         "damage-kept-to-itself",
@@ -191,15 +197,18 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // A backfilling replica considers itself complete, and may become leader.
     cluster("tail-may-lead", "P4f", "InSyncHoldsCommitted", &["few-nodes", "tails"]),
     // A follower that installed a snapshot skips the backfill of retained messages.
-    cluster("retained-not-copied", "P4d", "InSyncHoldsCommitted", &["few-nodes", "tails"]),
+    cluster("retained-not-copied", "P4d", "InSyncHoldsCommitted", &["few-nodes", "tails"])
+        .gate(Gate::Partitions),
     // A follower keeps its entries from an earlier epoch without checking where its log diverges
     // from the leader's.
-    cluster("earlier-reign-counts", "P3", "InSyncHoldsCommitted", &["few-nodes"]),
+    cluster("earlier-reign-counts", "P3", "InSyncHoldsCommitted", &["few-nodes"])
+        .gate(Gate::Partitions),
     // A leader counts responses instead of followers, so a duplicate response counts twice.
-    cluster("answers-counted", "P4", "InSyncHoldsCommitted", &["few-nodes"]),
+    cluster("answers-counted", "P4", "InSyncHoldsCommitted", &["few-nodes"]).gate(Gate::Partitions),
     // A deposed leader acknowledges its append once that index commits, even if another entry
     // replaced it.
-    cluster("deposed-acknowledges", "P3", "NothingAckedIsLost", &["few-nodes", "isolated"]),
+    cluster("deposed-acknowledges", "P3", "NothingAckedIsLost", &["few-nodes", "isolated"])
+        .gate(Gate::Partitions),
     // Entries in flight to a follower have no limit.
     cluster("flight-without-bound", "P4", "BoundsHold", &["few-nodes"]),
     // A node that forwards an already forwarded request does not count the hop.
@@ -253,7 +262,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         &["few-nodes", "first-wiped-and-alone"],
     ),
     // A batch that waited for its topic to be created is split into single publishes.
-    cluster("batch-falls-apart", "R5", "BatchKeepsOrder", &["few-nodes"]),
+    cluster("batch-falls-apart", "R5", "BatchKeepsOrder", &["few-nodes"]).gate(Gate::Partitions),
     // A publish is sent while an earlier one with the same key may still be retried.
     cluster("retries-reordered", "R8", "PipelineKeepsOrder", &["few-nodes", "pipeline"]),
     // A metadata change is acknowledged when it is proposed.
@@ -283,7 +292,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // Replicas that had to share a zone are not moved when another zone becomes available.
     cluster("crowded-zones-stay", "C9", "CopiesAreSpread", &["spare-nodes", "zones"]),
     // A partition stays frozen, and commits nothing, even after all its ISR members are live again.
-    cluster("frozen-for-good", "P4a", "WritableWithin", &["few-nodes"]),
+    cluster("frozen-for-good", "P4a", "WritableWithin", &["few-nodes"]).gate(Gate::Partitions),
     // A Raft voter forgets its vote on restart.
     cluster("vote-forgotten", "M1", "VoteDurable", &["few-nodes"]),
     // The last entry of the Raft log is dropped as a torn write on restart.
@@ -299,7 +308,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // Partition placement goes by hash rank alone, ignoring load.
     cluster("load-ignored", "M4", "BoundedLoad", &["spare-nodes"]),
     // The hash chain is not restored from a checkpoint.
-    cluster("chain-not-rebuilt", "P6", "CommittedPrefixAgrees", &["few-nodes"]),
+    cluster("chain-not-rebuilt", "P6", "CommittedPrefixAgrees", &["few-nodes"])
+        .gate(Gate::Partitions),
     // An unresponsive node is declared failed only when its replicas are due for replacement.
     cluster("fails-when-replaced", "C2", "ServesAgainWithin", &["few-nodes"]),
     // An unreachable Raft voter counts as having granted its vote.
@@ -312,9 +322,11 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "U1",
         "FormsFitLevel",
         &["few-nodes", "snapshots", "upgrade"],
-    ),
+    )
+    .gate(Gate::Own),
     // A new cluster serves data before it has raised its feature level.
-    cluster("serves-below-oldest-level", "U3", "NoDataBelowOldestLevel", &["few-nodes"]),
+    cluster("serves-below-oldest-level", "U3", "NoDataBelowOldestLevel", &["few-nodes"])
+        .gate(Gate::Own),
     // The data directory keeps its old format number when data in a newer format is first written
     // to it.
     cluster(
@@ -351,7 +363,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "J2",
         "TableIsFoldOfLog",
         &["few-nodes", "groups", "small-limits", "small-table-pages"],
-    ),
+    )
+    .gate(Gate::Job),
     // The extension of a lease is accepted, but leaves its deadline unchanged.
     cluster("extension-ignored", "S3", "LeaseKeepsTime", &["few-nodes", "lifecycle"]),
     // A session that was renewed is next examined after five times its timeout.
@@ -459,11 +472,14 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // The batches of an idempotent Kafka producer are not deduplicated.
     cluster("producer-id-ignored", "Q1", "ProducedOnceInOrder", &["few-nodes", "kafka"]),
     // A late or repeated transaction marker takes effect.
-    cluster("late-marker-applied", "Y3", "TransactionIsAtomic", &["few-nodes", "kafka"]),
+    cluster("late-marker-applied", "Y3", "TransactionIsAtomic", &["few-nodes", "kafka"])
+        .gate(Gate::Coordinator),
     // A partition accepts a transactional batch without an open transaction of its epoch.
-    cluster("write-outside-transaction", "Y2", "FencedProducerIsRefused", &["few-nodes", "kafka"]),
+    cluster("write-outside-transaction", "Y2", "FencedProducerIsRefused", &["few-nodes", "kafka"])
+        .gate(Gate::Coordinator),
     // Committed readers do not stop at the last stable offset.
-    cluster("stable-offset-ignored", "Y5", "ReadsOnlyCommitted", &["few-nodes", "kafka"]),
+    cluster("stable-offset-ignored", "Y5", "ReadsOnlyCommitted", &["few-nodes", "kafka"])
+        .gate(Gate::Coordinator),
     // A partition's transactions are lost on restart.
     cluster(
         "transactions-not-rebuilt",
@@ -484,40 +500,50 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "Y1",
         "TransactionIsAtomic",
         &["few-nodes", "kafka", "coordinator-faults"],
-    ),
+    )
+    .gate(Gate::Coordinator),
     // A cursor accepts an offset commit that a later one has overtaken.
-    coordinator("commit-stamp-ignored", "Q6", "FetchedOffsetIsCurrent", &[]),
+    coordinator("commit-stamp-ignored", "Q6", "FetchedOffsetIsCurrent", &[])
+        .gate(Gate::Coordinator),
     // A transaction loses the offsets that the first step of its commit leaves.
-    coordinator("offsets-committed-in-part", "Y7", "FetchedOffsetIsCurrent", &["stepwise-commits"]),
+    coordinator("offsets-committed-in-part", "Y7", "FetchedOffsetIsCurrent", &["stepwise-commits"])
+        .gate(Gate::Coordinator),
     // A commit drops pending offsets only in memory, so that the next coordinator restores them.
-    coordinator("offset-floors-not-stored", "Y7", "BoundsHold", &["offset-floors"]),
+    coordinator("offset-floors-not-stored", "Y7", "BoundsHold", &["offset-floors"])
+        .gate(Gate::Coordinator),
     // The group coordinator accepts a Kafka client's commit from an earlier generation.
-    cluster("zombie-commits-offset", "Q5", "ZombieCommitIsRefused", &["few-nodes", "kafka"]),
+    cluster("zombie-commits-offset", "Q5", "ZombieCommitIsRefused", &["few-nodes", "kafka"])
+        .gate(Gate::Coordinator),
     // Offsets are reported while a transaction has undecided offsets for them.
-    cluster("unstable-offset-served", "Y7", "StableOffsetIsCurrent", &["few-nodes", "kafka"]),
+    cluster("unstable-offset-served", "Y7", "StableOffsetIsCurrent", &["few-nodes", "kafka"])
+        .gate(Gate::Coordinator),
     // A Kafka group does not rebalance when a member's session expires.
-    coordinator("expiry-starts-no-rebalance", "Q3", "ClassicGroupFollowsProtocol", &[]),
+    coordinator("expiry-starts-no-rebalance", "Q3", "ClassicGroupFollowsProtocol", &[])
+        .gate(Gate::Coordinator),
     // The session of a static member lasts ten times its timeout.
     cluster(
         "static-member-outlives-session",
         "Q3",
         "SilentMemberIsEvicted",
         &["few-nodes", "kafka-groups"],
-    ),
+    )
+    .gate(Gate::Coordinator),
     // The group coordinator accepts offsets in a transaction from any member and generation.
     cluster(
         "zombie-commits-in-transaction",
         "Q5",
         "ProcessedExactlyOnce",
         &["few-nodes", "kafka-groups"],
-    ),
+    )
+    .gate(Gate::Coordinator),
     // The transaction coordinator gives a transaction ten times its timeout.
     cluster(
         "transaction-outlives-timeout",
         "Y4",
         "AbandonedTransactionTimesOut",
         &["few-nodes", "kafka-groups"],
-    ),
+    )
+    .gate(Gate::Coordinator),
     // A trim forgets the aborted messages that it keeps.
     cluster("trim-forgets-aborted", "Y5", "ReadsOnlyCommitted", &["few-nodes", "shared-topics"]),
     // Local compaction removes a tombstone in the round after the one that removed its value.
@@ -535,23 +561,27 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         &["few-nodes", "shared-topics", "no-object-store"],
     ),
     // An MQTT session accepts the updates of a connection that was taken over.
-    cluster("mqtt-takeover-unfenced", "H1", "OneActingConnection", &["few-nodes", "mqtt"]),
+    cluster("mqtt-takeover-unfenced", "H1", "OneActingConnection", &["few-nodes", "mqtt"])
+        .gate(Gate::Sessions),
     // A new leader of a session partition drops the queued deliveries.
     cluster(
         "mqtt-queue-not-loaded",
         "H4",
         "MqttAtLeastOnce",
         &["few-nodes", "mqtt", "session-faults"],
-    ),
+    )
+    .gate(Gate::Sessions),
     // A node stores the cursors of an MQTT session without the unacknowledged messages below them.
-    cluster("mqtt-window-not-saved", "H10", "MqttAtLeastOnce", &["few-nodes", "mqtt"]),
+    cluster("mqtt-window-not-saved", "H10", "MqttAtLeastOnce", &["few-nodes", "mqtt"])
+        .gate(Gate::Sessions),
     // The marks of an absent MQTT session are deleted although it has not read them.
     cluster(
         "mqtt-marks-swept-early",
         "H11",
         "MqttAtLeastOnce",
         &["few-nodes", "mqtt", "small-limits", "frequent-sweeps"],
-    ),
+    )
+    .gate(Gate::Sessions),
     // An MQTT connection that falls behind continues one message too late in the log.
     cluster(
         "mqtt-replay-skips-message",
@@ -567,47 +597,57 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         &["few-nodes", "mqtt", "groups", "small-limits", "evicted-pages"],
     ),
     // A resumed MQTT session forgets the client's packet ids that await PUBREL.
-    cluster("mqtt-packet-id-forgotten", "H5", "MqttExactlyOnce", &["few-nodes", "mqtt"]),
+    cluster("mqtt-packet-id-forgotten", "H5", "MqttExactlyOnce", &["few-nodes", "mqtt"])
+        .gate(Gate::Sessions),
     // A client's PUBREC is not stored, so its message is sent again after a reconnect.
-    cluster("mqtt-pubrec-forgotten", "H6", "MqttExactlyOnce", &["few-nodes", "mqtt"]),
+    cluster("mqtt-pubrec-forgotten", "H6", "MqttExactlyOnce", &["few-nodes", "mqtt"])
+        .gate(Gate::Sessions),
     // A will is published after a normal DISCONNECT.
-    cluster("mqtt-will-after-disconnect", "H7", "WillOnlyAfterFailure", &["few-nodes", "mqtt"]),
+    cluster("mqtt-will-after-disconnect", "H7", "WillOnlyAfterFailure", &["few-nodes", "mqtt"])
+        .gate(Gate::Sessions),
     // An MQTT session goes on queueing the messages of a filter after UNSUBSCRIBE.
     cluster(
         "mqtt-unsubscribe-ignored",
         "H4",
         "MqttFollowsSubscriptions",
         &["few-nodes", "mqtt-fleet"],
-    ),
+    )
+    .gate(Gate::Sessions),
     // A node keeps the connection of a client that stays silent beyond its keep-alive.
     cluster("mqtt-keep-alive-ignored", "H7", "KeepAliveHolds", &["few-nodes", "mqtt-fleet"]),
     // The session expiry interval of a DISCONNECT is ignored.
-    cluster("mqtt-disconnect-expiry-ignored", "H9", "SessionExpires", &["few-nodes", "mqtt-fleet"]),
+    cluster("mqtt-disconnect-expiry-ignored", "H9", "SessionExpires", &["few-nodes", "mqtt-fleet"])
+        .gate(Gate::Sessions),
     // A new leader of a session partition does not start the timers of absent clients.
-    cluster("mqtt-timers-not-restored", "H9", "SessionExpires", &["few-nodes", "mqtt-fleet"]),
+    cluster("mqtt-timers-not-restored", "H9", "SessionExpires", &["few-nodes", "mqtt-fleet"])
+        .gate(Gate::Sessions),
     // A job commits its results without the positions of the messages that caused them.
     cluster(
         "job-position-not-stored",
         "F2",
         "JobResultsOnce",
         &["few-nodes", "streams", "task-faults"],
-    ),
+    )
+    .gate(Gate::Job),
     // A job leaves the changes of its state out of the commit.
     cluster(
         "job-state-not-stored",
         "F2",
         "JobMatchesBatch",
         &["few-nodes", "streams", "task-faults"],
-    ),
+    )
+    .gate(Gate::Job),
     // A job starts without its committed watermark, and so reopens closed windows.
     cluster(
         "job-watermark-forgotten",
         "F5",
         "WatermarkNeverFalls",
         &["few-nodes", "streams", "task-faults"],
-    ),
+    )
+    .gate(Gate::Job),
     // A job follows its fastest input instead of its slowest one.
-    cluster("job-watermark-from-fastest", "F3", "TimelyRowIsNotLate", &["few-nodes", "streams"]),
+    cluster("job-watermark-from-fastest", "F3", "TimelyRowIsNotLate", &["few-nodes", "streams"])
+        .gate(Gate::Job),
     // A sink writes a batch without committing its range first.
     cluster("sink-range-uncommitted", "F7", "SinkWritesOnce", &["few-nodes", "connectors"]),
     // A sink reads a moved key range before it has written the donor's messages.
@@ -655,17 +695,20 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // A job's watermark ignores how far the job that writes its input has got.
     cluster("job-outruns-upstream", "F4a", "TimelyRowIsNotLate", &["streams", "chained-windows"]),
     // A join does not wait for the job that writes its table.
-    cluster("join-outruns-table", "F4b", "JobMatchesBatch", &["streams", "chained-join"]),
+    cluster("join-outruns-table", "F4b", "JobMatchesBatch", &["streams", "chained-join"])
+        .gate(Gate::Job),
     // A task reads a moved key range without waiting for its donor.
     cluster("reader-ignores-barrier", "V10", "JobsKeepKeyOrder", &["streams", "resized-stream"]),
     // A job writes to the receiver of a key range without a barrier for its older results.
     cluster("job-output-ignores-move", "V11", "JobsKeepKeyOrder", &["streams", "resized-stream"]),
     // A replaced stream writes the results of its old input again.
-    cluster("replaced-job-repeats", "F5a", "JobResultsOnce", &["streams", "replaced-jobs"]),
+    cluster("replaced-job-repeats", "F5a", "JobResultsOnce", &["streams", "replaced-jobs"])
+        .gate(Gate::Job),
     // A replaced table leaves the keys of its old plan in its topic.
     cluster("replaced-table-keeps-keys", "F5a", "JobMatchesBatch", &["streams", "replaced-jobs"]),
     // A job adds the new version of a row to its group without retracting the old one.
-    cluster("job-retraction-skipped", "F8", "JobMatchesBatch", &["streams", "chained-totals"]),
+    cluster("job-retraction-skipped", "F8", "JobMatchesBatch", &["streams", "chained-totals"])
+        .gate(Gate::Job),
     // A changed row with many matches keeps the results of those that it has lost.
     job("join-keeps-old-pairs", "F2c", "JobMatchesBatch"),
     // A connector's task accepts a commit whatever checkpoint it is based on.
@@ -730,15 +773,18 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // A new follower of a restored partition replays the log instead of installing a snapshot.
     cluster("restored-log-replayed", "BK8", "ManifestLinear", &["few-nodes", "backups", "overlap"]),
     // A repair asks no replica but the leader.
-    cluster("repair-asks-only-the-leader", "P8", "ReplicasHeal", &["few-nodes", "repair"]),
+    cluster("repair-asks-only-the-leader", "P8", "ReplicasHeal", &["few-nodes", "repair"])
+        .gate(Gate::Partitions),
     // A repair first erases the log from the damaged entry on.
-    cluster("repair-erases-the-rest", "P8", "LastCopyIsKept", &["few-nodes", "repair"]),
+    cluster("repair-erases-the-rest", "P8", "LastCopyIsKept", &["few-nodes", "repair"])
+        .gate(Gate::Partitions),
     // A replica is erased or replaced before the log that remains is verified.
     cluster("erased-before-verified", "P8b", "LastCopyIsKept", &["few-nodes", "repair"]),
     // A surplus replica is dropped while its node is down, although it may hold the last copy.
     partitions("unreachable-surplus-dropped", "P8b", "LastCopyIsKept", &["shrinks-while-damaged"]),
     // The coordinator keeps serving the first offset that a cursor has confirmed.
-    cluster("settled-offset-kept", "Q8", "StableOffsetIsCurrent", &["few-nodes", "kafka"]),
+    cluster("settled-offset-kept", "Q8", "StableOffsetIsCurrent", &["few-nodes", "kafka"])
+        .gate(Gate::Coordinator),
     // A rolled-back directory is accepted once failed starts have raised its boot number.
     cluster("boot-history-ignored", "C5", "CopiesAreRefused", &["few-nodes", "rolled-back"]),
     // A follower or a recovery learns only the first id of a pack.
@@ -749,15 +795,20 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         &["few-nodes", "small-limits", "small-packs"],
     ),
     // The end of an earlier epoch's transaction ends the open one.
-    cluster("late-end-applied", "Y8", "FencedProducerIsRefused", &["few-nodes", "kafka-4"]),
+    cluster("late-end-applied", "Y8", "FencedProducerIsRefused", &["few-nodes", "kafka-4"])
+        .gate(Gate::Coordinator),
     // A transaction's offset replaces one that was committed after it.
-    cluster("transaction-rewinds-commit", "Y7", "LaterOffsetStays", &["few-nodes", "kafka-4"]),
+    cluster("transaction-rewinds-commit", "Y7", "LaterOffsetStays", &["few-nodes", "kafka-4"])
+        .gate(Gate::Coordinator),
     // A partition passes to its next member before the previous one has given it up.
-    cluster("revocation-not-awaited", "Q10", "OneConsumerPerPartition", &["few-nodes", "kafka-4"]),
+    cluster("revocation-not-awaited", "Q10", "OneConsumerPerPartition", &["few-nodes", "kafka-4"])
+        .gate(Gate::Coordinator),
     // A member commits offsets with an epoch from before it lost partitions.
-    cluster("stale-epoch-commits", "Q11", "StaleEpochIsRefused", &["few-nodes", "kafka-4"]),
+    cluster("stale-epoch-commits", "Q11", "StaleEpochIsRefused", &["few-nodes", "kafka-4"])
+        .gate(Gate::Coordinator),
     // The coordinator tells a member of new partitions without storing them.
-    cluster("assignment-not-stored", "Q12", "LiveMemberIsKept", &["few-nodes", "kafka-4"]),
+    cluster("assignment-not-stored", "Q12", "LiveMemberIsKept", &["few-nodes", "kafka-4"])
+        .gate(Gate::Coordinator),
     // A record that a share consumer releases is acknowledged.
     cluster(
         "share-release-acknowledges",
@@ -773,23 +824,28 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         &["few-nodes", "kafka-4"],
     ),
     // An upgraded group treats the partitions of its classic members as free.
-    coordinator("upgrade-forgets-assignments", "Q14", "MixedGroupKeepsOwners", &["mixed-groups"]),
+    coordinator("upgrade-forgets-assignments", "Q14", "MixedGroupKeepsOwners", &["mixed-groups"])
+        .gate(Gate::Coordinator),
     // An upgraded group frees the partitions that cooperative members are still giving up.
     coordinator("upgrade-forgets-revocations", "Q14", "MixedGroupKeepsOwners", &["mixed-groups"]),
     // An upgrade leaves the classic row, to which the next coordinator returns.
     coordinator("upgrade-keeps-classic-row", "Q14", "MixedGroupKeepsOwners", &["mixed-groups"]),
     // The join of a classic member releases the partitions that it still lists.
-    coordinator("classic-join-releases-all", "Q15", "MixedGroupKeepsOwners", &["mixed-groups"]),
+    coordinator("classic-join-releases-all", "Q15", "MixedGroupKeepsOwners", &["mixed-groups"])
+        .gate(Gate::Coordinator),
     // A downgraded group is stored only after its first rebalance.
     coordinator("downgrade-not-stored", "Q16", "MixedGroupKeepsOwners", &["mixed-groups"]),
     // A share group makes a record's last delivery together with other records.
-    coordinator("last-attempt-in-batch", "Q17", "PoisonRecordFailsAlone", &["share-fetches"]),
+    coordinator("last-attempt-in-batch", "Q17", "PoisonRecordFailsAlone", &["share-fetches"])
+        .gate(Gate::Coordinator),
     // A leader confirms a share group's acknowledgement before it has stored it.
     coordinator("share-ack-confirmed-early", "Q18", "SettledRecordStaysAway", &["share-fetches"]),
     // The coordinator stores a commit without a member although the group has members.
-    coordinator("reset-ignores-kafka-members", "Q19", "ResetNeedsEmptyGroup", &[]),
+    coordinator("reset-ignores-kafka-members", "Q19", "ResetNeedsEmptyGroup", &[])
+        .gate(Gate::Coordinator),
     // The coordinator lets another client move the cursors of a group that has Kafka members.
-    coordinator("move-ignores-kafka-members", "Q19", "ResetNeedsEmptyGroup", &[]),
+    coordinator("move-ignores-kafka-members", "Q19", "ResetNeedsEmptyGroup", &[])
+        .gate(Gate::Coordinator),
     // A partition starts an unknown producer with a batch that has overtaken a refused one.
     cluster("later-batch-resumes", "Q9", "ProducedOnceInOrder", &["few-nodes", "kafka-4"]),
     // A full transaction coordinator evicts an id whose transaction is open.
@@ -832,15 +888,15 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // The controller never deletes an expired subscription.
     ageing("idle-subscriptions-stay", "S8", "MetadataFollowsLiveData"),
     // A subscription with default settings expires after a week.
-    ageing("named-subscription-expires", "T7", "NothingExpiresByDefault"),
+    ageing("named-subscription-expires", "T7", "NothingExpiresByDefault").gate(Gate::Own),
     // A change of one setting of a topic resets the others.
-    ageing("omitted-settings-reset", "T7", "NothingExpiresByDefault"),
+    ageing("omitted-settings-reset", "T7", "NothingExpiresByDefault").gate(Gate::Own),
     // A topic keeps its default retention when compaction is turned on.
-    ageing("compaction-keeps-default-retention", "T7", "NothingExpiresByDefault"),
+    ageing("compaction-keeps-default-retention", "T7", "NothingExpiresByDefault").gate(Gate::Own),
     // A topic keeps its default retention when a source chooses it.
     ageing("source-keeps-default-retention", "T7", "NothingExpiresByDefault"),
     // The rise of the feature level leaves the defaults of earlier releases in place.
-    ageing("old-defaults-stay", "T8", "NothingExpiresByDefault"),
+    ageing("old-defaults-stay", "T8", "NothingExpiresByDefault").gate(Gate::Own),
     // The controller enforces an old default expiry until the feature level rises.
     ageing("expiry-before-migration", "T8", "NothingExpiresByDefault"),
     // A leader enforces the old default retention of a table until the feature level rises.
@@ -908,33 +964,35 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         &["lean", "recovery"],
     ),
     // The late confirmation of a begin marker counts for the end marker.
-    coordinator("stale-marker-confirms-next", "Y1", "TransactionFollowsProtocol", &[]),
+    coordinator("stale-marker-confirms-next", "Y1", "TransactionFollowsProtocol", &[])
+        .gate(Gate::Coordinator),
     // A known member that changes its subscription does not outdate the targets.
-    coordinator("resubscription-keeps-targets", "–", "ConsumerGroupFollowsProtocol", &[]),
+    coordinator("resubscription-keeps-targets", "–", "ConsumerGroupFollowsProtocol", &[])
+        .gate(Gate::Coordinator),
     // A renewal does not extend the lease in the share session.
     cluster("share-renewal-keeps-expiry", "Q13", "RenewedLockHolds", &["few-nodes", "kafka-4"]),
     // PUBREL does not free the stored packet id, so the next message with that id is discarded.
-    sessions("mqtt-release-keeps-row", "H5", "MqttAtLeastOnce"),
+    sessions("mqtt-release-keeps-row", "H5", "MqttAtLeastOnce").gate(Gate::Sessions),
     // A row that arrives out of order inside a session window moves its end back.
-    job("session-window-end-moves-back", "–", "JobMatchesBatch"),
+    job("session-window-end-moves-back", "–", "JobMatchesBatch").gate(Gate::Job),
     // A right row of an interval join expires by the formula for left rows.
-    job("right-join-row-expires-by-upper", "–", "JobMatchesBatch"),
+    job("right-join-row-expires-by-upper", "–", "JobMatchesBatch").gate(Gate::Job),
     // A job reads the partitions of a compacted topic in the order in which their pages arrive.
-    job("job-reads-partitions-apart", "F4c", "JobMatchesBatch"),
+    job("job-reads-partitions-apart", "F4c", "JobMatchesBatch").gate(Gate::Own),
     // A job passes trimmed messages without failing.
-    job("job-skips-lost-input", "F2f", "JobReportsLoss"),
+    job("job-skips-lost-input", "F2f", "JobReportsLoss").gate(Gate::Job),
     // A task rebuilds its state at every replacement.
-    job("replaced-job-forgets-state", "F5c", "JobKeepsState"),
+    job("replaced-job-forgets-state", "F5c", "JobKeepsState").gate(Gate::Job),
     // A table that keeps its groups also keeps the rows of its old columns.
     job("replaced-table-keeps-columns", "F5c", "JobMatchesBatch"),
     // A rebuild is allowed although some of its input was removed.
-    job("rebuild-lacks-input", "F5d", "JobKeepsState"),
+    job("rebuild-lacks-input", "F5d", "JobKeepsState").gate(Gate::Job),
     // A window without the option `grace` closes at the first row after its end.
-    job("window-without-grace", "–", "TimelyRowIsNotLate"),
+    job("window-without-grace", "–", "TimelyRowIsNotLate").gate(Gate::Job),
     // A table of an older release drops the windows that are a day old.
     job("table-keeps-default-retention", "–", "JobMatchesBatch"),
     // Every errors topic gets copies of the rejected rows.
-    job("job-errors-show-rows", "F2g", "JobErrorsHideRows"),
+    job("job-errors-show-rows", "F2g", "JobErrorsHideRows").gate(Gate::Job),
     // A mirror moves the cursor of a consumer that its own cluster uses.
     mirror("mirror-moves-local-consumer", "F14b", "MirrorLeavesLocalConsumer"),
     // A switchover copies acknowledged ranges only if the floor is behind.
@@ -942,9 +1000,9 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // Compaction does not wait for open transactions in evicted segments.
     ageing("archive-compacts-open-transactions", "Y6", "CompactionKeepsNewest"),
     // Compaction does not wait for subscriptions.
-    ageing("compaction-overtakes-cursors", "K8", "CompactionWaitsForCursors"),
+    ageing("compaction-overtakes-cursors", "K8", "CompactionWaitsForCursors").gate(Gate::Own),
     // A purge that ends within a block of the time index leaves that block's entries on disk.
-    ageing("purged-entries-stay", "S8a", "PurgedLeavesTheDisk"),
+    ageing("purged-entries-stay", "S8a", "PurgedLeavesTheDisk").gate(Gate::Own),
     // A restored cursor is not cut to the restored end.
     cluster("restored-cursor-beyond-end", "O6", "RecoveryMatchesArchive", &["lean", "recovery"]),
     // An election on trust ranks a replica that is verifying its log below all others.
@@ -953,11 +1011,12 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "P4e",
         "InSyncHoldsCommitted",
         &["shrinks-before-a-wipe"],
-    ),
+    )
+    .gate(Gate::Own),
     // An ISR change is applied although it is based on an earlier version of the partition.
-    partitions("stale-isr-change-applied", "P4", "InSyncHoldsCommitted", &[]),
+    partitions("stale-isr-change-applied", "P4", "InSyncHoldsCommitted", &[]).gate(Gate::Own),
     // A leader reports its end as sealed while its topic still accepts publishes or copies.
-    mirror("end-sealed-early", "F15", "PromotedTakesNoCopies"),
+    mirror("end-sealed-early", "F15", "PromotedTakesNoCopies").gate(Gate::Own),
     // A mirror stores a delayed message without its due time.
-    mirror("mirror-drops-due-time", "T3", "MirrorIsPrefix"),
+    mirror("mirror-drops-due-time", "T3", "MirrorIsPrefix").gate(Gate::Own),
 ];

@@ -8,7 +8,7 @@ pub(super) const fn node(
     invariant: &'static str,
     needs: RequiredConditions,
 ) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Node }
+    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Node, gate: None }
 }
 
 pub(super) const fn cluster(
@@ -17,7 +17,7 @@ pub(super) const fn cluster(
     invariant: &'static str,
     needs: RequiredConditions,
 ) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Cluster }
+    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Cluster, gate: None }
 }
 
 pub(super) const fn partitions(
@@ -26,7 +26,7 @@ pub(super) const fn partitions(
     invariant: &'static str,
     needs: RequiredConditions,
 ) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Partitions }
+    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Partitions, gate: None }
 }
 
 pub(super) const fn gossip(
@@ -35,7 +35,7 @@ pub(super) const fn gossip(
     invariant: &'static str,
     needs: RequiredConditions,
 ) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Gossip }
+    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Gossip, gate: None }
 }
 
 pub(super) const fn churn(
@@ -44,7 +44,7 @@ pub(super) const fn churn(
     invariant: &'static str,
     needs: RequiredConditions,
 ) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Churn }
+    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Churn, gate: None }
 }
 
 pub(super) const fn third(
@@ -52,7 +52,7 @@ pub(super) const fn third(
     rule: &'static str,
     invariant: &'static str,
 ) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Third }
+    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Third, gate: None }
 }
 
 pub(super) const fn coordinator(
@@ -61,7 +61,7 @@ pub(super) const fn coordinator(
     invariant: &'static str,
     needs: RequiredConditions,
 ) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Coordinator }
+    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Coordinator, gate: None }
 }
 
 pub(super) const fn sessions(
@@ -69,7 +69,7 @@ pub(super) const fn sessions(
     rule: &'static str,
     invariant: &'static str,
 ) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Sessions }
+    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Sessions, gate: None }
 }
 
 pub(super) const fn job(
@@ -77,7 +77,7 @@ pub(super) const fn job(
     rule: &'static str,
     invariant: &'static str,
 ) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Job }
+    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Job, gate: None }
 }
 
 pub(super) const fn storage(
@@ -85,7 +85,7 @@ pub(super) const fn storage(
     rule: &'static str,
     invariant: &'static str,
 ) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Storage }
+    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Storage, gate: None }
 }
 
 pub(super) const fn ageing(
@@ -93,7 +93,7 @@ pub(super) const fn ageing(
     rule: &'static str,
     invariant: &'static str,
 ) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Ageing }
+    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Ageing, gate: None }
 }
 
 pub(super) const fn mirror(
@@ -101,7 +101,7 @@ pub(super) const fn mirror(
     rule: &'static str,
     invariant: &'static str,
 ) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Mirror }
+    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Mirror, gate: None }
 }
 
 pub(super) const fn twice(
@@ -110,5 +110,5 @@ pub(super) const fn twice(
     invariant: &'static str,
     needs: RequiredConditions,
 ) -> PlantedBug {
-    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Twice }
+    PlantedBug { name, rule, invariant, needs, world: SearchWorld::Twice, gate: None }
 }

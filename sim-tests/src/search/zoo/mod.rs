@@ -26,9 +26,27 @@ pub(crate) struct PlantedBug {
     /// Conditions that a plan must meet to expose the bug. Other seeds are skipped, and count as
     /// misses.
     pub(crate) needs: RequiredConditions,
+    /// The world in which `make test` has to catch the bug, if it looks for it.
+    pub(crate) gate: Option<Gate>,
+}
+
+/// The world in which `make test` looks for a bug. The small ones start without a cached seed, and
+/// so show that their scenarios still reach it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Gate {
+    /// The bug's own world, from its cached seed.
+    Own,
+    Partitions,
+    Coordinator,
+    Sessions,
+    Job,
 }
 
 impl PlantedBug {
+    const fn gate(self, gate: Gate) -> Self {
+        Self { gate: Some(gate), ..self }
+    }
+
     /// Says in which world, and under which conditions, the bug is known to be caught.
     pub(crate) fn where_caught(&self) -> String {
         let world = match self.world {
