@@ -263,6 +263,23 @@ where
     Ok(message)
 }
 
+/// Receives the first message of a connection between nodes without TLS, for a proxy. Returns the
+/// dialer's identity, and the bytes to pass on.
+///
+/// # Errors
+///
+/// The connection breaks, or starts with anything else.
+pub async fn receive_dialer<R>(from: &mut R) -> io::Result<(PeerIdentity, Vec<u8>)>
+where
+    R: AsyncRead + Unpin,
+{
+    let message = receive(from).await.map_err(io::Error::other)?;
+    let hello = read_versions(&message).and_then(|(_, rest)| read_hello(rest));
+    let mut bytes = Vec::new();
+    send(&mut bytes, &message).await?;
+    Ok((hello.map_err(io::Error::other)?.me, bytes))
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -53,7 +53,7 @@ pub mod tls;
 
 pub use boots::KnownBoots;
 pub use counters::{Counter, Counters};
-pub use hello::{PeerIdentity, Refusal};
+pub use hello::{PeerIdentity, Refusal, receive_dialer};
 pub use inbox::Inbound;
 pub use incoming::{Datagram, Incoming, Responder};
 pub use key::ClusterKey;

@@ -1,4 +1,4 @@
-//! The faults of `sandbox --chaos`. One node fails at a time, which three nodes must survive.
+//! Causes the faults of `sandbox --chaos`. They come one at a time, which three nodes must survive.
 
 use std::time::{Duration, Instant};
 
@@ -6,76 +6,22 @@ use rustix::process::Signal;
 
 use super::POLL_INTERVAL;
 use super::cluster::Cluster;
+use super::network::{Disruption, Links};
+use super::schedule::{Fault, FaultKind};
 
-/// The mean length of a fault. Even half of it outlasts a node's session, and causes a failover.
-const FAULT_LENGTH: Duration = Duration::from_secs(4);
 /// The time for a controlled shutdown, after which the node is killed.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// An endless sequence of faults that depends only on its seed and options.
-pub(super) struct Schedule {
-    state: u64,
-    size: u16,
-    interval: Duration,
-    /// The rest of this round. Each round hits every node, so that short tests meet a failover too.
-    victims: Vec<usize>,
-}
-
-/// One fault of one node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Fault {
-    /// The quiet time before the fault.
-    delay: Duration,
-    node: usize,
-    kind: FaultKind,
-    length: Duration,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum FaultKind {
-    Kill,
-    Pause,
-    Restart,
-}
-
-const KINDS: [FaultKind; 3] = [FaultKind::Kill, FaultKind::Pause, FaultKind::Restart];
-
-impl Schedule {
-    pub(super) fn new(seed: u64, size: u16, interval: Duration) -> Self {
-        Self { state: seed, size, interval, victims: Vec::new() }
-    }
-
-    pub(super) fn next_fault(&mut self) -> Fault {
-        if self.victims.is_empty() {
-            self.victims.extend(0..usize::from(self.size));
-        }
-        let delay = self.around(self.interval);
-        let victim = self.below(self.victims.len());
-        let kind = KINDS[self.below(KINDS.len())];
-        let length = self.around(FAULT_LENGTH);
-        Fault { delay, node: self.victims.remove(victim), kind, length }
-    }
-
-    /// Draws from half to one and a half times the mean.
-    fn around(&mut self, mean: Duration) -> Duration {
-        let percent = 50 + self.below(101) as u32;
-        mean * percent / 100
-    }
-
-    /// Draws from a linear congruential generator, whose high bits are the most random.
-    fn below(&mut self, bound: usize) -> usize {
-        self.state = self.state.wrapping_add(1).wrapping_mul(6_364_136_223_846_793_005);
-        (self.state >> 33) as usize % bound
-    }
-}
+/// The time that a slow link takes in each direction.
+const LINK_DELAY: Duration = Duration::from_millis(250);
 
 /// Causes a fault, undoes it, and waits until the cluster has recovered.
 pub(super) async fn inject(cluster: &mut Cluster<'_>, fault: Fault) -> anyhow::Result<()> {
-    let Fault { delay, node, kind, length } = fault;
+    let Fault { delay, node, kind, length, .. } = fault;
     cluster.watch(delay).await?;
     // The user may have stopped a node in the meantime.
     cluster.wait_until_recovered().await?;
     let seconds = length.as_secs_f64();
+    let millis = LINK_DELAY.as_millis();
     match kind {
         FaultKind::Kill => {
             cluster.node(node).kill();
@@ -99,33 +45,50 @@ pub(super) async fn inject(cluster: &mut Cluster<'_>, fault: Fault) -> anyhow::R
             }
             cluster.restart(node)?;
         }
+        FaultKind::Isolate => {
+            let cut = Disruption::Cut(Links::PeersOf(node));
+            disrupt(cluster, fault, cut, "isolated", "from the other nodes").await?;
+        }
+        FaultKind::CutLink => {
+            let cut = Disruption::Cut(Links::Between(node, fault.peer));
+            let detail = format!("off from {}", cluster.node(fault.peer).name);
+            disrupt(cluster, fault, cut, "cut", &detail).await?;
+        }
+        FaultKind::CutClients => {
+            let cut = Disruption::Cut(Links::ClientsOf(node));
+            disrupt(cluster, fault, cut, "unreachable", "by clients").await?;
+        }
+        FaultKind::DelayPeers => {
+            let slow = Disruption::Delay(Links::PeersOf(node), LINK_DELAY);
+            let detail = format!("by {millis} ms to and from the other nodes");
+            disrupt(cluster, fault, slow, "delayed", &detail).await?;
+        }
+        FaultKind::DelayClients => {
+            let slow = Disruption::Delay(Links::AllClients, LINK_DELAY);
+            let detail = format!("like all nodes, by {millis} ms to and from clients,");
+            disrupt(cluster, fault, slow, "slow", &detail).await?;
+        }
+        FaultKind::LoseResponses => {
+            let detail = "responses to clients, like all nodes,";
+            disrupt(cluster, fault, Disruption::LoseResponses, "losing", detail).await?;
+        }
     }
     cluster.wait_until_recovered().await?;
     cluster.report(node, "recovered", "");
     Ok(())
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn faults(seed: u64) -> Vec<Fault> {
-        let mut schedule = Schedule::new(seed, 3, Duration::from_secs(2));
-        (0..60).map(|_| schedule.next_fault()).collect()
-    }
-
-    #[test]
-    fn seed_decides_the_faults() {
-        assert_eq!(faults(1), faults(1));
-        assert_ne!(faults(1), faults(2));
-    }
-
-    #[test]
-    fn each_round_hits_every_node_and_all_kinds_occur() {
-        let faults = faults(0);
-        for round in faults.chunks(3) {
-            assert!((0..3).all(|node| round.iter().any(|fault| fault.node == node)), "{round:?}");
-        }
-        assert!(KINDS.iter().all(|kind| faults.iter().any(|fault| fault.kind == *kind)));
-    }
+async fn disrupt(
+    cluster: &mut Cluster<'_>,
+    fault: Fault,
+    disruption: Disruption,
+    state: &str,
+    detail: &str,
+) -> anyhow::Result<()> {
+    cluster.network().set(Some(disruption));
+    let seconds = fault.length.as_secs_f64();
+    cluster.report(fault.node, state, &format!("{detail} for {seconds:.1} s"));
+    cluster.watch(fault.length).await?;
+    cluster.network().set(None);
+    Ok(())
 }

@@ -9,11 +9,12 @@ use anyhow::{Context as _, bail, ensure};
 use reqwest::Method;
 use serde_json::Value;
 
-use super::POLL_INTERVAL;
 use super::event::{self, Addresses, Event, Ready};
+use super::network::Network;
 use super::node::Node;
 use super::plan::Plan;
 use super::ports::Ports;
+use super::{POLL_INTERVAL, proxy};
 use crate::client::Client;
 use crate::credentials::Credentials;
 use crate::{models, output};
@@ -27,23 +28,24 @@ const RESTART_DELAY: Duration = Duration::from_secs(10);
 pub(super) struct Cluster<'a> {
     plan: &'a Plan,
     nodes: Vec<Node>,
+    network: Network,
     client: Client,
     started: Instant,
 }
 
 impl<'a> Cluster<'a> {
     pub(super) fn start(plan: &'a Plan) -> anyhow::Result<Self> {
-        let ports = reserve_ports(plan).context("cannot reserve ports on 127.0.0.1")?;
-        let numbered = ports.into_iter().enumerate();
-        let nodes: Vec<Node> = numbered.map(|(at, ports)| Node::new(plan, at, ports)).collect();
+        let nodes = create_nodes(plan).context("cannot reserve ports on 127.0.0.1")?;
+        let network = Network::default();
+        proxy::start(&network, &nodes).context("cannot start the proxies")?;
         let urls: Vec<String> = nodes.iter().map(|node| node.addresses().http).collect();
         let client = Client::new(&urls, true, &Credentials::default())?;
         DirBuilder::new().mode(0o700).create(&plan.folder).with_context(|| {
             format!("cannot create {}; TMPDIR chooses the place", plan.folder.display())
         })?;
-        let mut cluster = Self { plan, nodes, client, started: Instant::now() };
+        let mut cluster = Self { plan, nodes, network, client, started: Instant::now() };
         // Without seeds, the first node bootstraps at once, instead of looking for a cluster.
-        let first = cluster.nodes[0].ports.peer.address();
+        let first = cluster.nodes[0].ports.peer.address().to_string();
         for index in 0..cluster.nodes.len() {
             cluster.start_node(index, if index == 0 { "" } else { first.as_str() })?;
         }
@@ -52,6 +54,10 @@ impl<'a> Cluster<'a> {
 
     pub(super) fn client(&self) -> &Client {
         &self.client
+    }
+
+    pub(super) fn network(&self) -> &Network {
+        &self.network
     }
 
     pub(super) fn node(&mut self, index: usize) -> &mut Node {
@@ -123,7 +129,8 @@ impl<'a> Cluster<'a> {
 
     /// Starts a node again, with its data.
     pub(super) fn restart(&mut self, index: usize) -> anyhow::Result<()> {
-        let seeds: Vec<String> = self.nodes.iter().map(|node| node.ports.peer.address()).collect();
+        let seeds: Vec<String> =
+            self.nodes.iter().map(|node| node.ports.peer.address().to_string()).collect();
         self.start_node(index, &seeds.join(","))?;
         self.report(index, "started", "");
         Ok(())
@@ -181,6 +188,11 @@ impl Drop for Cluster<'_> {
             output::warn(&format!("cannot remove {}: {error}", self.plan.folder.display()));
         }
     }
+}
+
+fn create_nodes(plan: &Plan) -> io::Result<Vec<Node>> {
+    let numbered = reserve_ports(plan)?.into_iter().enumerate();
+    numbered.map(|(index, ports)| Node::new(plan, index, ports)).collect()
 }
 
 fn reserve_ports(plan: &Plan) -> io::Result<Vec<Ports>> {

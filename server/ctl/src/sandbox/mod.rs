@@ -9,9 +9,12 @@ mod cluster;
 mod command;
 mod demo;
 mod event;
+mod network;
 mod node;
 mod plan;
 mod ports;
+mod proxy;
+mod schedule;
 mod supervisor;
 mod supervisor_process;
 
@@ -47,7 +50,7 @@ pub(crate) struct Arguments {
     /// Publish and consume sample messages
     #[arg(long)]
     demo: bool,
-    /// Kill, pause and restart nodes, one at a time
+    /// Kill, pause and restart nodes, cut and delay links, and lose responses, one fault at a time
     #[arg(long)]
     chaos: bool,
     /// The seed of the faults; defaults to a random one, which is printed

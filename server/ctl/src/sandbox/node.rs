@@ -20,7 +20,10 @@ const LOG_LINES_MAX: usize = 10;
 /// A node, which keeps its ports and data when it restarts.
 pub(super) struct Node {
     pub(super) name: String,
+    /// The ports at which clients and other nodes reach it.
     pub(super) ports: Ports,
+    /// The ports on which it listens, if proxies listen on the others.
+    pub(super) private_ports: Option<Ports>,
     /// The time at which to start a node that someone else has stopped.
     pub(super) restart_at: Option<Instant>,
     /// The data directory. The log and the process id are in files beside it.
@@ -29,19 +32,20 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(plan: &Plan, index: usize, ports: Ports) -> Self {
+    pub(super) fn new(plan: &Plan, index: usize, ports: Ports) -> io::Result<Self> {
         let name = format!("node-{}", index + 1);
         let data = plan.folder.join(&name);
-        Self { name, ports, restart_at: None, data, process: None }
+        let private_ports = plan.seed.map(|_| Ports::free()).transpose()?;
+        Ok(Self { name, ports, private_ports, restart_at: None, data, process: None })
     }
 
     pub(super) fn addresses(&self) -> Addresses {
         Addresses {
             name: self.name.clone(),
             http: format!("http://{}", self.ports.http.address()),
-            kafka: self.ports.kafka.address(),
-            mqtt: self.ports.mqtt.address(),
-            grpc: self.ports.grpc.address(),
+            kafka: self.ports.kafka.address().to_string(),
+            mqtt: self.ports.mqtt.address().to_string(),
+            grpc: self.ports.grpc.address().to_string(),
         }
     }
 
@@ -57,13 +61,11 @@ impl Node {
         // The nodes share the machine's CPUs. A variable, unlike a flag, yields to --node-flag.
         command.env("SPRAWL_SHARDS", "1").env("SPRAWL_CLUSTER_SEEDS", seeds);
         command.arg("--node-id").arg(&self.name).arg("--data-dir").arg(&self.data);
-        for (flag, port) in [
-            ("--bind-port", &self.ports.peer),
-            ("--http-port", &self.ports.http),
-            ("--kafka-port", &self.ports.kafka),
-            ("--mqtt-port", &self.ports.mqtt),
-            ("--grpc-port", &self.ports.grpc),
-        ] {
+        if self.private_ports.is_some() {
+            command.env("SPRAWL_ADVERTISE_PORT", self.ports.peer.number.to_string());
+            command.env("SPRAWL_KAFKA_ADVERTISE_ADDR", self.ports.kafka.address().to_string());
+        }
+        for (flag, port) in self.private_ports.as_ref().unwrap_or(&self.ports).flags() {
             command.arg(flag).arg(port.number.to_string());
         }
         let log =

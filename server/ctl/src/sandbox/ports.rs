@@ -45,6 +45,17 @@ impl Ports {
         Self::reserve(|_| Port::reserve(0))
     }
 
+    /// Returns each port with the flag by which a node listens on it.
+    pub(super) fn flags(&self) -> [(&'static str, &Port); 5] {
+        [
+            ("--bind-port", &self.peer),
+            ("--http-port", &self.http),
+            ("--kafka-port", &self.kafka),
+            ("--mqtt-port", &self.mqtt),
+            ("--grpc-port", &self.grpc),
+        ]
+    }
+
     fn reserve(choose: impl Fn(u16) -> io::Result<Port>) -> io::Result<Self> {
         Ok(Self {
             peer: Port::reserve_for_gossip()?,
@@ -57,8 +68,8 @@ impl Ports {
 }
 
 impl Port {
-    pub(super) fn address(&self) -> String {
-        format!("127.0.0.1:{}", self.number)
+    pub(super) fn address(&self) -> SocketAddr {
+        SocketAddr::from((Ipv4Addr::LOCALHOST, self.number))
     }
 
     fn reserve(number: u16) -> io::Result<Self> {

@@ -8,12 +8,12 @@ use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
-use super::chaos::{self, Schedule};
 use super::cluster::Cluster;
 use super::command::Target;
 use super::event::Event;
 use super::plan::Plan;
-use super::{POLL_INTERVAL, StopSignals, demo};
+use super::schedule::Schedule;
+use super::{POLL_INTERVAL, StopSignals, chaos, demo};
 
 /// Runs the cluster until the parent has ended or asks to stop.
 pub(super) async fn run(signals: &mut StopSignals) -> anyhow::Result<()> {
@@ -56,7 +56,11 @@ async fn operate(cluster: &mut Cluster<'_>, plan: &Plan) -> anyhow::Result<()> {
     let mut schedule = plan.seed.map(|seed| Schedule::new(seed, plan.size, plan.chaos_interval));
     loop {
         match &mut schedule {
-            Some(schedule) => chaos::inject(cluster, schedule.next_fault()).await?,
+            Some(schedule) => {
+                for fault in schedule.next_turn() {
+                    chaos::inject(cluster, fault).await?;
+                }
+            }
             None => cluster.watch(POLL_INTERVAL).await?,
         }
     }

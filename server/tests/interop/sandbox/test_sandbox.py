@@ -1,9 +1,12 @@
 """`sprawlctl sandbox` runs a cluster and a command, and cleans up however it ends."""
 
+import http.client
+import json
 import os
 import pty
 import signal
 import socket
+import urllib.request
 
 import pytest
 from nodes import wait_for
@@ -19,11 +22,65 @@ def test_self_test_passes_under_chaos(user: User) -> None:
     events = ""
     for line in sandbox.stderr:
         events += line
-        if events.count(" recovered\n") == 3:
+        if events.count(" recovered\n") == 10:
             (user.folder / "enough").touch()
     assert sandbox.wait() == 0, events
-    assert all(state in events for state in ("killed", "paused", "stopping")), events
+    failovers = ["killed", "paused", "stopping", "isolated"]
+    network = ["losing", "unreachable", "cut", "slow", "delayed"]
+    assert all(f" {state} " in events for state in failovers + network), events
     assert user.leftovers() == []
+
+
+@pytest.mark.long
+def test_each_fault_of_the_network_has_its_effect(user: User) -> None:
+    sandbox = user.enter("sprawlctl sandbox --chaos --seed 3 --chaos-interval 200ms")
+    urls = user.environment["SPRAWL_NODES"].split(",")
+    checks = {
+        "losing": check_lost_response,
+        "unreachable": check_unreachable,
+        "slow": check_slow,
+        "isolated": check_isolated,
+    }
+    while checks:
+        event = next_event(sandbox)
+        if check := checks.pop(event["state"], None):
+            victim = urls[int(event["node"].removeprefix("node-")) - 1]
+            check(victim, next(url for url in urls if url != victim))
+    sandbox.send_signal(signal.SIGINT)
+    assert sandbox.wait() == 0
+    assert user.leftovers() == []
+
+
+def request(url: str, body: dict | None = None, timeout: float = 30) -> dict:
+    data = body and json.dumps(body).encode()
+    with urllib.request.urlopen(url, data, timeout) as response:
+        return json.load(response)
+
+
+def check_lost_response(victim: str, other: str) -> None:
+    with pytest.raises(http.client.RemoteDisconnected):
+        request(f"{victim}/publish", {"topic": "lost", "payload": "stored"})
+    assert request(f"{other}/topics/lost/messages")["messages"][0]["payload"] == "stored"
+
+
+def check_unreachable(victim: str, other: str) -> None:
+    with pytest.raises(TimeoutError):
+        request(f"{victim}/cluster/status", timeout=0.5)
+    assert request(f"{other}/cluster/status")["nodes"]
+
+
+def check_slow(victim: str, _: str) -> None:
+    with pytest.raises(TimeoutError):
+        request(f"{victim}/cluster/status", timeout=0.45)
+    assert request(f"{victim}/cluster/status")["nodes"]
+
+
+def check_isolated(victim: str, _: str) -> None:
+    def suspects_others() -> bool:
+        nodes = request(f"{victim}/cluster/status")["nodes"]
+        return any(node["state"] != "healthy" for node in nodes)
+
+    wait_for("the isolated node to miss the others", suspects_others)
 
 
 @pytest.mark.long
