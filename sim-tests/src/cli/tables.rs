@@ -11,7 +11,7 @@ use super::exit;
 use crate::invariants::catalog::{AREAS, is_liveness};
 use crate::plan;
 use crate::plan::{FaultClass, SimRng};
-use crate::search::zoo::{PlantedBug, RecordedStats, ZOO};
+use crate::search::zoo::{PlantedBug, RecordedStats, all_bugs};
 use crate::worlds::cluster;
 
 const FAULTS: &str = "docs/simulation/fault-classes.md";
@@ -154,7 +154,7 @@ fn kind_of(name: &str) -> &'static str {
 
 /// Lists the planted bugs that the named invariant must catch.
 fn bugs_of(name: &str) -> String {
-    let bugs = ZOO.iter().filter(|bug| bug.invariant == name);
+    let bugs = all_bugs().filter(|bug| bug.invariant == name);
     let bugs: Vec<_> = bugs.map(|bug| format!("`{}`", bug.name)).collect();
     bugs.join(", ")
 }
@@ -170,11 +170,12 @@ fn bugs_by_invariant() -> String {
 }
 
 fn bugs() -> io::Result<String> {
-    let source = read("sim-tests/src/search/zoo/bugs.rs")?;
+    let source = read("sim-tests/src/search/zoo/bugs.rs")?
+        + &read("sim-tests/src/search/zoo/special_bugs.rs")?;
     let record = RecordedStats::read()?;
     let mut table = "| bug | effect | rule | invariant | world and conditions ".to_owned();
     table += "| median seeds | median runs | maximum runs |\n|---|---|---|---|---|---|---|---|\n";
-    for PlantedBug { name, rule, invariant, world, needs, .. } in ZOO {
+    for PlantedBug { name, rule, invariant, world, needs, .. } in all_bugs() {
         let what = entry_comment(&source, name)?;
         let world = format!("{world:?}").to_lowercase();
         let place = [&[world.as_str()], *needs].concat().join(", ");

@@ -3,14 +3,14 @@
 use std::io;
 
 use super::ZooArgs;
-use crate::search::zoo::{Gate, ZOO};
+use crate::search::zoo::{Gate, all_bugs};
 use crate::worlds::cluster::partitions::TaskWorld;
 
 impl ZooArgs {
     pub(super) fn run_gate(&self) -> io::Result<u8> {
         let mut code = 0;
         for gate in [Gate::Own, Gate::Partitions, Gate::Coordinator, Gate::Sessions, Gate::Job] {
-            let bug = ZOO.iter().filter(|bug| bug.gate == Some(gate)).collect();
+            let bug = all_bugs().filter(|bug| bug.gate == Some(gate)).collect();
             let search = Self { bug, jobs: self.jobs, ..Self::default() };
             code = code.max(search.run_in(gate)?);
         }

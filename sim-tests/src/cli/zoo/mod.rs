@@ -13,7 +13,7 @@ use search::{BugSearch, Caught, RUNS_MAX, STRIDE};
 
 use super::sweep::run_parallel;
 use super::{exit, parse_duration};
-use crate::search::zoo::{PlantedBug, RecordedStats, SearchStats, SeedCache, ZOO};
+use crate::search::zoo::{PlantedBug, RecordedStats, SearchStats, SeedCache, all_bugs};
 use crate::search::{condition, zoo};
 use crate::worlds::cluster::partitions::TaskWorld;
 
@@ -96,7 +96,7 @@ impl ZooArgs {
             return self.bug.clone();
         }
         let Shard { number, count } = self.shard.unwrap_or(Shard { number: 1, count: 1 });
-        ZOO.iter().skip(number - 1).step_by(count).collect()
+        all_bugs().skip(number - 1).step_by(count).collect()
     }
 
     fn try_run(&self) -> std::io::Result<u8> {

@@ -1,17 +1,17 @@
-//! The list of planted bugs. Each entry gives the world in which to search, the name that the
-//! product passes to `is_planted`, the protocol rule in `docs/internals/design/` that the bug
-//! breaks, the invariant that must catch it, and the conditions that a plan must meet. The comment
-//! above an entry describes the bug, and `tables` prints it. `gate` adds a bug to `make test`, and
-//! names the world that has to catch it there.
+//! The planted bugs that the usual worlds of whole nodes catch. `special_bugs` has the others.
+//!
+//! Each entry gives the world in which to search, the name that the product passes to `is_planted`,
+//! the protocol rule in `docs/internals/design/` that the bug breaks, the invariant that must catch
+//! it, and the conditions that a plan must meet. The comment above an entry describes the bug, and
+//! `tables` prints it. `gate` adds a bug to `make test`, and names the world that has to catch it
+//! there.
 
-use super::entry::{
-    ageing, churn, cluster, coordinator, gossip, job, mirror, node, partitions, sessions, storage,
-    third, twice,
-};
-use super::{Gate, PlantedBug};
+use super::Gate::{Coordinator, Job, Own, Partitions, Sessions};
+use super::PlantedBug;
+use super::entry::{cluster, node, third, twice};
 
-/// All planted bugs.
-pub(crate) const ZOO: &[PlantedBug] = &[
+/// The bugs of the worlds `node`, `cluster` and `third`.
+pub(super) const BUGS: &[PlantedBug] = &[
     // The writer reports entries as durable before syncing them.
     node("no-sync", "P4", "AckMeansDurable", &[]),
     // An entry's checksum is not verified on read.
@@ -133,16 +133,6 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     node("emptied-log-begins-anew", "P1", "CommitNeverRegresses", &["purges"]),
     // Recovery panics on an unreadable entry.
     node("damage-is-fatal", "P7", "NoPanic", &["bit-flip"]),
-    // A gossip member refutes a suspicion without raising its incarnation.
-    gossip("refutes-without-raise", "G2", "NoFalseFailed", &[]),
-    // A failure report for an old incarnation overrides a newer incarnation.
-    churn("old-failed-overrides", "G1", "Converges", &[]),
-    // A joining node is announced only once, in one datagram.
-    gossip("join-told-once", "G5", "ChangeKnownWithin", &[]),
-    // Gossip keeps the most recently received incarnation, even if it is older.
-    churn("older-incarnation-taken", "G1", "IncarnationMonotone", &[]),
-    // Each repeated probe of a suspect restarts its suspicion timeout.
-    gossip("plea-puts-verdict-off", "G3", "FailureDetectedWithin", &[]),
     // Old checkpoints stay in the object store, and a restore uses the first one listed.
     cluster("oldest-state-restored", "O5", "RestoreIsAPrefix", &["few-nodes", "object-store"]),
     // A partition's checkpoint is uploaded only once per epoch, even if more is archived later.
@@ -158,15 +148,14 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // Partition placement ignores zones.
     cluster("zone-ignored", "M4", "ReplicasSpread", &["spare-nodes", "zones"]),
     // A leader commits entries as soon as its own disk has them.
-    cluster("followers-not-awaited", "P4", "CommittedIsImmutable", &["few-nodes"])
-        .gate(Gate::Partitions),
+    cluster("followers-not-awaited", "P4", "CommittedIsImmutable", &["few-nodes"]).gate(Partitions),
     // A follower reports entries as durable before syncing them.
     cluster("replica-answered-early", "P4", "InSyncHoldsCommitted", &["few-nodes"])
-        .gate(Gate::Partitions),
+        .gate(Partitions),
     // A leader commits entries using an ISR change that it has proposed but that is not committed
     // yet.
     cluster("set-changed-before-agreed", "P4", "InSyncHoldsCommitted", &["few-nodes"])
-        .gate(Gate::Partitions),
+        .gate(Partitions),
     // A replica stays in sync after an unclean shutdown, although its topic acknowledges before
     // syncing.
     cluster(
@@ -176,13 +165,11 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         &["few-nodes", "early-answers", "power-failure-at-an-answer"],
     ),
     // The ISR may shrink below its minimum size.
-    cluster("set-below-min", "P4a", "BoundsHold", &["few-nodes"]).gate(Gate::Partitions),
+    cluster("set-below-min", "P4a", "BoundsHold", &["few-nodes"]).gate(Partitions),
     // A new leader truncates the entries that it does not know to be committed.
-    cluster("leader-cuts-its-tail", "P3", "NothingObservedIsLost", &["few-nodes"])
-        .gate(Gate::Partitions),
+    cluster("leader-cuts-its-tail", "P3", "NothingObservedIsLost", &["few-nodes"]).gate(Partitions),
     // A new leader serves its whole log before its `Start` entry is committed.
-    cluster("serves-before-start", "P3", "InSyncHoldsCommitted", &["few-nodes"])
-        .gate(Gate::Partitions),
+    cluster("serves-before-start", "P3", "InSyncHoldsCommitted", &["few-nodes"]).gate(Partitions),
     // A leader that cannot read an entry reports it only to the reader.
     cluster(
         "damage-kept-to-itself",
@@ -198,17 +185,16 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     cluster("tail-may-lead", "P4f", "InSyncHoldsCommitted", &["few-nodes", "tails"]),
     // A follower that installed a snapshot skips the backfill of retained messages.
     cluster("retained-not-copied", "P4d", "InSyncHoldsCommitted", &["few-nodes", "tails"])
-        .gate(Gate::Partitions),
+        .gate(Partitions),
     // A follower keeps its entries from an earlier epoch without checking where its log diverges
     // from the leader's.
-    cluster("earlier-reign-counts", "P3", "InSyncHoldsCommitted", &["few-nodes"])
-        .gate(Gate::Partitions),
+    cluster("earlier-reign-counts", "P3", "InSyncHoldsCommitted", &["few-nodes"]).gate(Partitions),
     // A leader counts responses instead of followers, so a duplicate response counts twice.
-    cluster("answers-counted", "P4", "InSyncHoldsCommitted", &["few-nodes"]).gate(Gate::Partitions),
+    cluster("answers-counted", "P4", "InSyncHoldsCommitted", &["few-nodes"]).gate(Partitions),
     // A deposed leader acknowledges its append once that index commits, even if another entry
     // replaced it.
     cluster("deposed-acknowledges", "P3", "NothingAckedIsLost", &["few-nodes", "isolated"])
-        .gate(Gate::Partitions),
+        .gate(Partitions),
     // Entries in flight to a follower have no limit.
     cluster("flight-without-bound", "P4", "BoundsHold", &["few-nodes"]),
     // A node that forwards an already forwarded request does not count the hop.
@@ -262,7 +248,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         &["few-nodes", "first-wiped-and-alone"],
     ),
     // A batch that waited for its topic to be created is split into single publishes.
-    cluster("batch-falls-apart", "R5", "BatchKeepsOrder", &["few-nodes"]).gate(Gate::Partitions),
+    cluster("batch-falls-apart", "R5", "BatchKeepsOrder", &["few-nodes"]).gate(Partitions),
     // A publish is sent while an earlier one with the same key may still be retried.
     cluster("retries-reordered", "R8", "PipelineKeepsOrder", &["few-nodes", "pipeline"]),
     // A metadata change is acknowledged when it is proposed.
@@ -292,7 +278,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // Replicas that had to share a zone are not moved when another zone becomes available.
     cluster("crowded-zones-stay", "C9", "CopiesAreSpread", &["spare-nodes", "zones"]),
     // A partition stays frozen, and commits nothing, even after all its ISR members are live again.
-    cluster("frozen-for-good", "P4a", "WritableWithin", &["few-nodes"]).gate(Gate::Partitions),
+    cluster("frozen-for-good", "P4a", "WritableWithin", &["few-nodes"]).gate(Partitions),
     // A Raft voter forgets its vote on restart.
     cluster("vote-forgotten", "M1", "VoteDurable", &["few-nodes"]),
     // The last entry of the Raft log is dropped as a torn write on restart.
@@ -308,8 +294,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // Partition placement goes by hash rank alone, ignoring load.
     cluster("load-ignored", "M4", "BoundedLoad", &["spare-nodes"]),
     // The hash chain is not restored from a checkpoint.
-    cluster("chain-not-rebuilt", "P6", "CommittedPrefixAgrees", &["few-nodes"])
-        .gate(Gate::Partitions),
+    cluster("chain-not-rebuilt", "P6", "CommittedPrefixAgrees", &["few-nodes"]).gate(Partitions),
     // An unresponsive node is declared failed only when its replicas are due for replacement.
     cluster("fails-when-replaced", "C2", "ServesAgainWithin", &["few-nodes"]),
     // An unreachable Raft voter counts as having granted its vote.
@@ -323,10 +308,9 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "FormsFitLevel",
         &["few-nodes", "snapshots", "upgrade"],
     )
-    .gate(Gate::Own),
+    .gate(Own),
     // A new cluster serves data before it has raised its feature level.
-    cluster("serves-below-oldest-level", "U3", "NoDataBelowOldestLevel", &["few-nodes"])
-        .gate(Gate::Own),
+    cluster("serves-below-oldest-level", "U3", "NoDataBelowOldestLevel", &["few-nodes"]).gate(Own),
     // The data directory keeps its old format number when data in a newer format is first written
     // to it.
     cluster(
@@ -364,7 +348,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "TableIsFoldOfLog",
         &["few-nodes", "groups", "small-limits", "small-table-pages"],
     )
-    .gate(Gate::Job),
+    .gate(Job),
     // The extension of a lease is accepted, but leaves its deadline unchanged.
     cluster("extension-ignored", "S3", "LeaseKeepsTime", &["few-nodes", "lifecycle"]),
     // A session that was renewed is next examined after five times its timeout.
@@ -473,13 +457,13 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     cluster("producer-id-ignored", "Q1", "ProducedOnceInOrder", &["few-nodes", "kafka"]),
     // A late or repeated transaction marker takes effect.
     cluster("late-marker-applied", "Y3", "TransactionIsAtomic", &["few-nodes", "kafka"])
-        .gate(Gate::Coordinator),
+        .gate(Coordinator),
     // A partition accepts a transactional batch without an open transaction of its epoch.
     cluster("write-outside-transaction", "Y2", "FencedProducerIsRefused", &["few-nodes", "kafka"])
-        .gate(Gate::Coordinator),
+        .gate(Coordinator),
     // Committed readers do not stop at the last stable offset.
     cluster("stable-offset-ignored", "Y5", "ReadsOnlyCommitted", &["few-nodes", "kafka"])
-        .gate(Gate::Coordinator),
+        .gate(Coordinator),
     // A partition's transactions are lost on restart.
     cluster(
         "transactions-not-rebuilt",
@@ -501,25 +485,13 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "TransactionIsAtomic",
         &["few-nodes", "kafka", "coordinator-faults"],
     )
-    .gate(Gate::Coordinator),
-    // A cursor accepts an offset commit that a later one has overtaken.
-    coordinator("commit-stamp-ignored", "Q6", "FetchedOffsetIsCurrent", &[])
-        .gate(Gate::Coordinator),
-    // A transaction loses the offsets that the first step of its commit leaves.
-    coordinator("offsets-committed-in-part", "Y7", "FetchedOffsetIsCurrent", &["stepwise-commits"])
-        .gate(Gate::Coordinator),
-    // A commit drops pending offsets only in memory, so that the next coordinator restores them.
-    coordinator("offset-floors-not-stored", "Y7", "BoundsHold", &["offset-floors"])
-        .gate(Gate::Coordinator),
+    .gate(Coordinator),
     // The group coordinator accepts a Kafka client's commit from an earlier generation.
     cluster("zombie-commits-offset", "Q5", "ZombieCommitIsRefused", &["few-nodes", "kafka"])
-        .gate(Gate::Coordinator),
+        .gate(Coordinator),
     // Offsets are reported while a transaction has undecided offsets for them.
     cluster("unstable-offset-served", "Y7", "StableOffsetIsCurrent", &["few-nodes", "kafka"])
-        .gate(Gate::Coordinator),
-    // A Kafka group does not rebalance when a member's session expires.
-    coordinator("expiry-starts-no-rebalance", "Q3", "ClassicGroupFollowsProtocol", &[])
-        .gate(Gate::Coordinator),
+        .gate(Coordinator),
     // The session of a static member lasts ten times its timeout.
     cluster(
         "static-member-outlives-session",
@@ -527,7 +499,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "SilentMemberIsEvicted",
         &["few-nodes", "kafka-groups"],
     )
-    .gate(Gate::Coordinator),
+    .gate(Coordinator),
     // The group coordinator accepts offsets in a transaction from any member and generation.
     cluster(
         "zombie-commits-in-transaction",
@@ -535,7 +507,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "ProcessedExactlyOnce",
         &["few-nodes", "kafka-groups"],
     )
-    .gate(Gate::Coordinator),
+    .gate(Coordinator),
     // The transaction coordinator gives a transaction ten times its timeout.
     cluster(
         "transaction-outlives-timeout",
@@ -543,7 +515,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "AbandonedTransactionTimesOut",
         &["few-nodes", "kafka-groups"],
     )
-    .gate(Gate::Coordinator),
+    .gate(Coordinator),
     // A trim forgets the aborted messages that it keeps.
     cluster("trim-forgets-aborted", "Y5", "ReadsOnlyCommitted", &["few-nodes", "shared-topics"]),
     // Local compaction removes a tombstone in the round after the one that removed its value.
@@ -562,7 +534,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     ),
     // An MQTT session accepts the updates of a connection that was taken over.
     cluster("mqtt-takeover-unfenced", "H1", "OneActingConnection", &["few-nodes", "mqtt"])
-        .gate(Gate::Sessions),
+        .gate(Sessions),
     // A new leader of a session partition drops the queued deliveries.
     cluster(
         "mqtt-queue-not-loaded",
@@ -570,10 +542,10 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "MqttAtLeastOnce",
         &["few-nodes", "mqtt", "session-faults"],
     )
-    .gate(Gate::Sessions),
+    .gate(Sessions),
     // A node stores the cursors of an MQTT session without the unacknowledged messages below them.
     cluster("mqtt-window-not-saved", "H10", "MqttAtLeastOnce", &["few-nodes", "mqtt"])
-        .gate(Gate::Sessions),
+        .gate(Sessions),
     // The marks of an absent MQTT session are deleted although it has not read them.
     cluster(
         "mqtt-marks-swept-early",
@@ -581,7 +553,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "MqttAtLeastOnce",
         &["few-nodes", "mqtt", "small-limits", "frequent-sweeps"],
     )
-    .gate(Gate::Sessions),
+    .gate(Sessions),
     // An MQTT connection that falls behind continues one message too late in the log.
     cluster(
         "mqtt-replay-skips-message",
@@ -598,13 +570,13 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     ),
     // A resumed MQTT session forgets the client's packet ids that await PUBREL.
     cluster("mqtt-packet-id-forgotten", "H5", "MqttExactlyOnce", &["few-nodes", "mqtt"])
-        .gate(Gate::Sessions),
+        .gate(Sessions),
     // A client's PUBREC is not stored, so its message is sent again after a reconnect.
     cluster("mqtt-pubrec-forgotten", "H6", "MqttExactlyOnce", &["few-nodes", "mqtt"])
-        .gate(Gate::Sessions),
+        .gate(Sessions),
     // A will is published after a normal DISCONNECT.
     cluster("mqtt-will-after-disconnect", "H7", "WillOnlyAfterFailure", &["few-nodes", "mqtt"])
-        .gate(Gate::Sessions),
+        .gate(Sessions),
     // An MQTT session goes on queueing the messages of a filter after UNSUBSCRIBE.
     cluster(
         "mqtt-unsubscribe-ignored",
@@ -612,15 +584,15 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "MqttFollowsSubscriptions",
         &["few-nodes", "mqtt-fleet"],
     )
-    .gate(Gate::Sessions),
+    .gate(Sessions),
     // A node keeps the connection of a client that stays silent beyond its keep-alive.
     cluster("mqtt-keep-alive-ignored", "H7", "KeepAliveHolds", &["few-nodes", "mqtt-fleet"]),
     // The session expiry interval of a DISCONNECT is ignored.
     cluster("mqtt-disconnect-expiry-ignored", "H9", "SessionExpires", &["few-nodes", "mqtt-fleet"])
-        .gate(Gate::Sessions),
+        .gate(Sessions),
     // A new leader of a session partition does not start the timers of absent clients.
     cluster("mqtt-timers-not-restored", "H9", "SessionExpires", &["few-nodes", "mqtt-fleet"])
-        .gate(Gate::Sessions),
+        .gate(Sessions),
     // A job commits its results without the positions of the messages that caused them.
     cluster(
         "job-position-not-stored",
@@ -628,7 +600,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "JobResultsOnce",
         &["few-nodes", "streams", "task-faults"],
     )
-    .gate(Gate::Job),
+    .gate(Job),
     // A job leaves the changes of its state out of the commit.
     cluster(
         "job-state-not-stored",
@@ -636,7 +608,7 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "JobMatchesBatch",
         &["few-nodes", "streams", "task-faults"],
     )
-    .gate(Gate::Job),
+    .gate(Job),
     // A job starts without its committed watermark, and so reopens closed windows.
     cluster(
         "job-watermark-forgotten",
@@ -644,10 +616,10 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "WatermarkNeverFalls",
         &["few-nodes", "streams", "task-faults"],
     )
-    .gate(Gate::Job),
+    .gate(Job),
     // A job follows its fastest input instead of its slowest one.
     cluster("job-watermark-from-fastest", "F3", "TimelyRowIsNotLate", &["few-nodes", "streams"])
-        .gate(Gate::Job),
+        .gate(Job),
     // A sink writes a batch without committing its range first.
     cluster("sink-range-uncommitted", "F7", "SinkWritesOnce", &["few-nodes", "connectors"]),
     // A sink reads a moved key range before it has written the donor's messages.
@@ -695,46 +667,21 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     // A job's watermark ignores how far the job that writes its input has got.
     cluster("job-outruns-upstream", "F4a", "TimelyRowIsNotLate", &["streams", "chained-windows"]),
     // A join does not wait for the job that writes its table.
-    cluster("join-outruns-table", "F4b", "JobMatchesBatch", &["streams", "chained-join"])
-        .gate(Gate::Job),
+    cluster("join-outruns-table", "F4b", "JobMatchesBatch", &["streams", "chained-join"]).gate(Job),
     // A task reads a moved key range without waiting for its donor.
     cluster("reader-ignores-barrier", "V10", "JobsKeepKeyOrder", &["streams", "resized-stream"]),
     // A job writes to the receiver of a key range without a barrier for its older results.
     cluster("job-output-ignores-move", "V11", "JobsKeepKeyOrder", &["streams", "resized-stream"]),
     // A replaced stream writes the results of its old input again.
     cluster("replaced-job-repeats", "F5a", "JobResultsOnce", &["streams", "replaced-jobs"])
-        .gate(Gate::Job),
+        .gate(Job),
     // A replaced table leaves the keys of its old plan in its topic.
     cluster("replaced-table-keeps-keys", "F5a", "JobMatchesBatch", &["streams", "replaced-jobs"]),
     // A job adds the new version of a row to its group without retracting the old one.
     cluster("job-retraction-skipped", "F8", "JobMatchesBatch", &["streams", "chained-totals"])
-        .gate(Gate::Job),
-    // A changed row with many matches keeps the results of those that it has lost.
-    job("join-keeps-old-pairs", "F2c", "JobMatchesBatch"),
+        .gate(Job),
     // A connector's task accepts a commit whatever checkpoint it is based on.
     cluster("connector-commit-unchecked", "F6", "SourceOnceInOrder", &["few-nodes", "streams"]),
-    // Recovery of the segment files ignores the sync marker.
-    storage("sync-marker-ignored", "X3", "CorruptionIsReported"),
-    // Recovery replays a frame after the sync marker without verifying its entries.
-    storage("torn-frame-replayed", "X4", "RecoveryKeepsPrefix"),
-    // Recovery does not rewrite the frames after the sync marker, whose sync may have failed.
-    storage("recovered-frames-not-rewritten", "X4", "RecoveryKeepsPrefix"),
-    // A new segment file is started before the previous one is synced.
-    storage("file-sealed-without-sync", "X4", "RecoveryKeepsPrefix"),
-    // A new segment file is used before its directory entry is durable.
-    storage("file-name-not-synced", "X4", "RecoveryKeepsPrefix"),
-    // The index is flushed before the frames that it covers are synced.
-    storage("index-flushed-before-log", "X5", "RecoveryKeepsPrefix"),
-    // A segment file is deleted before the index that no longer names it is durable.
-    storage("file-deleted-before-index", "X5", "RecoveryKeepsPrefix"),
-    // The index names a packed file before that file is synced.
-    storage("packed-file-not-synced", "X6", "RecoveryKeepsPrefix"),
-    // The cleaner installs its copy of a row that has changed in the meantime.
-    storage("cleaner-restores-changed-row", "X6", "StoreMatchesModel"),
-    // A frame that is written during a sync counts as covered by that sync.
-    storage("write-during-sync-forgotten", "X4", "RecoveryKeepsPrefix"),
-    // A flush may delete a packed file before the cleaner has inserted its rows.
-    storage("packed-file-deleted-early", "X6", "StoreMatchesModel"),
     // Recovery does not verify the encrypted entries of a frame after the sync marker.
     cluster(
         "torn-ciphertext-trusted",
@@ -742,26 +689,10 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "RecoveryKeepsPrefix",
         &["few-nodes", "security", "segments"],
     ),
-    // Migration deletes old entries before the index that names their copies is durable.
-    storage("migration-releases-early", "X7", "MigrationKeepsEntries"),
     // A pull polls nodes that are down, and waits for each connection to time out.
     third("pull-awaits-failed-nodes", "R7", "ResumesWithin"),
     // Kafka clients are sent to the first replica of a coordinator, even after a failover.
     third("coordinator-never-moves", "–", "ResumesWithin"),
-    // A partition stores a mirror's copy of offsets that it already has.
-    mirror("mirror-copy-repeated", "F11", "MirrorIsPrefix"),
-    // A partition stores a mirror's copies after its topic was promoted.
-    mirror("promoted-topic-copies", "F10", "PromotedTakesNoCopies"),
-    // A mirrored or read-only topic accepts publishes.
-    mirror("mirror-accepts-publish", "F10", "MirrorRefusesPublishes"),
-    // A failback continues a log that has grown past the promotion's offset.
-    mirror("failback-continues-diverged", "F16", "FailbackLosesNothing"),
-    // No node continues a promotion or a failback whose node has died.
-    mirror("switchover-not-resumed", "F17", "OneSideWritable"),
-    // The rollback of a switchover ends without making the source writable.
-    mirror("rollback-leaves-source-sealed", "F17", "OneSideWritable"),
-    // A follower that lags reports a committed offset as beyond the end.
-    mirror("follower-reports-its-end", "R10", "ReaderNeverSentBack"),
     // A leader goes on committing while a backup holds its partition.
     cluster("hold-commits-on", "BK1", "BackupIsConsistent", &["few-nodes", "backups"]),
     // A backup takes the partition's state when it reads it, instead of at its cut.
@@ -774,17 +705,15 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     cluster("restored-log-replayed", "BK8", "ManifestLinear", &["few-nodes", "backups", "overlap"]),
     // A repair asks no replica but the leader.
     cluster("repair-asks-only-the-leader", "P8", "ReplicasHeal", &["few-nodes", "repair"])
-        .gate(Gate::Partitions),
+        .gate(Partitions),
     // A repair first erases the log from the damaged entry on.
     cluster("repair-erases-the-rest", "P8", "LastCopyIsKept", &["few-nodes", "repair"])
-        .gate(Gate::Partitions),
+        .gate(Partitions),
     // A replica is erased or replaced before the log that remains is verified.
     cluster("erased-before-verified", "P8b", "LastCopyIsKept", &["few-nodes", "repair"]),
-    // A surplus replica is dropped while its node is down, although it may hold the last copy.
-    partitions("unreachable-surplus-dropped", "P8b", "LastCopyIsKept", &["shrinks-while-damaged"]),
     // The coordinator keeps serving the first offset that a cursor has confirmed.
     cluster("settled-offset-kept", "Q8", "StableOffsetIsCurrent", &["few-nodes", "kafka"])
-        .gate(Gate::Coordinator),
+        .gate(Coordinator),
     // A rolled-back directory is accepted once failed starts have raised its boot number.
     cluster("boot-history-ignored", "C5", "CopiesAreRefused", &["few-nodes", "rolled-back"]),
     // A follower or a recovery learns only the first id of a pack.
@@ -796,19 +725,19 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     ),
     // The end of an earlier epoch's transaction ends the open one.
     cluster("late-end-applied", "Y8", "FencedProducerIsRefused", &["few-nodes", "kafka-4"])
-        .gate(Gate::Coordinator),
+        .gate(Coordinator),
     // A transaction's offset replaces one that was committed after it.
     cluster("transaction-rewinds-commit", "Y7", "LaterOffsetStays", &["few-nodes", "kafka-4"])
-        .gate(Gate::Coordinator),
+        .gate(Coordinator),
     // A partition passes to its next member before the previous one has given it up.
     cluster("revocation-not-awaited", "Q10", "OneConsumerPerPartition", &["few-nodes", "kafka-4"])
-        .gate(Gate::Coordinator),
+        .gate(Coordinator),
     // A member commits offsets with an epoch from before it lost partitions.
     cluster("stale-epoch-commits", "Q11", "StaleEpochIsRefused", &["few-nodes", "kafka-4"])
-        .gate(Gate::Coordinator),
+        .gate(Coordinator),
     // The coordinator tells a member of new partitions without storing them.
     cluster("assignment-not-stored", "Q12", "LiveMemberIsKept", &["few-nodes", "kafka-4"])
-        .gate(Gate::Coordinator),
+        .gate(Coordinator),
     // A record that a share consumer releases is acknowledged.
     cluster(
         "share-release-acknowledges",
@@ -823,29 +752,6 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "UnacceptedRecordStays",
         &["few-nodes", "kafka-4"],
     ),
-    // An upgraded group treats the partitions of its classic members as free.
-    coordinator("upgrade-forgets-assignments", "Q14", "MixedGroupKeepsOwners", &["mixed-groups"])
-        .gate(Gate::Coordinator),
-    // An upgraded group frees the partitions that cooperative members are still giving up.
-    coordinator("upgrade-forgets-revocations", "Q14", "MixedGroupKeepsOwners", &["mixed-groups"]),
-    // An upgrade leaves the classic row, to which the next coordinator returns.
-    coordinator("upgrade-keeps-classic-row", "Q14", "MixedGroupKeepsOwners", &["mixed-groups"]),
-    // The join of a classic member releases the partitions that it still lists.
-    coordinator("classic-join-releases-all", "Q15", "MixedGroupKeepsOwners", &["mixed-groups"])
-        .gate(Gate::Coordinator),
-    // A downgraded group is stored only after its first rebalance.
-    coordinator("downgrade-not-stored", "Q16", "MixedGroupKeepsOwners", &["mixed-groups"]),
-    // A share group makes a record's last delivery together with other records.
-    coordinator("last-attempt-in-batch", "Q17", "PoisonRecordFailsAlone", &["share-fetches"])
-        .gate(Gate::Coordinator),
-    // A leader confirms a share group's acknowledgement before it has stored it.
-    coordinator("share-ack-confirmed-early", "Q18", "SettledRecordStaysAway", &["share-fetches"]),
-    // The coordinator stores a commit without a member although the group has members.
-    coordinator("reset-ignores-kafka-members", "Q19", "ResetNeedsEmptyGroup", &[])
-        .gate(Gate::Coordinator),
-    // The coordinator lets another client move the cursors of a group that has Kafka members.
-    coordinator("move-ignores-kafka-members", "Q19", "ResetNeedsEmptyGroup", &[])
-        .gate(Gate::Coordinator),
     // A partition starts an unknown producer with a batch that has overtaken a refused one.
     cluster("later-batch-resumes", "Q9", "ProducedOnceInOrder", &["few-nodes", "kafka-4"]),
     // A full transaction coordinator evicts an id whose transaction is open.
@@ -877,44 +783,6 @@ pub(crate) const ZOO: &[PlantedBug] = &[
     cluster("dead-leaders-look-alive", "–", "MonitoringTellsTheTruth", &["few-nodes", "liveness"]),
     // A finished write still counts as waiting for the disk.
     cluster("disk-wait-never-ends", "–", "MonitoringTellsTheTruth", &["few-nodes", "liveness"]),
-    // The time index keeps a block for every ten seconds with an entry.
-    ageing("time-index-never-thinned", "P6", "StateFollowsLiveData"),
-    // A partition never forgets an idle Kafka producer.
-    ageing("idle-producers-stay", "A5", "CheckpointsStaySmall"),
-    // The entry that expires the dedup window causes a checkpoint.
-    ageing("no-op-checkpoints", "P6", "WritesFollowTraffic"),
-    // A partition without messages keeps all its control records.
-    ageing("empty-log-never-trimmed", "P6", "StorageFollowsLiveData"),
-    // The controller never deletes an expired subscription.
-    ageing("idle-subscriptions-stay", "S8", "MetadataFollowsLiveData"),
-    // A subscription with default settings expires after a week.
-    ageing("named-subscription-expires", "T7", "NothingExpiresByDefault").gate(Gate::Own),
-    // A change of one setting of a topic resets the others.
-    ageing("omitted-settings-reset", "T7", "NothingExpiresByDefault").gate(Gate::Own),
-    // A topic keeps its default retention when compaction is turned on.
-    ageing("compaction-keeps-default-retention", "T7", "NothingExpiresByDefault").gate(Gate::Own),
-    // A topic keeps its default retention when a source chooses it.
-    ageing("source-keeps-default-retention", "T7", "NothingExpiresByDefault"),
-    // The rise of the feature level leaves the defaults of earlier releases in place.
-    ageing("old-defaults-stay", "T8", "NothingExpiresByDefault").gate(Gate::Own),
-    // The controller enforces an old default expiry until the feature level rises.
-    ageing("expiry-before-migration", "T8", "NothingExpiresByDefault"),
-    // A leader enforces the old default retention of a table until the feature level rises.
-    ageing("trim-before-migration", "T8", "NothingExpiresByDefault"),
-    // Archive compaction counts the retention of a tombstone from when it was written.
-    ageing("tombstone-removed-with-value", "O7", "TombstoneIsRetained"),
-    // The small segments of a slow topic are never merged.
-    ageing("segments-never-merged", "O8", "ObjectsFollowLiveData"),
-    // The record of an upload causes another upload.
-    ageing("control-records-uploaded", "O8", "RequestsFollowTraffic"),
-    // An election on trust ranks logs by length without their epoch.
-    partitions("longest-log-trusted", "P4e", "InSyncHoldsCommitted", &["stale-tail"]),
-    // A trim also acknowledges the first retained message in the stored cursors.
-    ageing("trim-acknowledges-first-kept", "S8", "AtLeastOnce"),
-    // Truncation keeps the sequences of removed writer batches.
-    partitions("truncation-keeps-writers", "A3", "NothingAckedIsLost", &["stale-tail"]),
-    // An append below the lookup start does not lower it.
-    storage("index-start-not-lowered", "–", "StoreMatchesModel"),
     // The garbage collector ignores that a removed partition is spared.
     cluster(
         "collector-deletes-spared-objects",
@@ -922,17 +790,6 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "RecoveryMatchesArchive",
         &["lean", "recovery"],
     ),
-    // Opening a checkpoint drops the delayed set.
-    ageing("checkpoint-forgets-delays", "P6", "NotBeforeDelay"),
-    // A pull continues the run whichever delivery it names.
-    partitions("lost-pull-continues-run", "N11", "GroupKeyOrder", &["group-member"]),
-    // A follower joins the ISR without the entries that were acknowledged on receipt.
-    partitions("joiner-lacks-received-entries", "P4e", "NothingAckedIsLost", &["early-answers"]),
-    // A purge that removes delayed messages also drops the timer of a delayed message exactly at
-    // the new start, which this leader then never delivers.
-    ageing("trim-drops-first-delay-timer", "S8", "AtLeastOnce"),
-    // A seek by time skips an evicted segment that ends exactly at that time.
-    ageing("time-seek-skips-segment-end", "–", "NoSkip"),
     // A restored partition never copies the segments of its source.
     cluster("restore-reads-in-place", "O6a", "RecoveryMatchesArchive", &["lean", "recovery"]),
     // Retention counts the age of restored messages from their timestamps.
@@ -963,60 +820,8 @@ pub(crate) const ZOO: &[PlantedBug] = &[
         "RecoveryMatchesArchive",
         &["lean", "recovery"],
     ),
-    // The late confirmation of a begin marker counts for the end marker.
-    coordinator("stale-marker-confirms-next", "Y1", "TransactionFollowsProtocol", &[])
-        .gate(Gate::Coordinator),
-    // A known member that changes its subscription does not outdate the targets.
-    coordinator("resubscription-keeps-targets", "–", "ConsumerGroupFollowsProtocol", &[])
-        .gate(Gate::Coordinator),
     // A renewal does not extend the lease in the share session.
     cluster("share-renewal-keeps-expiry", "Q13", "RenewedLockHolds", &["few-nodes", "kafka-4"]),
-    // PUBREL does not free the stored packet id, so the next message with that id is discarded.
-    sessions("mqtt-release-keeps-row", "H5", "MqttAtLeastOnce").gate(Gate::Sessions),
-    // A row that arrives out of order inside a session window moves its end back.
-    job("session-window-end-moves-back", "–", "JobMatchesBatch").gate(Gate::Job),
-    // A right row of an interval join expires by the formula for left rows.
-    job("right-join-row-expires-by-upper", "–", "JobMatchesBatch").gate(Gate::Job),
-    // A job reads the partitions of a compacted topic in the order in which their pages arrive.
-    job("job-reads-partitions-apart", "F4c", "JobMatchesBatch").gate(Gate::Own),
-    // A job passes trimmed messages without failing.
-    job("job-skips-lost-input", "F2f", "JobReportsLoss").gate(Gate::Job),
-    // A task rebuilds its state at every replacement.
-    job("replaced-job-forgets-state", "F5c", "JobKeepsState").gate(Gate::Job),
-    // A table that keeps its groups also keeps the rows of its old columns.
-    job("replaced-table-keeps-columns", "F5c", "JobMatchesBatch"),
-    // A rebuild is allowed although some of its input was removed.
-    job("rebuild-lacks-input", "F5d", "JobKeepsState").gate(Gate::Job),
-    // A window without the option `grace` closes at the first row after its end.
-    job("window-without-grace", "–", "TimelyRowIsNotLate").gate(Gate::Job),
-    // A table of an older release drops the windows that are a day old.
-    job("table-keeps-default-retention", "–", "JobMatchesBatch"),
-    // Every errors topic gets copies of the rejected rows.
-    job("job-errors-show-rows", "F2g", "JobErrorsHideRows").gate(Gate::Job),
-    // A mirror moves the cursor of a consumer that its own cluster uses.
-    mirror("mirror-moves-local-consumer", "F14b", "MirrorLeavesLocalConsumer"),
-    // A switchover copies acknowledged ranges only if the floor is behind.
-    mirror("switchover-drops-ack-ranges", "F19", "SwitchoverKeepsAcks"),
-    // Compaction does not wait for open transactions in evicted segments.
-    ageing("archive-compacts-open-transactions", "Y6", "CompactionKeepsNewest"),
-    // Compaction does not wait for subscriptions.
-    ageing("compaction-overtakes-cursors", "K8", "CompactionWaitsForCursors").gate(Gate::Own),
-    // A purge that ends within a block of the time index leaves that block's entries on disk.
-    ageing("purged-entries-stay", "S8a", "PurgedLeavesTheDisk").gate(Gate::Own),
     // A restored cursor is not cut to the restored end.
     cluster("restored-cursor-beyond-end", "O6", "RecoveryMatchesArchive", &["lean", "recovery"]),
-    // An election on trust ranks a replica that is verifying its log below all others.
-    partitions(
-        "verifying-log-ranked-last",
-        "P4e",
-        "InSyncHoldsCommitted",
-        &["shrinks-before-a-wipe"],
-    )
-    .gate(Gate::Own),
-    // An ISR change is applied although it is based on an earlier version of the partition.
-    partitions("stale-isr-change-applied", "P4", "InSyncHoldsCommitted", &[]).gate(Gate::Own),
-    // A leader reports its end as sealed while its topic still accepts publishes or copies.
-    mirror("end-sealed-early", "F15", "PromotedTakesNoCopies").gate(Gate::Own),
-    // A mirror stores a delayed message without its due time.
-    mirror("mirror-drops-due-time", "T3", "MirrorIsPrefix").gate(Gate::Own),
 ];

@@ -5,10 +5,10 @@ mod bugs;
 mod entry;
 mod record;
 mod seed_cache;
+mod special_bugs;
 
 use anyhow::anyhow;
 
-pub(crate) use bugs::ZOO;
 pub(crate) use record::{RecordedStats, SearchStats};
 pub(crate) use seed_cache::{CachedSeed, SeedCache};
 
@@ -109,10 +109,15 @@ impl SearchWorld {
     }
 }
 
+/// Returns all planted bugs.
+pub(crate) fn all_bugs() -> impl Iterator<Item = &'static PlantedBug> {
+    bugs::BUGS.iter().chain(special_bugs::SPECIAL_BUGS)
+}
+
 /// Finds a planted bug by its command-line name. The error lists the valid names.
 pub(crate) fn find_bug(name: &str) -> anyhow::Result<&'static PlantedBug> {
-    ZOO.iter().find(|planted| planted.name == name).ok_or_else(|| {
-        let all: Vec<_> = ZOO.iter().map(|planted| planted.name).collect();
+    all_bugs().find(|planted| planted.name == name).ok_or_else(|| {
+        let all: Vec<_> = all_bugs().map(|planted| planted.name).collect();
         anyhow!("unknown planted bug; valid names are: {}", all.join(", "))
     })
 }
@@ -133,7 +138,7 @@ mod tests {
     fn bug_and_condition_names_resolve() {
         assert_eq!(find_bug("no-sync").expect("a planted bug").rule, "P4");
         assert!(find_bug("NoSync").is_err());
-        for need in ZOO.iter().flat_map(|planted| planted.needs) {
+        for need in all_bugs().flat_map(|planted| planted.needs) {
             assert_eq!(crate::search::condition::parse(need).expect("a condition"), *need);
         }
     }

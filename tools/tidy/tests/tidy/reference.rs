@@ -9,6 +9,7 @@ use super::source::{read, tree};
 const CONFIGURATION: &str = "docs/reference/configuration.md";
 const METRICS: &str = "docs/reference/metrics.md";
 const BUG_TABLE: &str = "sim-tests/src/search/zoo/bugs.rs";
+const SPECIAL_BUG_TABLE: &str = "sim-tests/src/search/zoo/special_bugs.rs";
 const MARK_TABLE: &str = "sim-tests/src/coverage/marks.rs";
 
 /// Finds string literals that begin with `start`, and returns their leading identifier. A path,
@@ -87,7 +88,8 @@ fn product_and_simulator_know_the_same_planted_bugs() {
     let sources = tree.iter().filter(|source| source.is_product());
     let product: BTreeSet<_> = sources.flat_map(|source| bugs_in_product(&source.text)).collect();
     assert!(product.len() >= 20, "{product:?}");
-    assert_clean(&unmatched_bugs(&product, &bugs_in_table(&read(BUG_TABLE))));
+    let table = read(BUG_TABLE) + &read(SPECIAL_BUG_TABLE);
+    assert_clean(&unmatched_bugs(&product, &bugs_in_table(&table)));
 }
 
 #[test]
