@@ -102,7 +102,7 @@ impl Proxy {
             Some(names) => {
                 let (dialer, hello) = receive_dialer(&mut outside).await?;
                 let index = names.iter().position(|name| *name == dialer.name);
-                // The user can add nodes, whose links are cut together with the node that they dial.
+                // A node that the user has added is cut off only with the node that it dials.
                 (End::Node(index.unwrap_or(names.len())), hello)
             }
             None => (End::Client, Vec::new()),
