@@ -15,6 +15,7 @@ use kafka_protocol::messages::{
 };
 use sprawl_core::broker::log::Isolation;
 use sprawl_core::time::WallTime;
+use sprawl_core::zoo::is_planted;
 
 use crate::context::{RequestContext, isolation, signed};
 use crate::error::{self, Scope};
@@ -113,6 +114,7 @@ async fn find(
     }
     let bounds = ctx.kafka.log_bounds(ctx.caller, &topic, number).await.map_err(classify)?;
     match request.timestamp {
+        LATEST if is_planted("latest-offset-ignores-isolation") => Ok((signed(bounds.end.0), -1)),
         LATEST => Ok((signed(bounds.readable_end(isolation).0), -1)),
         LATEST_TIERED => Ok((-1, -1)),
         EARLIEST | EARLIEST_LOCAL => Ok((signed(bounds.start.0), -1)),

@@ -261,6 +261,9 @@ impl<S: Socket> Connection<S> {
             Some(alias) if publish.topic.is_empty() => {
                 self.aliases.get(&alias).cloned().ok_or(Code::TopicAliasInvalid)?
             }
+            Some(alias) if is_planted("mqtt-alias-keeps-first-topic") => {
+                self.aliases.entry(alias).or_insert(parse()?).clone()
+            }
             Some(alias) => self.aliases.entry(alias).insert_entry(parse()?).get().clone(),
         };
         let packet_id = publish.packet_id;

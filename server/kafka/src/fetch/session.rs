@@ -11,6 +11,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::{FetchRequest, FetchResponse, TopicName};
+use sprawl_core::zoo::is_planted;
 use uuid::Uuid;
 
 use crate::context::text;
@@ -146,6 +147,9 @@ impl Member {
         let is_served = data.error_code == 0 && data.preferred_read_replica.0 < 0;
         let bounds = [data.log_start_offset, data.last_stable_offset, data.high_watermark];
         let before = std::mem::replace(&mut self.reported, is_served.then_some(bounds));
+        if is_planted("fetch-session-hides-bounds") {
+            return has_records || !is_served || before.is_none();
+        }
         has_records || !is_served || before != self.reported
     }
 }

@@ -17,6 +17,7 @@ use sprawl_core::tasks::mqtt::{
     TopicFilter, Updated,
 };
 use sprawl_core::time::WallTime;
+use sprawl_core::zoo::is_planted;
 use sprawl_server_service::ServiceError;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::messages::consumer::PULL_MAX;
@@ -160,6 +161,9 @@ impl Outbound {
                 // Rule H6.
                 self.receipts.push(Operation::Received(id.get()));
                 self.stream.iter_mut().for_each(|stream| stream.cursor.on_received(id.get()));
+                return None;
+            }
+            (Receipt::Undeliverable, _) if is_planted("mqtt-oversized-holds-window") => {
                 return None;
             }
             (Receipt::Undeliverable, _) => Some(DiscardReason::Undeliverable),
