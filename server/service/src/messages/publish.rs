@@ -24,6 +24,7 @@ use sprawl_core::broker::request::Request;
 use sprawl_core::broker::routing::BATCH_ITEMS_MAX;
 use sprawl_core::ids::{MessageId, NUMBER_MAX, Offset, Priority, Sequence, Source, TopicName};
 use sprawl_core::mqtt_topic::message_expiry;
+use sprawl_core::zoo::is_planted;
 use sprawl_server_formats::duration::{SPAN_MAX, parse_time};
 
 use super::Messages;
@@ -92,6 +93,9 @@ impl NewMessage {
         let delay = Duration::from_millis(due.0.saturating_sub(service.cluster_time().0));
         if delay > SPAN_MAX {
             return Err(ServiceError::invalid("deliver_at", "must be within 100 years"));
+        }
+        if is_planted("scheduled-publish-drops-condition") {
+            return Ok(Self { delay, expected_offset: None, ..self });
         }
         Ok(Self { delay, ..self })
     }

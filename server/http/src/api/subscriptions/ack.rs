@@ -5,6 +5,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use sprawl_core::ids::SubscriptionId;
+use sprawl_core::zoo::is_planted;
 use sprawl_server_formats::duration::Span;
 use sprawl_server_service::Caller;
 use sprawl_server_service::messages::settle::SettleRequest;
@@ -83,7 +84,10 @@ impl TryFrom<Acknowledge> for SettleRequest {
 impl TryFrom<GiveBack> for SettleRequest {
     type Error = Problem;
     fn try_from(requested: GiveBack) -> Result<Self, Problem> {
-        let delay = requested.delay.map(|span| span.0);
+        let mut delay = requested.delay.map(|span| span.0);
+        if is_planted("nack-with-error-drops-delay") && requested.error.is_some() {
+            delay = None;
+        }
         let nack = Self::nack(&requested.tokens, delay, requested.dead_letter)?;
         Ok(nack.with_error(requested.error.as_deref()))
     }
