@@ -7,8 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The smallest memory limit at which buffers keep their full default sizes.
-const FULL_SIZE_LIMIT: u64 = 2 << 30;
+use crate::memory::scale;
+
 /// Cgroup v1 reports "no limit" as a number above this.
 const UNLIMITED: u64 = 1 << 60;
 
@@ -74,11 +74,6 @@ pub fn cpu() -> Option<CgroupCpu> {
 #[must_use]
 pub fn scaled(default_bytes: usize) -> usize {
     scale(default_bytes, memory().map(|memory| memory.limit))
-}
-
-pub(crate) fn scale(bytes: usize, limit: Option<u64>) -> usize {
-    let limit = limit.map_or(FULL_SIZE_LIMIT, |limit| limit.min(FULL_SIZE_LIMIT));
-    (bytes as u128 * u128::from(limit) / u128::from(FULL_SIZE_LIMIT)) as usize
 }
 
 fn memory_under(root: &Path) -> Option<CgroupMemory> {

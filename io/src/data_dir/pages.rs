@@ -22,8 +22,6 @@ use crate::memory::{self, TASK_TABLES};
 const BLOCK_BYTES: usize = 1 << 10;
 /// The number of low bits of an address that hold the page's length. The others hold its block.
 const LENGTH_BITS: u32 = 28;
-/// While all tables together exceed their share of the memory, each keeps this fraction.
-const CROWDED_DIVISOR: usize = 32;
 
 /// The scratch file of one process.
 #[derive(Debug)]
@@ -131,8 +129,7 @@ impl PageStore for PageFile {
     }
 
     fn allowance(&self, wanted: usize) -> usize {
-        let allowed = memory::scaled(wanted);
-        if TASK_TABLES.free() > 0 { allowed } else { allowed / CROWDED_DIVISOR }
+        memory::table_allowance(wanted)
     }
 
     fn on_table_resized(&self, before: usize, after: usize) {

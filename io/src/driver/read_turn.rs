@@ -3,37 +3,33 @@
 //! A read returns at least one message, however few bytes it was granted. Hundreds of queued reads
 //! of large messages would fill the memory before a busy node looks at the first result.
 
-use std::sync::LazyLock;
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::OwnedSemaphorePermit;
 
-use crate::memory::{self, Pressure};
+use crate::memory::{self, Pressure, Saving};
 
-/// The number of reads that run at once with ample memory, and under pressure.
-const RUNNING_READS_MAX: usize = 32;
-const REDUCED_READS_MAX: usize = 2;
 /// Under exhaustion, each turn reads this fraction of the limit per second.
 const RATE_DIVISOR: usize = 256;
 const PRESSURE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-static RUNNING: LazyLock<Semaphore> =
-    LazyLock::new(|| Semaphore::new(memory::scaled(RUNNING_READS_MAX).max(REDUCED_READS_MAX)));
-static REDUCED: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(REDUCED_READS_MAX));
-
 /// The permission to run one read.
 pub(super) struct ReadTurn {
-    _running: Option<SemaphorePermit<'static>>,
-    _reduced: Option<SemaphorePermit<'static>>,
+    _running: Option<OwnedSemaphorePermit>,
+    _reduced: Option<OwnedSemaphorePermit>,
 }
 
 impl ReadTurn {
-    /// Waits for a turn. A process that is not measured, such as a simulation, never waits.
+    /// Waits for a turn. A process that is not measured never waits.
     pub(super) async fn take() -> Self {
-        let is_measured = memory::used().is_some();
-        let running = if is_measured { RUNNING.acquire().await.ok() } else { None };
-        let is_short = memory::pressure() > Pressure::Normal;
-        let reduced = if is_short { REDUCED.acquire().await.ok() } else { None };
+        let mut running = None;
+        if memory::used().is_some() {
+            running = memory::read_turns(|turns| &turns.running).acquire_owned().await.ok();
+        }
+        let mut reduced = None;
+        if memory::pressure() > Pressure::Normal {
+            reduced = memory::read_turns(|turns| &turns.reduced).acquire_owned().await.ok();
+        }
         Self { _running: running, _reduced: reduced }
     }
 
@@ -42,6 +38,7 @@ impl ReadTurn {
         if memory::pressure() != Pressure::Exhausted {
             return;
         }
+        memory::note(Saving::DiskReadPaced);
         let rate = memory::limit() / RATE_DIVISOR;
         let mut pause = Duration::from_secs_f64(bytes as f64 / rate as f64);
         // The pause after a large message lasts many seconds, and must not outlast the exhaustion.

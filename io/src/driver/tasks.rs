@@ -11,13 +11,14 @@ use sprawl_core::cluster::ClusterClock;
 use sprawl_core::ids::{DiskId, PartitionId, RequestId, ShardId};
 use sprawl_core::streams::Extensions;
 use sprawl_core::tasks::{PageStore, TaskEffect, TaskHost, TaskInput, builtin_task};
+use sprawl_core::zoo::is_planted;
 use tokio::sync::mpsc;
 
 use super::{INPUTS_MAX, MachineRunner};
 use crate::call::{ExitReason, ShardSenders, enqueue};
 use crate::clock::Clock;
 use crate::inspect::{Inspection, Inspector};
-use crate::memory::{Pressure, pressure};
+use crate::memory::{Pressure, Saving, note, pressure};
 use crate::spawn::spawn;
 use crate::sync::watch::WatchSender;
 use crate::trace::{TaskObserver, TraceRaft};
@@ -158,7 +159,7 @@ impl<C: Clock> TaskLoop<C> {
                 Some(work) = self.inspections.recv() => {
                     work(&mut self.runner.machine, self.runner.clock.now());
                 }
-                _ = self.inputs.recv_many(&mut inputs, INPUTS_MAX) => {}
+                _ = self.inputs.recv_many(&mut inputs, INPUTS_MAX.normal()) => {}
                 () = &mut self.runner.deadline => {}
             }
             if let Some(extensions) = self.extensions.get() {
@@ -224,7 +225,11 @@ impl<C: Clock> TaskLoop<C> {
         tokio::spawn(async move {
             let turn = fetch_turn.lock().await;
             if pressure() == Pressure::Exhausted {
+                note(Saving::JobFetchDelayed);
                 tokio::time::sleep(SLOW_FETCH_INTERVAL).await;
+                if is_planted("delayed-job-fetch-is-dropped") {
+                    return;
+                }
             }
             drop(turn);
             let response = enqueue(&shards, entry, request).await;

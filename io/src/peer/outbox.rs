@@ -12,7 +12,7 @@ use super::lock;
 use crate::memory::{self, Charge, PEER_OUTBOXES};
 
 /// Maximum number of queued frames per connection.
-pub(super) const FRAMES_MAX: usize = 8_192;
+pub(super) const FRAMES_MAX: Limit<usize> = Limit::new(8_192, "peer-outbox-frames", &[64, 256]);
 /// All send queues together have this fraction of the memory limit. It exceeds the shares of the
 /// queues to one peer, so that one stalled peer does not slow down the others.
 const NODE_SHARE_DIVISOR: usize = 4;
@@ -70,8 +70,8 @@ impl Outbox {
             return Err(PushError::Closed);
         }
         if bytes > self.bytes_max
-            || Limit::PeerOutboxFrames.is_reached(queue.items.len(), FRAMES_MAX)
-            || self.lacks_share(queue.charge.bytes(), &item.frame)
+            || FRAMES_MAX.is_reached(queue.items.len())
+            || self.lacks_share(&queue.charge, &item.frame)
         {
             return Err(PushError::Full);
         }
@@ -150,14 +150,14 @@ impl Outbox {
 
     /// Whether the memory limit leaves no room for a frame. The frame's own size does not count
     /// towards the share, so that the largest one passes under any limit.
-    fn lacks_share(&self, queued_bytes: usize, frame: &Frame) -> bool {
+    fn lacks_share(&self, queued: &Charge, frame: &Frame) -> bool {
         // Heartbeats and acknowledgements must not be lost behind a large message.
-        let is_small = frame.wire_bytes() <= self.share / FRAMES_MAX;
+        let is_small = frame.wire_bytes() <= self.share / FRAMES_MAX.normal();
         // A lost response would leave its caller with an unknown outcome.
         let is_new_work = matches!(frame.kind, Kind::Ask | Kind::Tell);
-        let is_node_full = PEER_OUTBOXES.bytes() >= self.node_share;
+        let is_node_full = queued.meter_bytes() >= self.node_share;
         let share = if is_node_full { self.share / KEPT_SHARE_DIVISOR } else { self.share };
-        queued_bytes >= share && frame.lane.follows_memory_limit() && is_new_work && !is_small
+        queued.bytes() >= share && frame.lane.follows_memory_limit() && is_new_work && !is_small
     }
 }
 
@@ -186,7 +186,7 @@ mod tests {
         let ids: Vec<_> = outbox.drain().iter().map(|item| item.frame.id).collect();
         assert_eq!(ids, [3, 5]);
         let many = Outbox::new(usize::MAX);
-        for id in 0..FRAMES_MAX as u64 {
+        for id in 0..FRAMES_MAX.normal() as u64 {
             assert_eq!(many.push(request(id, 0)), Ok(()));
         }
         assert_eq!(many.push(request(0, 0)), Err(PushError::Full));

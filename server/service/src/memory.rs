@@ -11,8 +11,10 @@ use std::time::Duration;
 
 use sprawl_core::broker::status::ShardStatus;
 use sprawl_core::error::Refused;
+use sprawl_core::zoo::is_planted;
 use sprawl_io::memory::{self, BACKUPS, PEER_INBOXES, PEER_OUTBOXES, READS, TASK_TABLES};
-pub use sprawl_io::memory::{CONNECTORS, Charge, MIRRORS, Pressure, QUERIES, pressure};
+pub use sprawl_io::memory::{CONNECTORS, Charge, MIRRORS, QUERIES};
+pub use sprawl_io::memory::{Pressure, Saving, note, pressure, reduced};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::health::{HealthFinding, Severity};
@@ -90,12 +92,21 @@ impl<'a> Memory<'a> {
 
     /// Checks that there is memory for something that lasts, such as a topic or a query.
     pub fn check_for_state(self) -> Result<(), ServiceError> {
-        if pressure() == Pressure::Normal { Ok(()) } else { Err(self.lack_of_memory(NO_ROOM)) }
+        let is_stuck = is_planted("memory-refusal-outlasts-pressure")
+            && self.state.rejections.load(Ordering::Relaxed) > 0;
+        let is_ignored = is_planted("high-pressure-admits-state") && pressure() == Pressure::High;
+        if (pressure() == Pressure::Normal && !is_stuck) || is_ignored {
+            return Ok(());
+        }
+        Err(self.lack_of_memory(Saving::StateRejected, NO_ROOM))
     }
 
     /// Checks that there is memory for a publish. Waiting would keep its body in memory.
-    pub(crate) fn check_for_publish(self) -> Result<(), ServiceError> {
-        if pressure() < Pressure::Exhausted { Ok(()) } else { Err(self.lack_of_memory(EXHAUSTED)) }
+    pub fn check_for_publish(self) -> Result<(), ServiceError> {
+        if pressure() < Pressure::Exhausted || is_planted("exhausted-node-accepts-publishes") {
+            return Ok(());
+        }
+        Err(self.lack_of_memory(Saving::PublishRejected, EXHAUSTED))
     }
 
     /// Checks that a read may start. MQTT sends messages that it holds already.
@@ -122,7 +133,7 @@ impl<'a> Memory<'a> {
         charge.set(bytes);
         let others = QUERIES.bytes().saturating_sub(bytes);
         if has_grown && !query_fits(bytes, others, memory::limit(), pressure()) {
-            return Err(self.lack_of_memory(NO_ROOM_FOR_QUERY));
+            return Err(self.lack_of_memory(Saving::QueryEnded, NO_ROOM_FOR_QUERY));
         }
         Ok(())
     }
@@ -132,9 +143,10 @@ impl<'a> Memory<'a> {
         loop {
             match pressure() {
                 Pressure::Normal => return,
-                Pressure::High if open() < MQTT_CONNECTIONS_MIN => return,
-                Pressure::High | Pressure::Exhausted => sleep(ACCEPT_PAUSE).await,
+                Pressure::High if open() < reduced(MQTT_CONNECTIONS_MIN) => return,
+                Pressure::High | Pressure::Exhausted => note(Saving::MqttConnectionDelayed),
             }
+            sleep(ACCEPT_PAUSE).await;
         }
     }
 
@@ -189,10 +201,12 @@ impl<'a> Memory<'a> {
         }
         let rate = memory::limit() / READ_RATE_DIVISOR;
         let is_admitted = lock(&self.state.reads).admit(bytes, rate, Instant::now());
-        if is_admitted { Ok(()) } else { Err(self.lack_of_memory(EXHAUSTED)) }
+        let saving = if bytes == 0 { Saving::ReadRejected } else { Saving::ResponseWithheld };
+        if is_admitted { Ok(()) } else { Err(self.lack_of_memory(saving, EXHAUSTED)) }
     }
 
-    fn lack_of_memory(self, reason: &'static str) -> ServiceError {
+    fn lack_of_memory(self, saving: Saving, reason: &'static str) -> ServiceError {
+        note(saving);
         self.state.rejections.fetch_add(1, Ordering::Relaxed);
         Refused::Overloaded(reason).into()
     }
@@ -246,7 +260,7 @@ impl ReadPacer {
 
 /// Returns whether a query may hold `bytes` while the other queries hold `others`.
 fn query_fits(bytes: usize, others: usize, limit: usize, pressure: Pressure) -> bool {
-    if bytes <= QUERY_BYTES_MIN {
+    if bytes <= reduced(QUERY_BYTES_MIN) {
         return true;
     }
     // The only large query may exceed the share, because a retry would find no more room.

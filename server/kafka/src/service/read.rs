@@ -12,6 +12,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::{NUMBER_MAX, Offset, PartitionId, ShardId, TopicName};
 use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
+use sprawl_core::zoo::is_planted;
 use sprawl_server_service::access::budget::BudgetShare;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::quotas::FETCH_RATE_SECONDS;
@@ -21,13 +22,15 @@ use tokio::time::{Instant, sleep_until};
 use crate::Kafka;
 
 /// The maximum size of the entries that one fetch returns, in bytes. The first one may exceed it.
-pub(crate) const FETCH_BYTES_MAX: usize = 16 << 20;
+pub(crate) const FETCH_BYTES_MAX: Limit<usize> =
+    Limit::new(16 << 20, "kafka-fetch-bytes", &[1_000, 4_000]);
 
 /// The maximum number of partitions that one fetch reads at once.
 const CONCURRENT_READS_MAX: usize = 4;
 
 /// The size of a page of a search by time, in bytes.
-const SEARCH_PAGE_BYTES: usize = 512 << 10;
+const SEARCH_PAGE_BYTES: Limit<usize> =
+    Limit::new(512 << 10, "kafka-search-page-bytes", &[500, 4_000]);
 
 /// The time after which a search by time gives up.
 const SEARCH_WAIT_MAX: Duration = Duration::from_secs(20);
@@ -150,7 +153,9 @@ impl Kafka {
             for (slot, position) in slots.iter_mut().zip(positions) {
                 let Ok(progress) = slot else { continue };
                 progress.read.records.clear();
-                progress.read.next = position.offset;
+                if !is_planted("withheld-fetch-skips-records") {
+                    progress.read.next = position.offset;
+                }
             }
         }
         let finish = |(slot, position): (Slot, &LogPosition)| {
@@ -244,7 +249,7 @@ impl Kafka {
         let deadline = Instant::now() + SEARCH_WAIT_MAX;
         let mut from = Offset(0);
         while Instant::now() < deadline {
-            let bytes_max = Limit::KafkaSearchPageBytes.get(SEARCH_PAGE_BYTES);
+            let bytes_max = SEARCH_PAGE_BYTES.get();
             let read = LogRead {
                 from,
                 created_since: Some(at),
@@ -417,7 +422,7 @@ impl Kafka {
         share: &mut BudgetShare,
     ) -> bool {
         let isolation = limits.isolation;
-        let mut total_max = limits.bytes_max.min(Limit::KafkaFetchBytes.get(FETCH_BYTES_MAX));
+        let mut total_max = limits.bytes_max.min(FETCH_BYTES_MAX.get());
         let mut concurrent_reads = CONCURRENT_READS_MAX;
         let readable = slots.iter().flatten().filter(|one| one.is_readable(isolation));
         let largest = readable.clone().map(|one| one.room.0).fold(1, usize::max);

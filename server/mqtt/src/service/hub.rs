@@ -11,13 +11,14 @@ use sprawl_core::tasks::mqtt::{
     Copies, FilterTrie, Interest, LogPosition, MqttSubscription, Notices, Qos, SessionRequest,
     TopicFilter,
 };
-use sprawl_server_service::memory::{Pressure, pressure};
+use sprawl_core::zoo::is_planted;
+use sprawl_server_service::memory::{Pressure, Saving, note, pressure, reduced};
 use sprawl_server_service::statistics::mqtt::MqttStatistics;
 
 use super::message::StoredMessage;
 
 /// The maximum number of messages that wait for one connection.
-const WAITING_MESSAGES_MAX: usize = 10_000;
+const WAITING_MESSAGES_MAX: Limit<usize> = Limit::new(10_000, "mqtt-mailbox", &[1, 4]);
 /// The maximum size of the messages that wait for one connection, in bytes.
 const WAITING_BYTES_MAX: usize = 8 << 20;
 /// The same while the node is short of memory.
@@ -25,7 +26,7 @@ const REDUCED_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of delayed messages that may fall due while a mailbox is full.
 const MISSED_DELAYED_MAX: usize = 100_000;
 /// The maximum number of lost connections that one call reports to the session task.
-const GONE_MAX: usize = 10_000;
+const GONE_MAX: Limit<usize> = Limit::new(10_000, "mqtt-gone-connections", &[2, 4]);
 
 /// A message, the copies that a connection sends, and the partition that holds it.
 pub(super) type MatchedMessage = (Arc<StoredMessage>, Copies, (PartitionId, u32));
@@ -237,7 +238,7 @@ impl Registry {
     /// Returns the lost connections to report to one partition of the session task.
     pub(super) fn gone(&self, partition: u32) -> Vec<u64> {
         let own = self.gone.range((partition, 0)..=(partition, u64::MAX));
-        let count_max = Limit::MqttGoneConnections.get(GONE_MAX);
+        let count_max = GONE_MAX.get();
         own.take(count_max).map(|(_, number)| *number).collect()
     }
 }
@@ -256,13 +257,19 @@ impl Mailbox {
     /// sees no gap, and the log has the rest in order.
     fn push(&mut self, matched: MatchedMessage) -> bool {
         let count_max = match matched.1.qos() > Qos::AtMostOnce {
-            true => Limit::MqttMailbox.applied_to(self.messages.len(), WAITING_MESSAGES_MAX),
-            false => WAITING_MESSAGES_MAX,
+            true => WAITING_MESSAGES_MAX.applied_to(self.messages.len()),
+            false => WAITING_MESSAGES_MAX.normal(),
         };
         let bytes_max = match pressure() {
             Pressure::Normal => WAITING_BYTES_MAX,
-            Pressure::High | Pressure::Exhausted => REDUCED_BYTES_MAX,
+            Pressure::High | Pressure::Exhausted => reduced(REDUCED_BYTES_MAX),
         };
+        if (bytes_max..WAITING_BYTES_MAX).contains(&self.bytes) {
+            note(Saving::MqttQueueShrunk);
+            if is_planted("reduced-mqtt-queue-drops-silently") {
+                return true;
+            }
+        }
         let is_full = self.messages.len() >= count_max || self.bytes >= bytes_max;
         let fits = !is_full && !self.has_overflowed;
         if fits {

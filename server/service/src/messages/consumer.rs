@@ -12,6 +12,7 @@ use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Generation, PartitionId, SubscriptionId};
 use sprawl_core::small_limits::Limit;
+use sprawl_core::zoo::is_planted;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -25,7 +26,7 @@ use crate::pools::Place;
 use crate::{Caller, Protocol, Service, ServiceError, response};
 
 /// The maximum number of messages in one pull of a [`Consumer`].
-pub const PULL_MAX: usize = 100;
+pub const PULL_MAX: Limit<usize> = Limit::new(100, "consumer-pull", &[2, 8]);
 /// The longest wait of one pull. It also bounds the time until a stream notices that its client has
 /// disconnected.
 pub const PULL_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -40,7 +41,7 @@ const QUOTA_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Far below the minimum `expires`.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum number of partitions in which a member's stream pipelines its pulls.
-const PIPELINED_PARTITIONS_MAX: usize = 1_024;
+const PIPELINED_PARTITIONS_MAX: Limit<usize> = Limit::new(1_024, "pipelined-partitions", &[1, 2]);
 
 pub(super) type PendingPull = BoxFuture<'static, Result<Vec<Delivered>, ServiceError>>;
 
@@ -223,6 +224,9 @@ impl Messages<'_> {
     ) -> Result<Vec<Delivered>, ServiceError> {
         let sizes = messages.iter().map(|one| one.record.len());
         if let Err(error) = self.service.memory().check_for_response(sizes) {
+            if is_planted("withheld-pull-keeps-leases") {
+                return Err(error);
+            }
             self.service
                 .access()
                 .release_in_background(id, messages.iter().map(|one| one.token).collect());
@@ -335,7 +339,7 @@ impl Consumer {
         }
         let service = self.service.clone();
         let id = self.subscription.clone();
-        let count_max = self.credit.min(Limit::ConsumerPull.applied_to(self.credit, PULL_MAX));
+        let count_max = self.credit.min(PULL_MAX.applied_to(self.credit));
         let wait = wait.min(PULL_WAIT_MAX);
         let session = self.member.as_ref().map(|member| member.session.clone());
         if self.prefetcher.as_mut().is_some_and(|one| one.is_catching_up(self.credit)) {
@@ -451,8 +455,7 @@ impl Consumer {
 impl MemberStream {
     fn record_received(&mut self, messages: &[Delivered]) {
         for Delivered { token, .. } in messages {
-            let is_full = Limit::PipelinedPartitions
-                .is_reached(self.received.len(), PIPELINED_PARTITIONS_MAX);
+            let is_full = PIPELINED_PARTITIONS_MAX.is_reached(self.received.len());
             if is_full && !self.received.contains_key(&token.partition) {
                 self.received.pop_first();
             }

@@ -121,7 +121,9 @@ pub struct PublishOutcome {
 impl Messages<'_> {
     /// Waits until a publish request of `bytes` bytes is admitted.
     pub async fn admit(self, caller: &Caller, bytes: usize) -> Result<Permit, ServiceError> {
-        self.service.memory().check_for_publish()?;
+        if !is_planted("memory-refusal-follows-the-write") {
+            self.service.memory().check_for_publish()?;
+        }
         let permit = self.gate.acquire(caller.share_key(), bytes);
         tokio::time::timeout(ADMISSION_WAIT_MAX, permit)
             .await
@@ -234,6 +236,9 @@ impl Messages<'_> {
         let tombstones = self.service.tombstones().tombstones_among(std::slice::from_ref(&request));
         let response = self.service.request(Request::Publish(request), Duration::ZERO).await;
         let mut result = response::published(response);
+        if is_planted("memory-refusal-follows-the-write") {
+            result = self.service.memory().check_for_publish().and(result);
+        }
         self.service
             .tombstones()
             .copy_tombstones(tombstones, std::slice::from_mut(&mut result))

@@ -9,6 +9,7 @@ use sprawl_core::broker::request::{AckToken, ClientToken, Request, Settlement, T
 use sprawl_core::cluster::access::Action;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::SubscriptionId;
+use sprawl_core::zoo::is_planted;
 
 use super::Messages;
 use crate::authorization::Need;
@@ -111,6 +112,9 @@ impl Messages<'_> {
         self.service
             .access()
             .authorize(caller, Need::Group(Action::Consume, subscription.as_str()))?;
+        if is_planted("exhausted-node-refuses-acks") {
+            self.service.memory().check_for_publish()?;
+        }
         let SettleRequest { mut tokens, settlement, error } = request;
         let _session = self.service.groups().member_session(caller, subscription).await?;
         self.service
