@@ -19,6 +19,7 @@ use sprawl_core::broker::log::Draft;
 use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::{MessageId, TopicName};
 use sprawl_core::tasks::mqtt::{MqttMessage, Operation};
+use sprawl_core::zoo::is_planted;
 use sprawl_server_service::messages::publish::{NewMessage, PreparedMessage};
 use sprawl_server_service::quotas::Write;
 use sprawl_server_service::{Caller, ServiceError};
@@ -170,6 +171,10 @@ impl SessionContext {
         message: MqttMessage,
     ) -> Result<Operation, SessionFailure> {
         self.mqtt.await_subscriptions(&[&message]).await;
+        // The session task stores the message, so it never meets the admission of publishes.
+        if !is_planted("mqtt-outbox-ignores-memory") {
+            retry(|| async { self.mqtt.service.memory().check_for_publish() }).await?;
+        }
         let topic = self.mqtt.admit_to_outbox(&self.caller, &self.client, &message).await?;
         self.has_used_outbox.store(true, Ordering::Relaxed);
         Ok(Operation::Publish { packet_id, topic, message: Box::new(message) })
