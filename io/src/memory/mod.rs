@@ -208,17 +208,17 @@ impl Gauge {
     }
 
     /// Returns the pressure at the latest measurement.
-    pub fn pressure(&self) -> Pressure {
+    fn pressure(&self) -> Pressure {
         self.used().map_or(Pressure::Normal, |used| Pressure::of(used, self.limit()))
     }
 
     /// Returns the total of a meter in bytes.
-    pub fn bytes_of(&self, meter: Meter) -> usize {
+    fn bytes_of(&self, meter: Meter) -> usize {
         self.meters[meter.0].load(Ordering::Relaxed)
     }
 
     /// Records that the size of one owner in a meter has changed.
-    pub fn replace(&self, meter: Meter, before: usize, after: usize) {
+    fn replace(&self, meter: Meter, before: usize, after: usize) {
         // The addition wraps too, so this subtracts if the size has shrunk.
         self.meters[meter.0].fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
     }
