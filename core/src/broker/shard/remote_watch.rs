@@ -11,6 +11,7 @@ use crate::broker::request::{ReplyTo, Request};
 use crate::broker::routing::forwarder::{ForwardPurpose, ForwardTarget, RetryState};
 use crate::ids::{DiskId, RequestId, SubscriptionId};
 use crate::time::Time;
+use crate::zoo::is_planted;
 
 /// The time for which a watched node holds the request while it has no messages.
 const REMOTE_WATCH_DURATION: Duration = Duration::from_secs(5);
@@ -24,6 +25,9 @@ impl Shard {
         node: DiskId,
         ctx: &mut InputContext<'_>,
     ) {
+        if is_planted("pull-watches-no-node") {
+            return;
+        }
         let Some((since, _)) = self.pulls.oldest_idle_client(subscription) else { return };
         let duration = REMOTE_WATCH_DURATION;
         let waited = if takes_turns(subscription) {

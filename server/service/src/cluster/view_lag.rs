@@ -8,6 +8,7 @@ use futures_util::FutureExt as _;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::ChangeIndex;
 use sprawl_core::level::OLDEST_LEVEL;
+use sprawl_core::zoo::is_planted;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Service;
@@ -76,6 +77,7 @@ fn is_current(view: &View, is_registered: bool, newest: Option<ChangeIndex>) -> 
     }
     // A single node has every change, but raises its feature level just after it starts.
     let may_lag = view.nodes.len() > 1 || view.level < OLDEST_LEVEL;
+    let newest = newest.filter(|_| !is_planted("absence-awaits-timeout"));
     !may_lag || newest.is_some_and(|newest| view.version >= newest)
 }
 

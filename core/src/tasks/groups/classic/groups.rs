@@ -401,7 +401,8 @@ impl ClassicGroups {
                 (false, true) => group.joined(&held.from.member, held.from.instance.as_deref()),
                 (false, false) => group.synced(&held.from),
             };
-            if answer == ClassicReply::Waiting && now < held.until {
+            let is_missed = !held.is_join && is_planted("sync-held-to-the-end");
+            if (answer == ClassicReply::Waiting || is_missed) && now < held.until {
                 group.keep_until(&held.from.member, held.until);
                 return true;
             }
