@@ -2,7 +2,8 @@
 //!
 //! Each buffer has a share of the limit, but state such as partitions and sessions has none, and
 //! the allocator keeps some freed memory. So admission also follows the measured use of the
-//! process. Acknowledgements, deletions and replication are never rejected: they free memory.
+//! process. Acknowledgements, deletions and replication are never rejected: they free memory
+//! (rule L6).
 
 use std::cmp::Reverse;
 use std::sync::Mutex;
