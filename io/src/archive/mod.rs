@@ -92,15 +92,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of a partition state that is downloaded.
 const STATE_BYTES_MAX: u64 = wire::STATE_BYTES_MAX as u64;
 /// Approximate size of one read from the local log.
-const SCAN_BYTES: usize = 1 << 20;
+const SCAN_BYTES: Limit<usize> = Limit::new(1 << 20, "archive-scan-bytes", &[1, 500]);
 /// Size of the first read from the end of an object. Most indexes fit in it.
-const TAIL_BYTES: u64 = 16 << 10;
+const TAIL_BYTES: Limit<u64> = Limit::new(16 << 10, "archive-tail-bytes", &[32, 100]);
 /// Limit on the bytes read ahead when a segment block is fetched from the object store.
-const READ_AHEAD_BYTES: u64 = 4 << 20;
+const READ_AHEAD_BYTES: Limit<u64> = Limit::new(4 << 20, "archive-read-ahead-bytes", &[1, 500]);
 /// The leader epoch of a new partition. No earlier leader can have left objects behind.
 const FIRST_EPOCH: Epoch = Epoch(1);
 /// Capacity of the block cache.
-const CACHE_BYTES: usize = 64 << 20;
+const CACHE_BYTES: Limit<usize> = Limit::new(64 << 20, "archive-cache-bytes", &[1, 2_000]);
 
 /// A node's archive configuration.
 #[derive(Clone, Debug)]
@@ -257,8 +257,7 @@ impl ArchiveClient {
         let workers = Arc::new(Semaphore::new(crate::memory::scaled(WORKERS_MAX).max(1)));
         let restorers = Arc::new(Semaphore::new(WORKERS_MAX));
         let next_upload_at = Arc::new(Mutex::new(Instant::now()));
-        let cache =
-            SegmentCache::new(crate::memory::scaled(Limit::ArchiveCacheBytes.get(CACHE_BYTES)));
+        let cache = SegmentCache::new(crate::memory::scaled(CACHE_BYTES.get()));
         Self {
             objects,
             encrypted,
@@ -329,7 +328,10 @@ impl ArchiveClient {
                 let generation = Generation { epoch, compaction: CompactionId::default() };
                 let packed = packer.finish(generation).ok_or(ArchiveError::NothingToArchive)?;
                 let segment = packed.segment;
-                self.upload_segment(home, packed).await?;
+                let uploaded = self.upload_segment(home, packed).await;
+                if !is_planted("failed-upload-reported") {
+                    uploaded?;
+                }
                 Ok(ArchiveDone::Put(Box::new(segment)))
             }
             ArchiveWork::Compact {
@@ -426,7 +428,7 @@ impl ArchiveClient {
         content: Bytes,
         older: Superseded,
     ) -> Result<(), ArchiveError> {
-        let tail = content.len().saturating_sub(TAIL_BYTES as usize);
+        let tail = content.len().saturating_sub(TAIL_BYTES.normal() as usize);
         self.upload_verified(cluster, name, content, tail).await?;
         // The new object is now current even if deletion fails. The next leader cleans up.
         let older = match older {
@@ -459,7 +461,7 @@ impl ArchiveClient {
             let found = self.list_page(prefix, &after).await?;
             folders.extend(found.iter().filter_map(folder));
             let Some(last) = found.last() else { return Ok(folders) };
-            if !Limit::ListedObjects.is_reached(found.len(), LISTED_MAX) {
+            if !LISTED_MAX.is_reached(found.len()) {
                 return Ok(folders);
             }
             // Skip the rest of the last folder: `0` is the character after `/`.
@@ -474,7 +476,7 @@ impl ArchiveClient {
         let mut after = String::new();
         loop {
             let mut found = self.list_page(prefix, &after).await?;
-            let is_last = !Limit::ListedObjects.is_reached(found.len(), LISTED_MAX);
+            let is_last = !LISTED_MAX.is_reached(found.len());
             all.append(&mut found);
             match all.last() {
                 Some(last) if !is_last => after.clone_from(last),
@@ -596,7 +598,7 @@ async fn pack<S: Storage>(
     // A segment has at least one entry, and never ends inside an atomic batch (rule A1).
     let mut may_end = false;
     loop {
-        let part = storage.scan(partition, next, Limit::ArchiveScanBytes.get(SCAN_BYTES)).await?;
+        let part = storage.scan(partition, next, SCAN_BYTES.get()).await?;
         if part.first().is_none_or(|(index, _)| *index != next) {
             return Err(unreadable(next, "the entry is missing".to_owned()).into());
         }

@@ -8,6 +8,7 @@ use sprawl_core::backoff::Backoff;
 use sprawl_core::cluster::backups::{BackupName, CutId, Phase};
 use sprawl_core::cluster::metadata::is_own_topic;
 use sprawl_core::time::WallTime;
+use sprawl_core::zoo::is_planted;
 use sprawl_server_service::ServiceError;
 use sprawl_server_service::catalog::catalog_counts::CatalogCounts;
 use tokio::time::sleep;
@@ -61,6 +62,11 @@ impl OperationRunner {
         let summary = Summary { schedule: schedule.cloned(), ..result? };
         // A later operation may have deleted the objects of one that was given up (rule BK4).
         self.check_current().await?;
+        if is_planted("backup-completes-before-summary") {
+            let repository = self.repository.clone();
+            tokio::spawn(async move { repository.publish(&summary).await });
+            return Ok(());
+        }
         self.repository.publish(&summary).await?;
         service.archives().record_backup(time).await;
         Ok(())

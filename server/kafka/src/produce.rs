@@ -15,6 +15,7 @@ use sprawl_core::broker::command::Appended;
 use sprawl_core::broker::log::PAYLOAD_BYTES_MAX;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::time::WallTime;
+use sprawl_core::zoo::is_planted;
 use sprawl_server_service::access::quota::ClientQuota;
 use sprawl_server_service::{ErrorKind, ServiceError, WAIT_MAX};
 use tokio::task::JoinHandle;
@@ -303,7 +304,8 @@ impl Submitter<'_> {
                 code => Rejection::new(code, &error),
             }
         })?;
-        let records = kafka.new_records(target, opened, sent_bytes, self.acks == -1);
+        let needs_replicas = self.acks == -1 && !is_planted("acks-all-ignores-replicas");
+        let records = kafka.new_records(target, opened, sent_bytes, needs_replicas);
         let footprint = records.footprint();
         if footprint > kafka.sizes.footprint_max() {
             let reason = format!("a decoded batch takes {footprint} bytes; raise --memory-limit");

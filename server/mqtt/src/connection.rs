@@ -67,6 +67,15 @@ pub(crate) fn session_expiry(settings: &MqttSettings, wanted_secs: u32) -> u32 {
     u32::try_from(settings.session_expiry_max.as_secs()).unwrap_or(u32::MAX).min(wanted_secs)
 }
 
+/// Whether a planted bug acknowledges messages of this QoS before they are stored.
+fn is_acknowledged_on_arrival(qos: Qos) -> bool {
+    match qos {
+        Qos::AtMostOnce => false,
+        Qos::AtLeastOnce => is_planted("mqtt-puback-on-arrival"),
+        Qos::ExactlyOnce => is_planted("mqtt-pubrec-on-arrival"),
+    }
+}
+
 impl<S: Socket> Connection<S> {
     pub(crate) fn new(
         mqtt: &Mqtt,
@@ -269,6 +278,11 @@ impl<S: Socket> Connection<S> {
         let packet_id = publish.packet_id;
         let message = convert::message(topic, publish, &self.client)?;
         count(&self.mqtt.service.mqtt_statistics().received_messages, 1);
+        if let Some(packet_id) = packet_id
+            && is_acknowledged_on_arrival(message.qos)
+        {
+            self.acknowledge(packet_id, message.qos, PublishAckReason::Success);
+        }
         self.session.on_request(ClientRequest::Publish(Publication { packet_id, message }), bytes);
         let is_limited = self.transport.version() == Version::V5;
         if is_limited && self.session.unreleased() > RECEIVE_MAX.get().into() {
@@ -343,11 +357,17 @@ impl<S: Socket> Connection<S> {
         }
         let Some(packet_id) = packet_id else { return Ok(()) };
         let reason_code = failure.as_ref().map_or(PublishAckReason::Success, reasons::for_publish);
+        if !is_acknowledged_on_arrival(qos) {
+            self.acknowledge(packet_id, qos, reason_code);
+        }
+        Ok(())
+    }
+
+    fn acknowledge(&mut self, packet_id: PacketId, qos: Qos, reason_code: PublishAckReason) {
         let ack = PublishAck { packet_id, reason_code, ..PublishAck::default() };
         let packet =
             if qos == Qos::ExactlyOnce { Packet::PublishReceived } else { Packet::PublishAck };
         self.transport.send(packet(ack));
-        Ok(())
     }
 
     fn on_failure(&self, failure: &SessionFailure) -> Ending {

@@ -156,7 +156,7 @@ pub use writers::{TASK_WRITERS_MAX, WRITERS_MAX};
 
 use crate::cluster::metadata::Partition;
 use crate::error::ReadFailure;
-use crate::ids::{EntryIndex, Epoch, Offset, PartitionId, ProducerId};
+use crate::ids::{EntryIndex, Epoch, Offset, PartitionId, ProducerId, SubscriptionId};
 use crate::small_limits::Limit;
 use crate::time::WallTime;
 use crate::zoo::is_planted;
@@ -250,7 +250,7 @@ const UNCOMMITTED_CAPACITY: usize = 2_048;
 /// The capacity, in entries or ids, up to which an empty queue is not worth freeing.
 const IDLE_CAPACITY: usize = 8;
 /// Bytes of entries after which a checkpoint is due.
-const CHECKPOINT_BYTES: usize = 16 << 20;
+const CHECKPOINT_BYTES: Limit<usize> = Limit::new(16 << 20, "checkpoint-bytes", &[300, 5_000]);
 /// The size of trimmed entries from which their ids move into the checkpoint: in all, and per id
 /// in the dedup window. An id takes about 35 bytes there.
 const PINNED_BYTES_MIN: u64 = 1 << 20;
@@ -258,7 +258,7 @@ const PINNED_BYTES_PER_ID: u64 = 256;
 
 /// Checkpoint size above which the next periodic checkpoint waits until about as many bytes of
 /// entries have been committed. This limits write amplification.
-const SMALL_STATE_BYTES: usize = 64 << 10;
+const SMALL_STATE_BYTES: Limit<usize> = Limit::new(64 << 10, "small-state-bytes", &[1, 200]);
 /// State size above which a partition rejects publishes. The headroom lets consumers acknowledge
 /// the existing backlog before the state becomes too large to store or send.
 pub(crate) const STATE_BYTES_FULL: usize = crate::wire::STATE_BYTES_MAX / 4;
@@ -349,6 +349,13 @@ impl Replica {
     #[must_use]
     pub fn commit(&self) -> EntryIndex {
         self.state.applied
+    }
+
+    /// Whether the committed entries acknowledge a message for a subscription, for invariant
+    /// checkers. `None` if the subscription has no cursor here.
+    #[must_use]
+    pub fn is_acknowledged(&self, id: &SubscriptionId, offset: Offset) -> Option<bool> {
+        self.state.cursors.get(id).map(|cursor| cursor.contains(offset))
     }
 
     /// The offset of the next message to be appended.
@@ -502,13 +509,11 @@ impl Replica {
     fn checkpoint(&mut self, entries_max: u64) -> Option<Checkpoint> {
         let CheckpointTracker { at, bytes_since, state_bytes, due } = self.checkpointed;
         let entries = self.commit().0 - at.0;
-        let has_grown = entries >= entries_max
-            || Limit::CheckpointBytes.is_reached(bytes_since, CHECKPOINT_BYTES);
+        let has_grown = entries >= entries_max || CHECKPOINT_BYTES.is_reached(bytes_since);
         // A checkpoint rewrites the whole state, so a large state waits for as many bytes of log.
         // Saved ids wait for more: they are there because the partition is busy.
         let cost = || state_bytes.max(PINNED_BYTES_PER_ID as usize * self.state.dedup.saved_len());
-        let is_worthwhile =
-            has_grown && bytes_since + Limit::SmallStateBytes.get(SMALL_STATE_BYTES) >= cost();
+        let is_worthwhile = has_grown && bytes_since + SMALL_STATE_BYTES.get() >= cost();
         let is_wanted = due || (entries > 0 && is_worthwhile);
         if !self.may_checkpoint() || !is_wanted {
             return None;
@@ -602,7 +607,7 @@ impl Replica {
         let first = self.first();
         let dedup = &mut self.state.dedup;
         let worthwhile = PINNED_BYTES_MIN.max(PINNED_BYTES_PER_ID * dedup.len() as u64);
-        if needs_space || dedup.pinned_bytes(first) >= Limit::CheckpointBytes.get(worthwhile) {
+        if needs_space || dedup.pinned_bytes(first) >= CHECKPOINT_BYTES.resized(worthwhile).get() {
             dedup.save_below(first);
             self.checkpointed.due = true;
         }

@@ -29,11 +29,12 @@ use crate::error::{AppendError, GroupError, Refused};
 use crate::ids::{EntryIndex, Generation, MemberId, Offset, RequestId, SubscriptionId};
 use crate::small_limits::Limit;
 use crate::time::Time;
+use crate::zoo::is_planted;
 
 /// The longest wait of a cursor command, for an earlier change and then for its own commit.
 const CURSOR_WAIT: Duration = Duration::from_secs(3);
 /// The maximum cursor commands in progress per partition.
-const CURSOR_COMMANDS_MAX: usize = 4_096;
+const CURSOR_COMMANDS_MAX: Limit<usize> = Limit::new(4_096, "cursor-commands", &[1, 2]);
 
 /// The leader's cursor commands in progress, and the settle requests that await their commit.
 #[derive(Debug, Default)]
@@ -184,7 +185,9 @@ impl CursorRequests {
 
     fn complete(&mut self, log: &PartitionLog, deliveries: &Deliveries, ctx: &mut Context<'_>) {
         let commit = log.replica.commit();
-        while let Some(done) = self.decided.pop_front_if(|one| one.index <= commit) {
+        let confirmed =
+            if is_planted("cursor-answered-early") { log.replica.last() } else { commit };
+        while let Some(done) = self.decided.pop_front_if(|one| one.index <= confirmed) {
             match done.outcome {
                 Ok(_) if done.command.action.is_of_kafka() => {
                     respond_with_offset(done.reply, &done.command, log, ctx);
@@ -246,7 +249,7 @@ impl Partition {
         mirror: Option<u64>,
         ctx: &mut Context<'_>,
     ) {
-        if Limit::CursorCommands.is_reached(self.cursor_requests.len(), CURSOR_COMMANDS_MAX) {
+        if CURSOR_COMMANDS_MAX.is_reached(self.cursor_requests.len()) {
             let why = "4096 offset requests are in progress in this partition; retry later";
             return ctx.refuse(reply, Refused::Overloaded(why));
         }

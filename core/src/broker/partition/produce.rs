@@ -24,7 +24,7 @@ use crate::zoo::is_planted;
 const SEQUENCE_MODULUS: u64 = 1 << 31;
 
 /// The maximum markers per partition whose senders wait for a commit.
-const MARKERS_MAX: usize = 4_096;
+const MARKERS_MAX: Limit<usize> = Limit::new(4_096, "waiting-markers", &[1, 2]);
 
 /// The leader's uncommitted control records that concern producers.
 #[derive(Debug, Default)]
@@ -92,9 +92,8 @@ impl ProducerRecords {
             Err(Refused::Frozen)
         } else if is_begin && !ctx.may_write() {
             Err(Refused::DiskFull)
-        } else if Limit::WaitingMarkers
-            .is_reached(self.waiting.len().max(self.markers.len()), MARKERS_MAX)
-            || is_begin && Limit::OpenTransactions.is_reached(open, OPEN_TRANSACTIONS_MAX)
+        } else if MARKERS_MAX.is_reached(self.waiting.len().max(self.markers.len()))
+            || is_begin && OPEN_TRANSACTIONS_MAX.is_reached(open)
         {
             Err(Refused::Overloaded("the partition has too many transactions; retry later"))
         } else {
@@ -203,7 +202,10 @@ impl Partition {
             self.producer_records.markers.push_back((self.log.replica.last(), id, latest));
         }
         let deadline = ctx.now.since_start + super::PUBLISH_WAIT;
-        self.producer_records.waiting.push_back((self.log.replica.last(), reply, deadline));
+        let replica = &self.log.replica;
+        let awaited =
+            if is_planted("marker-confirmed-early") { replica.commit() } else { replica.last() };
+        self.producer_records.waiting.push_back((awaited, reply, deadline));
         self.producer_records.on_commit(self.log.replica.commit(), ctx);
     }
 }

@@ -38,7 +38,8 @@ use crate::zoo::is_planted;
 /// The longest wait for a commit. After it, the client is told that the outcome is unknown.
 pub(in crate::broker) const PUBLISH_WAIT: Duration = Duration::from_secs(10);
 /// The maximum duplicates per partition that wait for their original to commit.
-pub(in crate::broker) const DUPLICATES_MAX: usize = 4_096;
+pub(in crate::broker) const DUPLICATES_MAX: Limit<usize> =
+    Limit::new(4_096, "waiting-duplicates", &[2, 8]);
 
 /// A publish that waits for the commit of its offset.
 #[derive(Clone, Copy, Debug)]
@@ -339,8 +340,7 @@ impl Partition {
                        messages, or delete subscriptions";
             return Err(Refused::Overloaded(why));
         }
-        if !options.delay.is_zero()
-            && Limit::DelayedMessages.is_reached(self.log.replica.state.delayed.len(), DELAYED_MAX)
+        if !options.delay.is_zero() && DELAYED_MAX.is_reached(self.log.replica.state.delayed.len())
         {
             return Err(Refused::Overloaded(
                 "the partition already holds the maximum of 1000000 delayed messages",
@@ -409,8 +409,7 @@ impl PartitionLog {
         let PendingPublish { reply, offset, .. } = pending;
         if self.replica.serving() && offset < self.replica.state.end {
             pending.complete(self.view.number, ctx);
-        } else if Limit::WaitingDuplicates.is_reached(self.publishes.duplicates_len, DUPLICATES_MAX)
-        {
+        } else if DUPLICATES_MAX.is_reached(self.publishes.duplicates_len) {
             ctx.counters().unknown += 1;
             ctx.respond(reply, Response::Unknown);
         } else {
@@ -429,6 +428,7 @@ impl PartitionLog {
         }
         let last = match self.view.config.durability {
             Durability::Fsync => return,
+            Durability::Replicated if is_planted("receipt-not-awaited") => self.replica.last(),
             Durability::Replicated => self.replication.received_by_all(),
             Durability::Leader => self.replica.last(),
         };
@@ -552,7 +552,7 @@ impl PendingPublishes {
 
     pub(super) fn check(&self) -> Result<(), String> {
         let repeats: usize = self.duplicates.values().map(Vec::len).sum();
-        if repeats != self.duplicates_len || repeats > DUPLICATES_MAX {
+        if repeats != self.duplicates_len || repeats > DUPLICATES_MAX.normal() {
             return Err(format!(
                 "{repeats} duplicates wait for their originals, which differs from the recorded \
                  count or exceeds the limit of {DUPLICATES_MAX}"

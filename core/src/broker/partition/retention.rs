@@ -28,7 +28,7 @@ use crate::time::{Time, WallTime};
 use crate::zoo::is_planted;
 
 /// The maximum trim requests per partition that wait for their commit.
-const TRIMS_MAX: usize = 1_024;
+const TRIMS_MAX: Limit<usize> = Limit::new(1_024, "waiting-trims", &[2, 4]);
 /// The minimum interval between retention checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The time for which a message stays, however old its create time. Kafka checks this often.
@@ -36,7 +36,7 @@ const CREATE_TIME_GRACE_MILLIS: u64 = 300_000;
 /// The delay before another attempt to reclaim the disk space of trimmed entries.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(10);
 /// The excess over `retention_bytes` that is tolerated before delayed messages are carried.
-const CARRY_SLACK_BYTES: u64 = 1 << 20;
+const CARRY_SLACK_BYTES: Limit<u64> = Limit::new(1 << 20, "carry-slack-bytes", &[1, 1_000]);
 /// The longest time for which leases and retries keep a message beyond the retention time: 8 days.
 /// It exceeds the longest delay of a nack.
 const RETRY_EXTENSION_MILLIS_MAX: u64 = 8 * 24 * 3_600_000;
@@ -46,7 +46,7 @@ const STATE_BYTES_PER_INTERVAL: usize = 4 << 20;
 const TRIMS_PER_RETENTION_MIN: u64 = 20;
 const TRIM_INTERVAL_MAX: Duration = Duration::from_secs(12 * 3_600);
 /// The blocks that a thinning of the time index must save to be worth its entry.
-const THINNED_BLOCKS_MIN: usize = 32;
+const THINNED_BLOCKS_MIN: Limit<usize> = Limit::new(32, "thinned-blocks", &[2, 4]);
 /// A thinned block holds at most this fraction of `retention_bytes`, because a trim by size removes
 /// whole blocks.
 const RETENTION_BYTES_DIVISOR: u64 = 200;
@@ -159,7 +159,7 @@ impl Retention {
     /// Whether the time index has grown enough for another attempt to thin it.
     fn is_thinning_due(&self, log: &PartitionLog, ctx: &Context<'_>) -> bool {
         let blocks = log.replica.state.time_index.block_count();
-        blocks >= self.fewest_blocks + Limit::ThinnedBlocks.get(THINNED_BLOCKS_MIN)
+        blocks >= self.fewest_blocks + THINNED_BLOCKS_MIN.get()
             && !log.view.frozen
             && ctx.may_write()
             && !is_planted("time-index-never-thinned")
@@ -179,7 +179,7 @@ impl Retention {
         };
         let thinned = index.thinned(block_bytes_max, block_millis_max);
         let saved = index.block_count() - thinned.block_count();
-        if Limit::ThinnedBlocks.is_reached(saved, THINNED_BLOCKS_MIN) {
+        if THINNED_BLOCKS_MIN.is_reached(saved) {
             let record = ControlRecord::ThinTimeIndex { block_bytes_max, block_millis_max };
             log.write_control_records(vec![record], ctx);
         }
@@ -268,8 +268,10 @@ impl Retention {
 
     /// Responds to the trim requests whose entry is committed.
     pub(super) fn complete_trims(&mut self, log: &PartitionLog, ctx: &mut Context<'_>) {
-        let commit = log.replica.commit();
-        let start = log.replica.state.start;
+        let replica = &log.replica;
+        let commit =
+            if is_planted("trim-answered-early") { replica.last() } else { replica.commit() };
+        let start = replica.state.start;
         let waiting = &mut self.waiting;
         while let Some((_, reply, _)) = waiting.pop_front_if(|(at, ..)| *at <= commit) {
             ctx.respond(reply, Response::Trimmed { start });
@@ -345,8 +347,7 @@ impl Partition {
             oldest.map(|oldest| WallTime(oldest.0.saturating_sub(RETRY_EXTENSION_MILLIS_MAX)));
         let oldest_retried = oldest_retried.filter(is_after_restore);
         let extensible = keep_from(oldest_retried, bytes_max).max(start)..keep;
-        let carry_above =
-            bytes_max.map(|max| max.saturating_add(Limit::CarrySlackBytes.get(CARRY_SLACK_BYTES)));
+        let carry_above = bytes_max.map(|max| max.saturating_add(CARRY_SLACK_BYTES.get()));
         let by_size = keep_from(None, carry_above);
         let since = WallTime(ctx.cluster_time.0.saturating_sub(due_kept_millis(&self.log, ctx)));
         if !extensible.is_empty() {
@@ -358,7 +359,7 @@ impl Partition {
         // Age alone does not justify a copy: such a message is protected for minutes at most.
         let may_carry = ctx.may_write();
         let carries = delayed.partition_point(|offset| may_carry && *offset < by_size);
-        let carries = carries.min(Limit::CarriedMessages.get(TRIM_MESSAGES_MAX));
+        let carries = carries.min(TRIM_MESSAGES_MAX.get());
         let below = delayed.get(carries).copied().unwrap_or(keep);
         ctx.counters().retention_blocked += u64::from(!may_carry && below < by_size);
         if extensible.start < below && !self.log.needs_space(ctx) {
@@ -382,7 +383,7 @@ impl Partition {
         if self.log.view.frozen {
             return ctx.refuse(reply, Refused::Frozen);
         }
-        if self.retention.waiting.len() >= Limit::WaitingTrims.get(TRIMS_MAX) {
+        if self.retention.waiting.len() >= TRIMS_MAX.get() {
             return ctx.refuse(
                 reply,
                 Refused::Overloaded(
@@ -518,9 +519,7 @@ fn protected_offsets(
     let since = WallTime(time.0.saturating_sub(due_kept_millis(log, ctx)));
     let due = log.replica.state.due_between(since, time);
     let due = due.filter(|_| !is_planted("removed-when-due"));
-    let waiting = deliveries
-        .delayed_from(range.start)
-        .take(Limit::CarriedMessages.get(TRIM_MESSAGES_MAX) + 1);
+    let waiting = deliveries.delayed_from(range.start).take(TRIM_MESSAGES_MAX.get() + 1);
     let mut offsets: Vec<Offset> = waiting.chain(due).filter(|at| range.contains(at)).collect();
     offsets.sort_unstable();
     offsets.dedup();

@@ -113,12 +113,18 @@ pub(super) fn match_response(
 /// Builds an `AppendAnswer` that reports the follower's progress.
 pub(super) fn append_response(follower: &Follower, gap: bool, replica: &Replica) -> ReplicaMessage {
     let mut durable = replica.persisted();
-    let last = replica.last();
+    let mut last = replica.last();
+    let mut lacks = replica.lacks();
     if is_planted("replica-answered-early") {
         durable = last;
     }
+    if gap && is_planted("gap-counts-as-received") {
+        last = last.next();
+    }
+    if is_planted("backfill-reported-early") {
+        lacks = replica.last_backfilled().map(EntryIndex::next);
+    }
     let Follower { epoch, round, commit, .. } = follower;
-    let lacks = replica.lacks();
     ReplicaMessage::AppendAnswer {
         epoch: *epoch,
         round: *round,
@@ -228,6 +234,9 @@ impl Replication {
                 }
             }
             Divergence::After(at) => {
+                if is_planted("match-answered-early") {
+                    send(MatchOutcome::At(at.min(replica.persisted())));
+                }
                 let cut_after = (at < replica.last()).then_some(at);
                 if cut_after.is_some() {
                     rare_branch("follower-truncates", Some(partition));
@@ -342,6 +351,10 @@ impl Replication {
             FollowerStage::Installing(receiver) => {
                 if let Some(snapshot) = receiver.add(at, &piece) {
                     rare_branch("snapshot-installed", Some(partition));
+                    if is_planted("snapshot-answered-early") {
+                        let matched = MatchOutcome::At(meta.applied);
+                        send(match_response(epoch, round, matched, ctx.replica));
+                    }
                     return self.install_snapshot(meta, snapshot, ctx);
                 }
                 let have = receiver.received_bytes();

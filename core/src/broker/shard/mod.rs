@@ -226,6 +226,24 @@ impl Shard {
         self.partitions.touched().map(|partition| &partition.log.replica)
     }
 
+    /// Returns the replica of a partition that the shard hosts, for invariant checkers.
+    #[must_use]
+    pub fn replica(&self, id: PartitionId) -> Option<&Replica> {
+        self.partitions.get(id).map(|partition| &partition.log.replica)
+    }
+
+    /// Returns the disk id and boot of the shard's node, for invariant checkers.
+    #[must_use]
+    pub fn node(&self) -> (DiskId, Boot) {
+        self.placement.node
+    }
+
+    /// Returns the shard's metadata view, for invariant checkers.
+    #[must_use]
+    pub fn view(&self) -> &Arc<View> {
+        &self.view
+    }
+
     /// Returns the shard's partition states, counters and memory usage.
     #[must_use]
     pub fn status(&self) -> ShardStatus {
@@ -392,7 +410,11 @@ impl Shard {
     /// Checks the limits on pending requests.
     fn check_requests(&self) -> Result<(), String> {
         self.sequencer.check()?;
-        check_limit("messages waiting for topics", self.topic_waiters.len(), AWAITING_TOPIC_MAX)?;
+        check_limit(
+            "messages waiting for topics",
+            self.topic_waiters.len(),
+            AWAITING_TOPIC_MAX.normal(),
+        )?;
         self.pulls.check()?;
         self.sibling_requests.check()?;
         self.settle_requests.check()?;

@@ -17,6 +17,7 @@ use super::session::Session;
 use super::sessions::Sessions;
 use super::subscription::LogPosition;
 use super::{rows, sources};
+use crate::broker::event::Freshness;
 use crate::broker::log::Record;
 use crate::cluster::subscription::{Condition, Filter};
 use crate::error::Refused;
@@ -28,6 +29,7 @@ use crate::tasks::runtime::{
 };
 use crate::time::{Time, WallTime};
 use crate::wire;
+use crate::zoo::is_planted;
 
 /// The time for which a will or a QoS 2 message is retried while its topic is missing or rejects
 /// it (rule J8).
@@ -240,6 +242,11 @@ impl SessionCoordinator {
                 }))
             }
         };
+        if let Ok(reply @ SessionReply::Updated(_)) = &result
+            && is_planted("session-update-confirmed-early")
+        {
+            return ctx.reply_from(&[], call, reply, Freshness::Recent);
+        }
         ctx.reply(call, &result.unwrap_or_else(SessionReply::Refused));
     }
 

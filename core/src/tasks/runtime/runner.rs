@@ -35,9 +35,10 @@ use crate::small_limits::Limit;
 use crate::state_machine::{DiskSpace, InvariantViolation};
 use crate::streams::Extensions;
 use crate::time::{Now, Time};
+use crate::zoo::is_planted;
 
 /// The maximum rounds of timer and input steps before other tasks and calls get their turn.
-const ROUNDS_MAX: usize = 256;
+const ROUNDS_MAX: Limit<usize> = Limit::new(256, "task-rounds", &[1, 2]);
 /// The time for which health reports that messages were dropped.
 const DROPS_REPORTED_FOR: Duration = Duration::from_secs(300);
 
@@ -183,7 +184,7 @@ impl Runner {
     pub(super) fn advance(&mut self, ctx: &mut RunContext<'_>) {
         let is_bulk = self.task.reads_in_bulk();
         self.release_inputs(ctx);
-        for _ in 0..Limit::TaskRounds.get(ROUNDS_MAX) {
+        for _ in 0..ROUNDS_MAX.get() {
             if is_bulk || self.has_failed() || !self.run_round(ctx) {
                 break;
             }
@@ -203,7 +204,8 @@ impl Runner {
             state.outbox.poll(&state.journal, now, &mut ctx.requests);
             state.inputs.poll(ctx.view, now, is_bulk, &mut ctx.requests);
         }
-        state.calls.poll(state.journal.committed_batch, now);
+        let one_early = u64::from(is_planted("task-replies-early"));
+        state.calls.poll(state.journal.committed_batch + one_early, now);
         ctx.answers.append(&mut state.calls.answers);
     }
 
@@ -262,8 +264,11 @@ impl Runner {
         let table =
             Occupancy::new("bytes of state", state.journal.limited_bytes(), FULL_TABLE_BYTES);
         let cached = state.journal.committed.pages.borrow().cached_bytes;
-        let cache =
-            Occupancy::new("bytes of state that wait for disk space", cached, 8 * CACHE_BYTES);
+        let cache = Occupancy::new(
+            "bytes of state that wait for disk space",
+            cached,
+            8 * CACHE_BYTES.normal(),
+        );
         let ctx = TaskContext { now, view, extensions: None, state };
         let limits = self.task.occupancy(&ctx).into_iter().chain([table, cache]);
         all.extend(limits.filter_map(|limit| limit.concern(id)));

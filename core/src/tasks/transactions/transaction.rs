@@ -25,6 +25,7 @@ use super::protocol::{
     TransactionReply,
 };
 use super::row::{TransactionRow, TransactionState};
+use crate::broker::event::Freshness;
 use crate::error::Refused;
 use crate::ids::{KafkaProducer, SubscriptionId};
 use crate::marks::rare_branch;
@@ -349,6 +350,9 @@ impl Transaction {
     ) {
         let reply = match progress {
             Progress::Replied(reply) => reply,
+            Progress::Waiting(Wait::End(reply)) if is_planted("end-confirmed-early") => {
+                return ctx.reply_from(&[], call, &reply, Freshness::Recent);
+            }
             Progress::Waiting(wait) if self.waiting.len() < WAITING_CALLS_MAX => {
                 return self.waiting.push(WaitingCall { call, deadline, wait });
             }

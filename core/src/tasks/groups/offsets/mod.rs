@@ -171,6 +171,9 @@ impl Offsets {
         if partitions.is_empty() {
             return ctx.reply(call, &reply);
         }
+        if is_planted("offset-commit-confirmed-early") {
+            return ctx.reply_from(rows::COMMIT_PREFIX, call, &reply, Freshness::Recent);
+        }
         let deadline = ctx.now.since_start + APPLY_WAIT;
         let number = self.commits.last_number();
         self.deadlines.push_back((deadline, group.clone()));
