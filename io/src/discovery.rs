@@ -43,7 +43,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The timeout of one request, including the connection attempt.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of addresses queried in one round. The next round continues with the rest.
-const ROUND_ADDRESSES_MAX: usize = 128;
+const ROUND_ADDRESSES_MAX: Limit<usize> = Limit::new(128, "discovery-round", &[2, 3]);
 
 /// The response to `JoinRequest::Locate`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -142,7 +142,7 @@ impl Discovery {
                 targets.extend(others.map(|(_, node)| node.address));
             }
             targets.remove(&self.me.address);
-            let count = targets.len().min(Limit::DiscoveryRound.get(ROUND_ADDRESSES_MAX));
+            let count = targets.len().min(ROUND_ADDRESSES_MAX.get());
             let first = next % targets.len().max(1);
             next = first + count;
             let round: Vec<_> = targets.iter().copied().cycle().skip(first).take(count).collect();

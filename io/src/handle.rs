@@ -18,6 +18,7 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{ChangeIndex, PartitionId, ShardId, shard_of};
 use sprawl_core::level::OLDEST_LEVEL;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::streams::Extensions;
 use sprawl_core::time::WallTime;
 use tokio::sync::{mpsc, oneshot};
@@ -31,7 +32,6 @@ use crate::data_dir::Identity;
 use crate::dead_letter_link::DeadLetterLink;
 use crate::driver::tasks::ExtensionSlot;
 use crate::entry_pins::EntryPins;
-use crate::halt::{HaltCause, HaltRecord};
 use crate::key_compaction::KeyCompactor;
 use crate::keyring::{EncryptionError, Keyring};
 use crate::membership::Membership;
@@ -43,7 +43,8 @@ use crate::storage::StorageStats;
 use crate::sync::watch::WatchReceiver;
 
 /// Maximum number of requests queued for one state machine. Further requests are rejected.
-pub(crate) const INBOX_REQUESTS_MAX: usize = 16_384;
+pub(crate) const INBOX_REQUESTS_MAX: Limit<usize> =
+    Limit::new(16_384, "queued-requests", &[32, 64]);
 
 /// Interval at which a starting node checks whether it is serving the partitions that it leads.
 const SETTLED_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -78,7 +79,6 @@ pub struct NodeHandle {
     pub(crate) creation: CreationPolicy,
     pub(crate) stop: mpsc::Sender<()>,
     pub(crate) ended: WatchReceiver<Option<ExitReason>>,
-    pub(crate) halts: HaltRecord,
 }
 
 impl NodeHandle {
@@ -436,11 +436,5 @@ impl NodeHandle {
         let mut ended = self.ended.clone();
         let reason = ended.wait_for(Option::is_some).await;
         reason.expect("wait_for returns only once a reason is set")
-    }
-
-    /// Returns the cause of [`ExitReason::Halted`], if the control loop or Raft halted the node.
-    #[must_use]
-    pub fn halt_cause(&self) -> Option<&HaltCause> {
-        self.halts.cause()
     }
 }

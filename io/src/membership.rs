@@ -4,10 +4,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use sprawl_core::cluster::gossip::{GossipCounters, MemberEvent, Members};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 
 /// Maximum number of member events retained.
-pub const EVENTS_MAX: usize = 256;
+pub const EVENTS_MAX: Limit<usize> = Limit::new(256, "member-events", &[2, 8]);
 
 /// A snapshot of the members, with recent events. Measurements (response times, loads, counters)
 /// date from the last change, or are a few seconds old.

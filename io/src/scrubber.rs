@@ -25,7 +25,7 @@ pub const SCRUB_RATE: NonZeroU64 = NonZeroU64::new(8 << 20).expect("the rate is 
 /// The pause before each pass.
 const PAUSE: Duration = Duration::from_secs(30);
 /// The size of one read, and the least that a read counts for.
-const READ_BYTES: usize = 256 << 10;
+const READ_BYTES: Limit<usize> = Limit::new(256 << 10, "scrub-bytes", &[2_000, 8_000]);
 const CHARGE_MIN: u64 = 16 << 10;
 
 /// The controls of a node's scrubber.
@@ -201,7 +201,7 @@ impl<S: Storage> Task<S> {
         from: EntryIndex,
     ) -> Result<(EntryIndex, usize), ReadFailure> {
         let failure = |reason| ReadFailure { partition, index: from, reason };
-        let bytes_max = Limit::ScrubBytes.get(READ_BYTES);
+        let bytes_max = READ_BYTES.get();
         let records = match scan::read(&self.storage, partition, from, bytes_max).await {
             Ok(records) => records,
             Err(

@@ -22,6 +22,8 @@ mod history;
 #[cfg(madsim)]
 mod invariants;
 #[cfg(madsim)]
+mod limits;
+#[cfg(madsim)]
 mod panics;
 #[cfg(madsim)]
 mod plan;

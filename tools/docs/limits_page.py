@@ -21,6 +21,7 @@ OPERATORS: dict[type[ast.operator], Callable[[int, int], int]] = {
 }
 # These turn a Rust expression into a Python one. A duration becomes milliseconds.
 REWRITES = {
+    r',\s*"[a-z-]+",\s*&\[[^]]*\],?|\.normal\(\)': "",
     r"Duration::from_secs": "1000 * ",
     r"Duration::from_millis|\w+::new|FairShare::above|\.expect\(.*\)| as \w+": "",
     r"Duration::ZERO": "0",

@@ -37,7 +37,7 @@ use crate::zoo::is_planted;
 
 /// The maximum number of disk reads in flight per shard. Reads from the object store have as many
 /// slots of their own, so that a slow store does not hold up the disk's readers.
-pub(super) const READS_MAX: usize = 256;
+pub(super) const READS_MAX: Limit<usize> = Limit::new(256, "shard-reads", &[2, 4, 16]);
 
 /// A read in flight.
 #[derive(Debug)]
@@ -202,6 +202,8 @@ pub(crate) struct ShardResources {
     pub(crate) has_reserve: bool,
     /// Whether the disk will soon count as full.
     pub(crate) is_nearly_full: bool,
+    /// The last contact with the controller, while the node has lost it (rule R11).
+    pub(crate) controller_lost_at: Option<Time>,
     pub(crate) budget: MemoryBudget,
     pub(crate) counters: Counters,
     /// Set once the shard is first sampled.
@@ -287,13 +289,13 @@ impl ShardResources {
     /// Whether another read from the disk may start.
     pub(crate) fn has_disk_slot(&self) -> bool {
         let reads = self.reads.values().filter(|read| !read.is_remote).count();
-        !Limit::ShardReads.is_reached(reads, READS_MAX)
+        !READS_MAX.is_reached(reads)
     }
 
     /// Whether another read from the object store may start.
     fn has_remote_slot(&self) -> bool {
         let reads = self.reads.values().filter(|read| read.is_remote).count();
-        !Limit::ShardReads.is_reached(reads, READS_MAX)
+        !READS_MAX.is_reached(reads)
     }
 
     /// Removes and returns the next deferred seek, if a read slot is free.
@@ -535,7 +537,7 @@ impl PendingPull {
     /// The bytes that may still be added to the response.
     pub(super) fn remaining_bytes(&self) -> usize {
         let bytes = self.records.iter().map(Record::len).sum();
-        Limit::DeliveryBytes.applied_to(bytes, DELIVERY_BYTES_MAX).saturating_sub(bytes)
+        DELIVERY_BYTES_MAX.applied_to(bytes).saturating_sub(bytes)
     }
 
     /// Adds the records of the next range. Returns `false` if the range is incomplete: the pull
@@ -554,8 +556,8 @@ impl PendingPull {
         let Some(range) = self.ranges.get(self.ranges_read).copied() else { return false };
         let present: BTreeSet<Offset> = records.iter().map(|one| one.header().offset).collect();
         // A small limit must still cover the range, or the pull would skip a part of it.
-        let needed = (range.count as u64).min(SUPERSEDED_MAX);
-        let span = Limit::SupersededOffsets.get(SUPERSEDED_MAX).max(needed);
+        let needed = (range.count as u64).min(SUPERSEDED_MAX.normal());
+        let span = SUPERSEDED_MAX.get().max(needed);
         let last = present.last().map_or(0, |last| last.0.min(range.from.0 + span));
         let before = (range.from.0..last).map(Offset);
         self.superseded.extend(before.filter(|offset| !present.contains(offset)));
@@ -567,7 +569,7 @@ impl PendingPull {
 }
 
 /// The maximum messages that one read marks as superseded by compaction.
-const SUPERSEDED_MAX: u64 = 10_000;
+const SUPERSEDED_MAX: Limit<u64> = Limit::new(10_000, "superseded-offsets", &[1, 16]);
 
 /// The factor by which the read-ahead grows after a round without a deliverable message.
 const READ_AHEAD_GROWTH: usize = 8;

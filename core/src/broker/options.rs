@@ -82,7 +82,7 @@ impl Default for ShardOptions {
             waiting_bytes: 128 << 20,
             checkpoint_entries: 4_096,
             newest_first_bytes: IN_FLIGHT_BYTES_MAX as u64,
-            older_bytes: APPEND_BYTES_MAX as u32,
+            older_bytes: APPEND_BYTES_MAX.normal() as u32,
             older_rate: NonZeroU64::new(64 << 20),
             due_kept: DUE_KEPT,
             archive: None,

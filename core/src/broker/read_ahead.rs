@@ -19,7 +19,7 @@ use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The maximum readers that a shard tracks.
-const STREAMS_MAX: usize = 128;
+const STREAMS_MAX: Limit<usize> = Limit::new(128, "read-ahead-streams", &[1, 2]);
 /// The time after which an unused stream and its messages are dropped.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// The size of one read-ahead, in pages as large as the reader's last one.
@@ -27,7 +27,8 @@ const PAGES_AHEAD: usize = 4;
 /// The number of buffered pages below which the next read-ahead starts.
 const PAGES_MIN: usize = 2;
 /// The maximum bytes of one read-ahead.
-const READ_BYTES_MAX: usize = 2 * DELIVERY_BYTES_MAX;
+const READ_BYTES_MAX: Limit<usize> =
+    Limit::new(2 * DELIVERY_BYTES_MAX.normal(), "read-ahead-bytes", &[2_000, 8_000]);
 
 /// A partition, its leader epoch and the version of its archive and survivors. Buffered messages
 /// are valid only while these are unchanged, because compaction removes messages.
@@ -127,8 +128,7 @@ impl ReadAhead {
         stream.used_at = now;
         let page_bytes = footprint(page);
         let room = capacity.saturating_sub(self.bytes);
-        let bytes_max =
-            (PAGES_AHEAD * page_bytes).min(Limit::ReadAheadBytes.get(READ_BYTES_MAX)).min(room);
+        let bytes_max = (PAGES_AHEAD * page_bytes).min(READ_BYTES_MAX.get()).min(room);
         let is_due = stream.reserved == 0
             && stream.records.len() < PAGES_MIN * page.len()
             && bytes_max >= PAGES_MIN * page_bytes;
@@ -144,7 +144,7 @@ impl ReadAhead {
 
     /// Starts tracking a reader. At the limit, it replaces only a stream that holds nothing.
     fn track(&mut self, log: LogVersion, next: Offset, now: Time) {
-        if Limit::ReadAheadStreams.is_reached(self.streams.len(), STREAMS_MAX) {
+        if STREAMS_MAX.is_reached(self.streams.len()) {
             let is_empty = |stream: &Stream| stream.records.is_empty() && stream.reserved == 0;
             let Some(at) = self.streams.iter().position(is_empty) else { return };
             self.streams.remove(at);

@@ -6,12 +6,13 @@ use std::time::Duration;
 use super::request::{Request, Response};
 use crate::cluster::dht::Route;
 use crate::ids::{Epoch, PartitionId, TopicName};
+use crate::small_limits::Limit;
 use crate::zoo::is_planted;
 
 /// The maximum number of times that a request is forwarded between nodes.
 pub const HOPS_MAX: u8 = 3;
 /// The maximum partitions in one request, and the maximum route hints in one response.
-pub(crate) const ROUTE_HINTS_MAX: usize = 10_000;
+pub(crate) const ROUTE_HINTS_MAX: Limit<usize> = Limit::new(10_000, "route-hints", &[1, 3]);
 
 /// A request forwarded to another node.
 #[derive(Clone, Debug, Hash)]

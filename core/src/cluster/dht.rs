@@ -15,7 +15,7 @@ use crate::ids::{DiskId, Epoch, PartitionId, TopicName};
 use crate::small_limits::Limit;
 
 /// The maximum number of cached routes.
-pub const ROUTES_MAX: usize = 16_384;
+pub const ROUTES_MAX: Limit<usize> = Limit::new(16_384, "cached-routes", &[1, 2]);
 
 /// A topic, and the number of one of its partitions.
 type RouteKey = (TopicName, u32);
@@ -123,7 +123,7 @@ impl Dht {
     ///
     /// Describes the violated invariant.
     pub fn check(&self) -> Result<(), String> {
-        if self.routes.len() > ROUTES_MAX || self.order.len() != self.routes.len() {
+        if self.routes.len() > ROUTES_MAX.normal() || self.order.len() != self.routes.len() {
             let routes = self.routes.len();
             let order = self.order.len();
             return Err(format!(
@@ -139,7 +139,7 @@ impl Dht {
             return;
         }
         self.order.push_back(cache_key);
-        if self.routes.len() > Limit::CachedRoutes.applied_to(self.routes.len(), ROUTES_MAX) {
+        if self.routes.len() > ROUTES_MAX.applied_to(self.routes.len()) {
             let oldest = self.order.pop_front().expect("the cache is not empty");
             self.routes.remove(&oldest);
         }
@@ -215,7 +215,7 @@ mod tests {
     fn full_cache_evicts_the_oldest_routes() {
         let mut dht = Dht::default();
         let topic = name("t");
-        for number in 0..=ROUTES_MAX as u32 {
+        for number in 0..=ROUTES_MAX.normal() as u32 {
             let partition = PartitionId(u64::from(number));
             dht.redirected(
                 &topic,
@@ -224,7 +224,7 @@ mod tests {
             );
             assert_eq!(dht.check(), Ok(()));
         }
-        assert_eq!(dht.len(), ROUTES_MAX);
+        assert_eq!(dht.len(), ROUTES_MAX.normal());
         assert!(!dht.is_empty() && !dht.routes.contains_key(&(topic, 0)));
     }
 }

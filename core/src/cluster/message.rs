@@ -9,6 +9,7 @@ use super::metadata::Registration;
 use crate::ids::{
     Boot, ChangeIndex, ClusterId, DiskId, EntryIndex, Epoch, NodeId, PartitionId, SubscriptionId,
 };
+use crate::small_limits::Limit;
 use crate::time::WallTime;
 
 /// A message between control machines. Any message may be lost, duplicated or delayed, so a node
@@ -93,7 +94,7 @@ pub struct SubscriptionPartitions {
 }
 
 /// The maximum number of partitions in a [`SubscriptionPartitions`].
-pub const START_QUERY_PARTITIONS_MAX: usize = 1_000;
+pub const START_QUERY_PARTITIONS_MAX: Limit<usize> = Limit::new(1_000, "start-query", &[1, 2]);
 
 /// A node's periodic liveness message to the voters.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

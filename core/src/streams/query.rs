@@ -26,7 +26,7 @@ pub const QUERY_BYTES_MAX: usize = 16 << 20;
 /// The number of changed rows, and their bytes, at which they are collected.
 const PENDING_MAX: (usize, usize) = (4_096, 4 << 20);
 /// The fuel after which [`QueryRun::drain`] returns.
-const DRAIN_FUEL_MAX: u64 = 4_000_000;
+const DRAIN_FUEL_MAX: Limit<u64> = Limit::new(4_000_000, "query-drain-fuel", &[1, 100]);
 
 /// The error of a query whose state exceeds `QUERY_STATE_BYTES_MAX`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -252,7 +252,7 @@ impl QueryRun {
 
     /// Evaluates a bounded number of current rows. Returns whether more may matter.
     fn release_some(&mut self, env: &Environment<'_>) -> bool {
-        let fuel_max = env.fuel().saturating_add(Limit::QueryDrainFuel.get(DRAIN_FUEL_MAX));
+        let fuel_max = env.fuel().saturating_add(DRAIN_FUEL_MAX.get());
         let release =
             |one: &mut Branch| env.fuel() < fuel_max && one.pipeline.release_one(&one.state, env);
         self.branches.iter_mut().any(|one| one.repeat(release)) && !self.is_complete(env)

@@ -68,23 +68,26 @@ fn hold_reads(node: &mut Node) {
 #[test]
 fn delayed_retries_leave_the_window_free() {
     let mut node = subscribed(DeliveryPatch::default());
-    publish(&mut node, "failing", WINDOW_MESSAGES_MAX + 1, 4);
-    let leased = pull(&mut node, WINDOW_MESSAGES_MAX);
+    publish(&mut node, "failing", WINDOW_MESSAGES_MAX.normal() + 1, 4);
+    let leased = pull(&mut node, WINDOW_MESSAGES_MAX.normal());
     assert_eq!(pull(&mut node, 1), [], "the window is full");
     assert_eq!(count(&node, |counters| counters.pulls_throttled), 1);
     settle(&mut node, leased, Settlement::Nack { delay: Some(HOUR), dead_letter: false });
     node.sync();
-    assert_eq!(offsets(&mut node), [WINDOW_MESSAGES_MAX as u64]);
+    assert_eq!(offsets(&mut node), [WINDOW_MESSAGES_MAX.normal() as u64]);
     let mut node = node.crash();
-    assert_eq!(offsets(&mut node), [WINDOW_MESSAGES_MAX as u64]);
+    assert_eq!(offsets(&mut node), [WINDOW_MESSAGES_MAX.normal() as u64]);
     node.advance(HOUR);
     node.sync();
-    assert_eq!(pull(&mut node, 2 * WINDOW_MESSAGES_MAX).len(), WINDOW_MESSAGES_MAX);
+    assert_eq!(
+        pull(&mut node, 2 * WINDOW_MESSAGES_MAX.normal()).len(),
+        WINDOW_MESSAGES_MAX.normal()
+    );
 }
 
 #[test]
 fn priority_holds_behind_a_large_backlog() {
-    let bulk = READY_MAX as u64 + 500;
+    let bulk = READY_MAX.normal() as u64 + 500;
     let mut node = subscribed(DeliveryPatch::default());
     publish(&mut node, "bulk", bulk as usize, 1);
     for (key, priority) in [("low", 2), ("normal", 4), ("high", 7), ("urgent", 9)] {

@@ -432,7 +432,12 @@ fn queries_and_changes_are_batched_across_partitions() {
     let led = harness.view.partitions.values().filter(|one| one.leader == DiskId(1)).count();
     harness.fail(&[DiskId(1)]);
     harness.tick(Duration::ZERO);
-    assert!(harness.queries.iter().all(|(_, ask)| ask.partitions.len() <= LOG_ENDS_PARTITIONS_MAX));
+    assert!(
+        harness
+            .queries
+            .iter()
+            .all(|(_, ask)| ask.partitions.len() <= LOG_ENDS_PARTITIONS_MAX.normal())
+    );
     let queries: usize = harness.queries.iter().map(|(_, ask)| ask.partitions.len()).sum();
     let others = harness.view.partitions.len() - led;
     assert_eq!(
@@ -441,7 +446,7 @@ fn queries_and_changes_are_batched_across_partitions() {
         "only the leader is queried for the others"
     );
     harness.tick(Duration::ZERO);
-    assert_eq!(harness.committed.len(), 2_048_usize.div_ceil(PARTITION_CHANGES_MAX));
+    assert_eq!(harness.committed.len(), 2_048_usize.div_ceil(PARTITION_CHANGES_MAX.normal()));
     let gone = |one: &Partition| one.member(DiskId(1)).is_none() && one.leader != DiskId(1);
     assert!(harness.view.partitions.values().all(|one| gone(one)));
 }

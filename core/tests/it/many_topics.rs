@@ -77,7 +77,7 @@ fn offline_partition_is_reported_after_the_messages_of_the_others() {
 
 #[test]
 fn pull_stops_filling_at_the_byte_limit() {
-    assert_eq!(pull_now(&mut ten_topics(DELIVERY_BYTES_MAX / 4), 1_000).len(), 4);
+    assert_eq!(pull_now(&mut ten_topics(DELIVERY_BYTES_MAX.normal() / 4), 1_000).len(), 4);
 }
 
 #[test]

@@ -150,7 +150,7 @@ fn message_purged_while_being_read_is_not_carried() {
 fn oversized_delayed_message_blocks_retention_and_is_counted() {
     let mut node = node_with_size_limit(ShardOptions::default());
     publish(&mut node, "first", MIB, Duration::ZERO);
-    publish(&mut node, "huge", CARRIED_BYTES_MAX, HOUR);
+    publish(&mut node, "huge", CARRIED_BYTES_MAX.normal(), HOUR);
     publish(&mut node, "last", MIB, Duration::ZERO);
     advance(&mut node, 2 * SECOND);
     advance(&mut node, 2 * SECOND);

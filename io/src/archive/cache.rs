@@ -9,7 +9,7 @@ use sprawl_core::small_limits::Limit;
 use super::segment::SegmentIndex;
 
 /// Maximum number of cached indexes.
-const INDEXES_MAX: usize = 1_024;
+const INDEXES_MAX: Limit<usize> = Limit::new(1_024, "archive-indexes", &[1, 2]);
 
 /// Object name and block number.
 type BlockKey = (Arc<str>, usize);
@@ -52,8 +52,7 @@ impl SegmentCache {
     pub(super) fn insert_index(&self, name: &Arc<str>, index: &Arc<SegmentIndex>) {
         let mut inner = self.lock();
         inner.indexes.put(name.clone(), index.clone());
-        if inner.indexes.len() > Limit::ArchiveIndexes.applied_to(inner.indexes.len(), INDEXES_MAX)
-        {
+        if inner.indexes.len() > INDEXES_MAX.applied_to(inner.indexes.len()) {
             inner.indexes.pop_lru();
         }
     }

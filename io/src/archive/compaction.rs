@@ -41,7 +41,7 @@ impl SegmentReader<'_> {
             if let Some((name, location, index, number)) = &mut self.open
                 && *number < index.rows.len()
             {
-                let bytes_max = READ_AHEAD_BYTES as usize;
+                let bytes_max = READ_AHEAD_BYTES.normal() as usize;
                 let blocks =
                     self.client.read_blocks(name, location, index, *number, bytes_max).await?;
                 *number += blocks.len();

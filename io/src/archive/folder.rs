@@ -124,7 +124,7 @@ impl ObjectStore for Folder {
             let mut found = BTreeSet::new();
             collect_names(&path, &name_prefix, &mut found)?;
             let names = found.into_iter().filter(|name| *name > after);
-            Ok(names.take(LISTED_MAX).collect())
+            Ok(names.take(LISTED_MAX.normal()).collect())
         })
     }
 

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use sprawl_core::small_limits::Limit;
 
 /// Maximum number of names that `ObjectStore::list` returns per call.
-pub const LISTED_MAX: usize = 1_000;
+pub const LISTED_MAX: Limit<usize> = Limit::new(1_000, "listed-objects", &[8, 32]);
 /// Lowest expected upload rate, in bytes per second.
 const BYTES_PER_S_MIN: u64 = 256 << 10;
 

@@ -12,7 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use sprawl_core::broker::log::Record;
 use sprawl_core::ids::Offset;
-use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use tokio::time::Instant;
 
@@ -101,7 +100,7 @@ impl ArchiveClient {
     ) -> Result<SegmentIndex, ArchiveReadError> {
         let partition = location.home.partition;
         let end = location.segment.object_bytes;
-        let mut at = end.saturating_sub(Limit::ArchiveTailBytes.get(TAIL_BYTES));
+        let mut at = end.saturating_sub(TAIL_BYTES.get());
         let mut tail = self.read_range(name, location, at..end).await?;
         let corrupt =
             |error| ArchiveReadError::Damaged(format!("failed to read the object {name}: {error}"));
@@ -189,8 +188,7 @@ impl ArchiveClient {
         let mut bytes = 0;
         let wanted = rows.iter().take_while(|row| {
             let is_first = raw == 0;
-            let is_wanted = raw < bytes_max
-                && !Limit::ArchiveReadAheadBytes.is_reached(bytes, READ_AHEAD_BYTES);
+            let is_wanted = raw < bytes_max && !READ_AHEAD_BYTES.is_reached(bytes);
             raw += row.raw as usize;
             bytes += u64::from(row.bytes);
             is_first || is_wanted

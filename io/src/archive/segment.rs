@@ -28,7 +28,7 @@ use sprawl_core::time::WallTime;
 /// Marks the start and the end of a segment. The last byte is the format version.
 const MAGIC: [u8; 8] = *b"sprawls1";
 /// Uncompressed size at which a block is closed.
-const BLOCK_BYTES: usize = 256 << 10;
+const BLOCK_BYTES: Limit<usize> = Limit::new(256 << 10, "archive-block-bytes", &[1, 500]);
 /// Size of one index row, which describes one block.
 const ROW_BYTES: usize = 44;
 /// Size of the footer that follows the index.
@@ -158,7 +158,7 @@ impl SegmentBuilder {
         self.block.extend_from_slice(&bytes.to_le_bytes());
         self.block.extend_from_slice(record.bytes());
         self.log_bytes += record.len() as u64;
-        let is_full = Limit::ArchiveBlockBytes.is_reached(self.block.len(), BLOCK_BYTES);
+        let is_full = BLOCK_BYTES.is_reached(self.block.len());
         if is_full {
             self.seal();
         }

@@ -197,7 +197,7 @@ impl ArchiveClient {
     ) -> Result<(), ArchiveReadError> {
         let name = location.name();
         let index = self.read_index(&name, location).await?;
-        let bytes_max = READ_AHEAD_BYTES as usize;
+        let bytes_max = READ_AHEAD_BYTES.normal() as usize;
         let mut number = 0;
         while number < index.rows.len() {
             let blocks = self.read_blocks(&name, location, &index, number, bytes_max).await?;

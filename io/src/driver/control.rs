@@ -13,6 +13,7 @@ use sprawl_core::cluster::metadata::{Change, LoggedChange, View};
 use sprawl_core::cluster::{ClusterClock, Control};
 use sprawl_core::ids::{Boot, ChangeIndex, DiskId, ShardId};
 use sprawl_core::small_limits::Limit;
+use sprawl_core::time::Time;
 use sprawl_core::wire;
 use tokio::sync::{mpsc, oneshot};
 
@@ -20,7 +21,7 @@ use super::{LoopIo, MachineRunner, Responders};
 use crate::call::{Call, ExitReason};
 use crate::clock::Clock;
 use crate::cluster_time::ClusterTime;
-use crate::halt::HaltCause;
+use crate::halt::{HaltCause, halt};
 use crate::peer::{Incoming, KnownBoots, Lane, Network, Peer, Responder};
 use crate::raft::{Decision, PendingJoin, RaftHandle};
 use crate::sync::watch::{WatchReceiver, WatchSender};
@@ -28,7 +29,7 @@ use crate::trace::Trace;
 use crate::writer::WriterHandle;
 
 /// Maximum number of pending join requests, and of remembered unregistered peers.
-const UNREGISTERED_PEERS_MAX: usize = 64;
+const UNREGISTERED_PEERS_MAX: Limit<usize> = Limit::new(64, "unregistered-peers", &[2, 3]);
 
 /// The input channels of the control loop.
 pub(crate) struct Inbox {
@@ -46,6 +47,8 @@ pub(crate) struct Inbox {
 pub(crate) enum ControlUpdate {
     View(Arc<View>),
     Time(ClusterClock),
+    /// The last contact with a controller that is lost, or `None` once there is one again.
+    ControllerLost(Option<Time>),
     /// A controller requests the log ends of the shard's replicas.
     LogEndsRequest {
         by: DiskId,
@@ -194,11 +197,14 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
                     self.outputs.time.set(clock);
                     self.broadcast_to_shards(&ControlUpdate::Time(clock));
                 }
+                ControlEffect::ControllerLost(since) => {
+                    self.broadcast_to_shards(&ControlUpdate::ControllerLost(since));
+                }
                 ControlEffect::Halt(why) => {
                     tracing::error!(%why, "halting the node");
                     self.outputs.is_leaving.set(why == Halt::Retired);
                     self.outputs.fence.set(why.is_final().then(|| why.to_string()));
-                    self.raft.halts.halt(&self.stop, HaltCause::Rejected(why));
+                    halt(&self.stop, HaltCause::Rejected(why));
                 }
                 ControlEffect::PublishView(view) => {
                     self.publish_view(view.clone(), Some(&ControlUpdate::View(view)));
@@ -218,7 +224,7 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
     fn on_join_request(&mut self, join: PendingJoin) -> ControlInput {
         let PendingJoin { registration, responder: answer } = join;
         let from = (registration.disk, registration.boot);
-        if Limit::UnregisteredPeers.is_reached(self.pending_joins.len(), UNREGISTERED_PEERS_MAX) {
+        if UNREGISTERED_PEERS_MAX.is_reached(self.pending_joins.len()) {
             // The evicted node retries.
             self.pending_joins.pop_first();
         }
@@ -263,9 +269,7 @@ impl<C: Clock, T: Trace<Control>, N: Network> ControlLoop<C, T, N> {
         let shared_view = &self.outputs.view;
         let view = shared_view.read().unwrap_or_else(PoisonError::into_inner).clone();
         if !view.nodes.has_registered(from.0, from.1) {
-            if Limit::UnregisteredPeers
-                .is_reached(self.unregistered_peers.len(), UNREGISTERED_PEERS_MAX)
-            {
+            if UNREGISTERED_PEERS_MAX.is_reached(self.unregistered_peers.len()) {
                 self.unregistered_peers.pop_first();
             }
             self.unregistered_peers.insert(from, incoming.from.address);

@@ -12,7 +12,6 @@ use sprawl_core::cluster::gossip::{
 };
 use sprawl_core::cluster::liveness::{Liveness, LivenessMap};
 use sprawl_core::ids::{DiskId, ExchangeId, RequestId};
-use sprawl_core::small_limits::Limit;
 use sprawl_core::state_machine::Machine;
 use tokio::sync::mpsc;
 
@@ -181,7 +180,7 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
             }
             // Handle queued inputs before the timers, so that a member is not suspected over an
             // unread message.
-            for _ in 0..INPUTS_MAX {
+            for _ in 0..INPUTS_MAX.normal() {
                 let Some(input) = self.try_next_input() else { break };
                 self.handle(input);
             }
@@ -311,7 +310,7 @@ impl<C: Clock, T: Trace<Gossip>, N: Network> GossipLoop<C, T, N> {
         }
         let mut next = Membership::clone(&self.outputs.membership.subscribe().get());
         let events = Arc::make_mut(&mut next.events);
-        if Limit::MemberEvents.is_reached(events.len(), EVENTS_MAX) {
+        if EVENTS_MAX.is_reached(events.len()) {
             events.pop_front();
         }
         events.push_back((self.runner.clock.now().wall, event));

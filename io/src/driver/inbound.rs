@@ -12,6 +12,7 @@ use sprawl_core::broker::rpc::{PeerRequest, PeerResponse};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Boot, DiskId, PartitionId, ShardId, shard_of};
+use sprawl_core::small_limits::Limit;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
 use crate::call::ExitReason;
@@ -19,7 +20,8 @@ use crate::peer::{Counters, Incoming, Responder};
 use crate::sync::watch::WatchReceiver;
 
 /// Maximum number of peer requests queued for one shard. Further requests are rejected.
-pub(crate) const PEER_REQUESTS_MAX: usize = 4_096;
+pub(crate) const PEER_REQUESTS_MAX: Limit<usize> =
+    Limit::new(4_096, "queued-peer-requests", &[16, 64]);
 
 /// Replication messages from another node to one shard. The batch counts against the lane's inbox
 /// limit until the shard has handled it, which applies backpressure to the connection.

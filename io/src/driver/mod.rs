@@ -13,6 +13,7 @@ pub(crate) mod tasks;
 use std::collections::BTreeMap;
 
 use sprawl_core::ids::RequestId;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::state_machine::Machine;
 use sprawl_core::time::Now;
 use tokio::sync::oneshot;
@@ -26,7 +27,7 @@ pub(crate) use inbound::InboundLoop;
 pub(crate) use shard::ShardLoop;
 
 /// Maximum number of inputs handled before their effects are performed as one batch.
-const INPUTS_MAX: usize = 1_024;
+const INPUTS_MAX: Limit<usize> = Limit::new(1_024, "shard-inputs", &[1, 2]);
 
 /// The clock, the tracer and the network of the control loop or the gossip loop.
 pub(crate) struct LoopIo<C, T, N> {

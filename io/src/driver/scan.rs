@@ -10,7 +10,7 @@ use sprawl_core::small_limits::Limit;
 use crate::storage::{ReadError, Storage};
 
 /// The size of each further read that looks for the end of a batch.
-const CONTINUATION_BYTES: usize = 256 << 10;
+const CONTINUATION_BYTES: Limit<usize> = Limit::new(256 << 10, "scan-bytes", &[1, 1_000]);
 
 /// Reads about `bytes_max` bytes of entries from `from` on, and then to the end of the last batch.
 /// A batch that cannot be read whole is left out. Fails only if no entry precedes the error.
@@ -27,7 +27,7 @@ pub async fn whole_batches<S: Storage>(
     let mut failure = None;
     while let Some(last) = records.last().filter(|last| last.is_continued()) {
         let next = last.header().index.next();
-        match read(storage, partition, next, Limit::ScanBytes.get(CONTINUATION_BYTES)).await {
+        match read(storage, partition, next, CONTINUATION_BYTES.get()).await {
             Ok(more) if more.first().is_some_and(|first| first.header().index == next) => {
                 let rest = more.iter().take_while(|record| record.is_continued()).count();
                 records.extend(more.into_iter().take(rest + 1));

@@ -38,7 +38,6 @@ use sprawl_core::error::ReadFailure;
 use sprawl_core::ids::{
     ClusterId, DiskId, EntryIndex, Offset, PartitionId, ReadId, RequestId, ShardId, SubscriptionId,
 };
-use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use tokio::sync::{mpsc, oneshot};
 
@@ -209,7 +208,7 @@ where
         loop {
             self.runner.update_deadline();
             let mut peers = Vec::new();
-            let inputs_max = Limit::ShardInputs.get(INPUTS_MAX);
+            let inputs_max = INPUTS_MAX.get();
 
             // Completions come before requests, so that a flood of new work cannot hold up the
             // work in flight. `handle_inputs` polls the later channels, so they do not starve.
@@ -224,6 +223,7 @@ where
                         self.outbox.tasks.set_time(clock);
                         ShardInput::Timed(clock)
                     }
+                    ControlUpdate::ControllerLost(since) => ShardInput::ControllerLost(since),
                     ControlUpdate::LogEndsRequest { by, ask } => {
                         ShardInput::LogEndsAsked { by, ask }
                     }
@@ -272,7 +272,7 @@ where
         requests: &mut Vec<Call<Request, Response>>,
         mut peers: Vec<PeerCall>,
     ) {
-        while !Limit::ShardInputs.is_reached(requests.len(), INPUTS_MAX)
+        while !INPUTS_MAX.is_reached(requests.len())
             && let Ok(pending) = self.inbox.requests.try_recv()
         {
             requests.push(pending);
@@ -285,7 +285,7 @@ where
 
         // Other tasks keep filling the channel. Without a limit, the turn might never get to its
         // effects.
-        for _ in 0..Limit::ShardInputs.get(INPUTS_MAX) {
+        for _ in 0..INPUTS_MAX.get() {
             let Ok(batch) = self.inbox.replicas.try_recv() else { break };
             self.on_replica_batch(batch);
         }
@@ -294,7 +294,7 @@ where
             self.on_request(request, reply);
         }
 
-        while !Limit::ShardInputs.is_reached(peers.len(), INPUTS_MAX)
+        while !INPUTS_MAX.is_reached(peers.len())
             && let Ok(pending) = self.inbox.peers.try_recv()
         {
             peers.push(pending);

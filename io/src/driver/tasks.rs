@@ -17,6 +17,7 @@ use tokio::sync::mpsc;
 use super::{INPUTS_MAX, MachineRunner};
 use crate::call::{ExitReason, ShardSenders, enqueue};
 use crate::clock::Clock;
+use crate::halt::{HaltCause, halt};
 use crate::inspect::{Inspection, Inspector};
 use crate::memory::{Pressure, Saving, note, pressure};
 use crate::spawn::spawn;
@@ -107,8 +108,7 @@ impl TaskLink {
                 fetch_turn: Arc::default(),
             };
             if let Err(error) = spawn("sprawl-tasks".to_owned(), &stop, driver.run()) {
-                let why = format!("cannot start the thread for tasks: {error}");
-                stop.set_if(Option::is_none, Some(ExitReason::Halted(why)));
+                halt(&stop, HaltCause::NoTaskThread(error.to_string()));
             }
         });
         Self {
@@ -174,9 +174,7 @@ impl<C: Clock> TaskLoop<C> {
             }
             self.runner.wake_if_due(TaskInput::Woke);
             if self.runner.machine.is_damaged() {
-                let why =
-                    "the disk has lost a page of task state; a restart rebuilds it".to_owned();
-                self.stop.set_if(Option::is_none, Some(ExitReason::Halted(why)));
+                halt(&self.stop, HaltCause::TaskPageLost);
                 return;
             }
             self.report_cold_tables();

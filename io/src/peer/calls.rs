@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use super::{CallError, NotDelivered, Unknown, lock};
 
 /// Maximum number of outstanding requests per connection.
-pub(super) const CALLS_MAX: usize = 16_384;
+pub(super) const CALLS_MAX: Limit<usize> = Limit::new(16_384, "peer-calls", &[32, 64]);
 
 /// The result of a call.
 pub(super) type Outcome = Result<Bytes, CallError>;
@@ -35,7 +35,7 @@ impl Calls {
     /// `CALLS_MAX`.
     pub(super) fn register(&self) -> Option<(u64, oneshot::Receiver<Outcome>)> {
         let mut table = lock(&self.0);
-        if Limit::PeerCalls.is_reached(table.calls.len(), CALLS_MAX) {
+        if CALLS_MAX.is_reached(table.calls.len()) {
             return None;
         }
         table.last_id += 1;

@@ -10,7 +10,7 @@ use sprawl_core::small_limits::Limit;
 use super::lock;
 
 /// The number of peers at which the byte counts of those without a connection are dropped.
-const PEERS_MAX: usize = 4_096;
+const PEERS_MAX: Limit<usize> = Limit::new(4_096, "counted-peers", &[2, 4]);
 
 macro_rules! counters {
     ($($(#[doc = $doc:literal])* $field:ident),* $(,)?) => {
@@ -102,7 +102,7 @@ impl Counters {
     /// Returns the byte counts for a new connection with `peer`.
     pub(super) fn of_peer(&self, peer: DiskId) -> Arc<PeerBytes> {
         let mut peers = lock(&self.peers);
-        if Limit::CountedPeers.is_reached(peers.len(), PEERS_MAX) {
+        if PEERS_MAX.is_reached(peers.len()) {
             peers.retain(|_, bytes| Arc::strong_count(bytes) > 1);
         }
         peers.entry(peer).or_default().clone()

@@ -26,7 +26,7 @@ pub const HEADER_BYTES: usize = 24;
 const SMALL_BYTES_MAX: usize = 4 << 10;
 const CHECKED_BYTES: usize = HEADER_BYTES - 4;
 /// Minimum body size for compression.
-const COMPRESS_BYTES_MIN: usize = 1 << 10;
+const COMPRESS_BYTES_MIN: Limit<usize> = Limit::new(1 << 10, "peer-compressed-bytes", &[100, 300]);
 /// The zstd compression level, chosen for speed.
 const COMPRESSION_LEVEL: i32 = 1;
 
@@ -153,7 +153,7 @@ impl FrameCompressor {
     /// Compresses a frame's body. Returns `None` if it is short, or shrinks by an eighth or less.
     pub fn compress(&mut self, frame: &Frame) -> Option<Bytes> {
         let length = frame.body.len();
-        if length < Limit::PeerCompressedBytes.get(COMPRESS_BYTES_MIN) {
+        if length < COMPRESS_BYTES_MIN.get() {
             return None;
         }
         let mut compressed = vec![0; 4 + zstd_safe::compress_bound(length)];

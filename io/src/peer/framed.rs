@@ -15,9 +15,9 @@ use super::{Timeouts, frame};
 use crate::sync::deadline::Deadline;
 
 /// Approximate number of bytes of small frames coalesced into one write.
-const WRITE_BYTES_MAX: usize = 128 << 10;
+const WRITE_BYTES_MAX: Limit<usize> = Limit::new(128 << 10, "peer-write-bytes", &[500, 4_000]);
 /// Bodies of at least this size are written directly instead of being copied.
-const LARGE_BYTES: usize = 16 << 10;
+const LARGE_BYTES: Limit<usize> = Limit::new(16 << 10, "peer-large-frame-bytes", &[200, 1_000]);
 /// The read buffer grows by `READ_BYTES` when less than `SPARE_BYTES_MIN` is free.
 const READ_BYTES: usize = 64 << 10;
 const SPARE_BYTES_MIN: usize = 4 << 10;
@@ -185,7 +185,7 @@ pub(super) async fn write<W: AsyncWrite + Unpin>(
     stop: impl Future<Output = CloseReason>,
 ) -> CloseReason {
     let mut stop = std::pin::pin!(stop);
-    let bytes_max = Limit::PeerWriteBytes.get(WRITE_BYTES_MAX);
+    let bytes_max = WRITE_BYTES_MAX.get();
     let mut buffer = BytesMut::with_capacity(bytes_max);
     let mut batch = Vec::new();
     let mut keepalive = Deadline::default();
@@ -223,7 +223,7 @@ async fn write_batch<W: AsyncWrite + Unpin>(
         let body = compressed.unwrap_or(frame.body);
         counters.bytes_sent.add(HEADER_BYTES + body.len());
         peer.sent.add(HEADER_BYTES + body.len());
-        if body.len() < Limit::PeerLargeFrameBytes.get(LARGE_BYTES) {
+        if body.len() < LARGE_BYTES.get() {
             buffer.extend_from_slice(&body);
         } else {
             counters.writes.increment();

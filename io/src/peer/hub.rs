@@ -33,7 +33,8 @@ const LINKS_MAX: usize = 4_096;
 /// Maximum number of inbound connections.
 const INBOUND_MAX: usize = 4_096;
 /// Maximum number of inbound connections that are still in the handshake.
-const HANDSHAKES_MAX: usize = 256;
+// For the small values: a peer may open five connections at once.
+const HANDSHAKES_MAX: Limit<usize> = Limit::new(256, "peer-handshakes", &[8, 16]);
 /// Maximum number of remembered warnings about inbound connections. Each is logged once.
 const LOGGED_WARNINGS_MAX: usize = 256;
 
@@ -113,7 +114,7 @@ impl<S: Sockets> Hub<S> {
             cluster: Mutex::new(me.cluster),
             me: WatchSender::new(me),
             connection_permits: Arc::new(Semaphore::new(INBOUND_MAX)),
-            handshake_permits: Arc::new(Semaphore::new(Limit::PeerHandshakes.get(HANDSHAKES_MAX))),
+            handshake_permits: Arc::new(Semaphore::new(HANDSHAKES_MAX.get())),
             relay_permits: Semaphore::new(RELAYED_MAX),
             relays: WatchSender::new(Relays::default()),
             bypasses: WatchSender::new(Relays::default()),

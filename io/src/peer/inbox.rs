@@ -11,9 +11,9 @@ use super::{Lane, PeerIdentity};
 use crate::memory::{self, PEER_INBOXES};
 
 /// Maximum number of queued messages per lane.
-pub(super) const INBOX_FRAMES_MAX: usize = 4_096;
+pub(super) const INBOX_FRAMES_MAX: Limit<usize> = Limit::new(4_096, "peer-inbox-frames", &[16, 64]);
 /// Maximum number of queued datagrams. Further ones are dropped.
-pub(super) const DATAGRAMS_MAX: usize = 4_096;
+pub(super) const DATAGRAMS_MAX: Limit<usize> = Limit::new(4_096, "peer-datagrams", &[4, 16]);
 
 /// The receivers of all lanes. Each can be taken once. Requests on a lane whose receiver was
 /// dropped are declined.
@@ -60,7 +60,7 @@ impl Inboxes {
     pub(super) fn new() -> (Self, Inbound) {
         let mut receivers = Lane::ALL.map(|_| None);
         let lanes = Lane::ALL.map(|lane| {
-            let (sender, receiver) = mpsc::channel(Limit::PeerInboxFrames.get(INBOX_FRAMES_MAX));
+            let (sender, receiver) = mpsc::channel(INBOX_FRAMES_MAX.get());
             receivers[usize::from(lane.number())] = Some(receiver);
             let mut bytes_max = lane.inbox_bytes_max();
             if lane.follows_memory_limit() {
@@ -68,7 +68,7 @@ impl Inboxes {
             }
             Inbox { sender, permits: Arc::new(Semaphore::new(bytes_max)), bytes_max }
         });
-        let (datagrams, received) = mpsc::channel(Limit::PeerDatagrams.get(DATAGRAMS_MAX));
+        let (datagrams, received) = mpsc::channel(DATAGRAMS_MAX.get());
         (Self { lanes, datagrams }, Inbound { lanes: receivers, datagrams: Some(received) })
     }
 

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use sprawl_core::cluster::gossip::PeerLatency;
 use sprawl_core::cluster::routes::RouteInput;
 use sprawl_core::ids::{ClusterId, DiskId};
-use sprawl_core::small_limits::Limit;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -53,7 +52,7 @@ impl<S: Sockets> Peers<S> {
             timeouts.alive_every * 2 <= timeouts.silence_max,
             "alive_every must be at most half of silence_max: {timeouts:?}"
         );
-        let (reporter, reports) = mpsc::channel(Limit::LinkReports.get(router::REPORTS_MAX));
+        let (reporter, reports) = mpsc::channel(router::REPORTS_MAX.get());
         let (hub, inbound, new_links) = Hub::new(sockets, options, reporter);
         let hub = Arc::new(hub);
         tokio::spawn(acceptor::accept_loop(hub.clone()));

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use sprawl_core::cluster::routes::{Probe, RouteInput, Routes};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::time::Time;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -19,7 +20,7 @@ use crate::sync::watch::WatchReceiver;
 
 /// Maximum number of queued reports of links. Further ones are dropped: a failure repeats, and a
 /// probe makes up for a lost success.
-pub(super) const REPORTS_MAX: usize = 1_024;
+pub(super) const REPORTS_MAX: Limit<usize> = Limit::new(1_024, "link-reports", &[4, 16]);
 
 /// The relay of each peer that is not dialed directly.
 pub(crate) type Relays = Arc<BTreeMap<SocketAddr, SocketAddr>>;

@@ -14,7 +14,6 @@ use sprawl_core::cluster::bootstrap::{SeedRequest, SeedResponse};
 use sprawl_core::cluster::consensus::{RaftChange, RaftStatus};
 use sprawl_core::cluster::message::JoinError;
 use sprawl_core::ids::{ChangeIndex, NodeId};
-use sprawl_core::small_limits::Limit;
 use sprawl_core::testing::raft_model::{RaftEvent, Recovered};
 use sprawl_core::time::Time;
 use sprawl_core::wire;
@@ -39,7 +38,7 @@ use super::{
 };
 use crate::call::ExitReason;
 use crate::clock::Clock;
-use crate::halt::{HaltCause, HaltRecord};
+use crate::halt::{HaltCause, halt};
 use crate::join::JoinRequest;
 use crate::peer::{Inbound, Incoming, Lane, Network};
 use crate::storage::Cell;
@@ -96,7 +95,6 @@ pub(crate) struct RaftMember<N, C> {
     status: WatchSender<RaftStatus>,
     wait_reason: WatchSender<Option<String>>,
     stop: WatchSender<Option<ExitReason>>,
-    halts: HaltRecord,
     stopped: WatchReceiver<Option<ExitReason>>,
 }
 
@@ -119,9 +117,9 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
     ) -> Result<(Self, RaftHandle), BadMetadata> {
         // Bounded by the changes that the disk can commit while the control loop is busy.
         let (decide, decisions) = mpsc::unbounded_channel();
-        let (propose, proposed) = mpsc::channel(Limit::QueuedProposals.get(PROPOSALS_MAX));
+        let (propose, proposed) = mpsc::channel(PROPOSALS_MAX.get());
         let (change, changes) = mpsc::channel(CHANGES_MAX);
-        let (join_sender, join_requests) = mpsc::channel(Limit::QueuedJoins.get(JOIN_REQUESTS_MAX));
+        let (join_sender, join_requests) = mpsc::channel(JOIN_REQUESTS_MAX.get());
         let membership = stored.membership;
         let all = stored.apply_all()?;
         let is_alone = membership.is_some_and(|me| all.voters().eq([me.node]));
@@ -146,7 +144,6 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
             join_requests,
             status: status.subscribe(),
             wait_reason: wait_reason.subscribe(),
-            halts: HaltRecord::default(),
         };
         let member = Self {
             membership,
@@ -166,7 +163,6 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
             join_requests: join_sender,
             status,
             wait_reason,
-            halts: group.halts.clone(),
             stopped: stop.subscribe(),
             stop,
         };
@@ -177,7 +173,7 @@ impl<N: Network, C: Clock> RaftMember<N, C> {
     pub(crate) async fn run(mut self) {
         if let Err(why) = self.run_raft().await
             // An earlier reason, such as a disk failure, takes precedence.
-            && self.halts.halt(&self.stop, why.clone())
+            && halt(&self.stop, why.clone())
         {
             tracing::error!(why = why.to_string(), "halting the node");
         }

@@ -33,10 +33,10 @@ mod watch;
 use sprawl_core::cluster::consensus::{RaftChange, RaftStatus};
 use sprawl_core::cluster::metadata::{LoggedChange, Registration};
 use sprawl_core::ids::ClusterId;
+use sprawl_core::small_limits::Limit;
 use tokio::sync::mpsc;
 
 use crate::discovery::Discovery;
-use crate::halt::HaltRecord;
 use crate::peer::Responder;
 use crate::seeds::Seeds;
 use crate::sync::watch::WatchReceiver;
@@ -51,11 +51,11 @@ pub use type_config::SNAPSHOT_ENTRIES;
 use type_config::TypeConfig;
 
 /// Maximum number of proposals queued while there is no leader.
-pub(super) const PROPOSALS_MAX: usize = 4_096;
+pub(super) const PROPOSALS_MAX: Limit<usize> = Limit::new(4_096, "queued-proposals", &[16, 64]);
 /// Maximum number of queued membership changes.
 const CHANGES_MAX: usize = 16;
 /// Maximum number of queued join requests.
-pub(super) const JOIN_REQUESTS_MAX: usize = 64;
+pub(super) const JOIN_REQUESTS_MAX: Limit<usize> = Limit::new(64, "queued-joins", &[1, 2]);
 
 type Raft = openraft::Raft<TypeConfig, MetadataStateMachine>;
 
@@ -98,7 +98,6 @@ pub(crate) struct RaftHandle {
     pub(crate) status: WatchReceiver<RaftStatus>,
     /// The reason why this node has not joined a cluster yet, or `None` once it has.
     pub(crate) wait_reason: WatchReceiver<Option<String>>,
-    pub(crate) halts: HaltRecord,
 }
 
 impl RaftHandle {

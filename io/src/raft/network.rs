@@ -32,14 +32,15 @@ use super::type_config::{Entry, RPC_TIMEOUT, RaftNode, Snapshot, SnapshotMeta, T
 use crate::peer::{CallError, Lane, Network, Peer};
 
 /// Size of a snapshot chunk in bytes.
-const CHUNK_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: Limit<usize> = Limit::new(1 << 20, "raft-chunk-bytes", &[500, 2_000]);
 /// Timeout for one snapshot chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum bytes of entries per request. A single larger entry is still sent.
-const ENTRIES_BYTES_MAX: usize = Lane::Raft.body_bytes_max() / 2;
+const ENTRIES_BYTES_MAX: Limit<usize> =
+    Limit::new(Lane::Raft.body_bytes_max() / 2, "raft-append-bytes", &[1, 300]);
 
-const _: () = assert!(CHUNK_BYTES * 2 < Lane::Snapshot.body_bytes_max());
+const _: () = assert!(CHUNK_BYTES.normal() * 2 < Lane::Snapshot.body_bytes_max());
 
 /// A request between Raft members.
 #[derive(Debug, Serialize, Deserialize)]
@@ -253,8 +254,7 @@ impl<N: Network> MemberClient<N> {
         let total = data.len() as u64;
         let mut at = 0;
         loop {
-            let end =
-                (at + Limit::RaftChunkBytes.applied_to(data.len(), CHUNK_BYTES)).min(data.len());
+            let end = (at + CHUNK_BYTES.applied_to(data.len())).min(data.len());
             let bytes = data.slice(at..end);
             let chunk = SnapshotChunk { vote, meta: meta.clone(), at: at as u64, total, bytes };
             let rpc = RaftRequest::Piece(chunk);
@@ -278,7 +278,7 @@ fn truncate_to_frame(entries: &mut Vec<Entry>) {
     let mut bytes = 0;
     let fits = |entry: &&Entry| {
         bytes += wire::length(entry);
-        bytes <= Limit::RaftAppendBytes.applied_to(bytes, ENTRIES_BYTES_MAX)
+        bytes <= ENTRIES_BYTES_MAX.applied_to(bytes)
     };
     let count = entries.iter().take_while(fits).count().max(1);
     entries.truncate(count);

@@ -9,7 +9,6 @@ use futures_util::StreamExt as _;
 use openraft::errors::{ClientWriteError, Fatal};
 use openraft::raft::WriteOption;
 use sprawl_core::cluster::metadata::LoggedChange;
-use sprawl_core::small_limits::Limit;
 use sprawl_core::wire;
 use sprawl_core::zoo::is_planted;
 use tokio::sync::{mpsc, oneshot};
@@ -45,7 +44,7 @@ pub(super) struct Proposals {
 
 impl Proposals {
     pub(super) fn new(fresh: mpsc::Receiver<Proposal>) -> Self {
-        let (retry_sender, retries) = mpsc::channel(Limit::QueuedProposals.get(PROPOSALS_MAX));
+        let (retry_sender, retries) = mpsc::channel(PROPOSALS_MAX.get());
         Self { fresh, retries, retry_sender, latest: None }
     }
 

@@ -22,7 +22,7 @@ use super::type_config::{Entry, LogId, Members, SnapshotMeta, Vote};
 use crate::storage::{Cell, MetadataWrite, ReadError, Storage};
 
 /// Approximate number of log bytes read at a time.
-const READ_BYTES: usize = 4 << 20;
+const READ_BYTES: Limit<usize> = Limit::new(4 << 20, "raft-read-bytes", &[1, 300]);
 /// Checksum size in bytes.
 const CHECKSUM_BYTES: usize = 4;
 
@@ -346,7 +346,7 @@ async fn log<S: Storage>(storage: &S) -> Result<BTreeMap<u64, Entry>, BadMetadat
     let mut log: BTreeMap<u64, Entry> = BTreeMap::new();
     loop {
         let next = log.last_key_value().map_or(0, |(last, _)| last + 1);
-        let part = storage.changes(ChangeIndex(next), Limit::RaftReadBytes.get(READ_BYTES)).await?;
+        let part = storage.changes(ChangeIndex(next), READ_BYTES.get()).await?;
         if part.is_empty() {
             return Ok(log);
         }

@@ -3,7 +3,6 @@
 use sprawl_core::broker::event::Message;
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::ids::ShardId;
-use sprawl_core::small_limits::Limit;
 use tokio::sync::mpsc;
 
 use crate::call::{Call, ExitReason};
@@ -35,10 +34,8 @@ impl ShardChannels {
         for _ in 0..shards {
             let (view, control) = mpsc::unbounded_channel();
             let (message_sender, received) = mpsc::unbounded_channel();
-            let (request_sender, requests) =
-                mpsc::channel(Limit::QueuedRequests.get(INBOX_REQUESTS_MAX));
-            let (peer_sender, peers) =
-                mpsc::channel(Limit::QueuedPeerRequests.get(PEER_REQUESTS_MAX));
+            let (request_sender, requests) = mpsc::channel(INBOX_REQUESTS_MAX.get());
+            let (peer_sender, peers) = mpsc::channel(PEER_REQUESTS_MAX.get());
             let (replica_sender, replicas) = mpsc::unbounded_channel();
             let (complete, completions) = mpsc::unbounded_channel();
             let stopped = stop.subscribe();

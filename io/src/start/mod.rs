@@ -27,7 +27,6 @@ use sprawl_core::cluster::gossip::{MEMBER_NAME_BYTES_MAX, ZONE_BYTES_MAX};
 use sprawl_core::cluster::metadata::{Registration, View};
 use sprawl_core::cluster::time::{is_far_ahead, start_time};
 use sprawl_core::ids::{Boot, ClusterId, DiskId, PartitionId, SHARDS_MAX, ShardId};
-use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::PageStore;
 use sprawl_core::time::{Now, WallTime};
 use sprawl_core::zoo::is_planted;
@@ -444,7 +443,7 @@ where
             &self.stop,
         );
 
-        let (control, requests) = mpsc::channel(Limit::QueuedRequests.get(INBOX_REQUESTS_MAX));
+        let (control, requests) = mpsc::channel(INBOX_REQUESTS_MAX.get());
         let GossipHandle { membership, liveness, latencies, retired, is_leaving, registered } =
             gossip;
         let stopped = self.stop.subscribe();
@@ -464,7 +463,6 @@ where
         };
         let raft_status = raft.status.clone();
         let wait_reason = raft.wait_reason.clone();
-        let halts = raft.halts.clone();
         let io = LoopIo { clock: self.clock.clone(), trace: self.trace.clone(), network };
         let creation = options.budget.creation;
         let writer = self.to_writer.clone();
@@ -505,7 +503,6 @@ where
             monitor,
             raft_status,
             wait_reason,
-            halts,
             membership,
             latencies,
             foreign_seeds: links.discovery.foreign_seeds.subscribe(),

@@ -18,7 +18,7 @@ use crate::storage::{DamagedPart, ReadError, Storage};
 
 /// Approximate number of log bytes that recovery reads at a time. They stay in the processor's
 /// cache until they are verified.
-const RECOVERY_READ_BYTES: usize = 1 << 20;
+const RECOVERY_READ_BYTES: Limit<usize> = Limit::new(1 << 20, "recovery-read-bytes", &[300, 2_000]);
 /// The number of partitions per shard that are recovered at once.
 const CONCURRENCY_PER_SHARD: usize = 2;
 
@@ -79,7 +79,7 @@ pub async fn recover_replica<S: Storage>(
             continue;
         }
 
-        let bytes_max = Limit::RecoveryReadBytes.get(RECOVERY_READ_BYTES);
+        let bytes_max = RECOVERY_READ_BYTES.get();
         match storage.scan(partition, from, bytes_max).await {
             Ok(part) if part.is_empty() => break,
             Ok(part) => {

@@ -52,14 +52,15 @@ pub async fn check(store: &dyn ObjectStore, prefix: &str) {
     assert_eq!(store.list(prefix, "").await, Ok(Vec::new()));
 
     // More objects than fit in one page of a listing.
-    let all: Vec<String> = (0..=LISTED_MAX).map(|number| name(&format!("{number:05}"))).collect();
+    let all: Vec<String> =
+        (0..=LISTED_MAX.normal()).map(|number| name(&format!("{number:05}"))).collect();
     for name in &all {
         store.put(name, other.clone()).await.expect("put succeeds");
     }
     let first = store.list(prefix, "").await.expect("list succeeds");
-    assert_eq!(first, all[..LISTED_MAX]);
-    let rest = store.list(prefix, &first[LISTED_MAX - 1]).await.expect("list succeeds");
-    assert_eq!(rest, all[LISTED_MAX..]);
+    assert_eq!(first, all[..LISTED_MAX.normal()]);
+    let rest = store.list(prefix, &first[LISTED_MAX.normal() - 1]).await.expect("list succeeds");
+    assert_eq!(rest, all[LISTED_MAX.normal()..]);
     for name in &all {
         store.remove(name).await.expect("remove succeeds");
     }

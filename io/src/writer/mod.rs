@@ -56,13 +56,13 @@ const LINGER_PER_WRITE_TIME: u32 = 4;
 /// A timer rounds up to this, so a shorter delay is left out.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 /// Maximum number of jobs queued for the writer.
-pub(crate) const QUEUE_JOBS_MAX: usize = 4_096;
+pub(crate) const QUEUE_JOBS_MAX: Limit<usize> = Limit::new(4_096, "submitted-writes", &[4, 16]);
 /// Delay before retrying a write to a full disk.
 const FULL_RETRY: Duration = Duration::from_millis(200);
 /// Interval between disk usage checks.
 const USAGE_INTERVAL: Duration = Duration::from_secs(1);
 /// The least bytes that are written between two early checks.
-const UNCHECKED_BYTES_MIN: u64 = 1 << 20;
+const UNCHECKED_BYTES_MIN: Limit<u64> = Limit::new(1 << 20, "unchecked-bytes", &[2_000, 16_000]);
 /// Publishes are rejected from `FULL_PERCENT` disk usage, until it drops below `FREE_PERCENT`.
 pub const FULL_PERCENT: u64 = 90;
 const FREE_PERCENT: u64 = 85;
@@ -202,7 +202,7 @@ impl<D: Disk> Writer<D> {
         directory: Arc<Directory<D>>,
         stop: &WatchSender<Option<ExitReason>>,
     ) -> (Self, Syncer<D::Storage>, WriterHandle) {
-        let (jobs, received) = mpsc::channel(Limit::SubmittedWrites.get(QUEUE_JOBS_MAX));
+        let (jobs, received) = mpsc::channel(QUEUE_JOBS_MAX.get());
         let (written, to_sync) = mpsc::channel(UNSYNCED_BATCHES_MAX);
         let (ended, syncer_ended) = oneshot::channel();
         let room = WatchSender::new(SpaceStatus::default());
@@ -426,7 +426,7 @@ impl<D: Disk> Writer<D> {
         }
 
         self.next_usage_check = now + USAGE_INTERVAL;
-        self.unchecked_bytes = Limit::UncheckedBytes.get(UNCHECKED_BYTES_MIN);
+        self.unchecked_bytes = UNCHECKED_BYTES_MIN.get();
         self.disk_wait.begin(Waiter::Writer);
         let usage = self.storage.usage().await;
         self.disk_wait.end(Waiter::Writer);
@@ -450,7 +450,7 @@ impl<D: Disk> Writer<D> {
 
         // Checks become more frequent as the disk fills, so that writes barely pass the threshold.
         let headroom = (capacity / 100 * FULL_PERCENT).saturating_sub(used);
-        self.unchecked_bytes = Limit::UncheckedBytes.get(UNCHECKED_BYTES_MIN).max(headroom / 2);
+        self.unchecked_bytes = UNCHECKED_BYTES_MIN.get().max(headroom / 2);
 
         let is_blocked = self.retry_at.is_some();
         self.set_room(SpaceStatus {

@@ -20,10 +20,10 @@ use super::QUEUE_JOBS_MAX;
 use crate::storage::{Batch, MetadataWrite};
 
 /// Approximate maximum size of a batch in bytes.
-const BATCH_BYTES_MAX: usize = 32 << 20;
+const BATCH_BYTES_MAX: Limit<usize> = Limit::new(32 << 20, "write-batch-bytes", &[500, 4_000]);
 
 /// Jobs of at least this size gain nothing from being batched with others.
-const LARGE_BYTES: usize = 256 << 10;
+const LARGE_BYTES: Limit<usize> = Limit::new(256 << 10, "large-write-bytes", &[500, 4_000]);
 
 /// A callback that runs once a write is durable.
 pub(crate) type OnDurable = Box<dyn FnOnce() + Send>;
@@ -70,7 +70,7 @@ impl Job {
     }
 
     pub(super) fn is_large(&self) -> bool {
-        Limit::LargeWriteBytes.is_reached(self.bytes, LARGE_BYTES)
+        LARGE_BYTES.is_reached(self.bytes)
     }
 
     /// Whether the job frees disk space.
@@ -114,13 +114,12 @@ impl Queue {
 
     /// The number of further jobs that the queue accepts.
     pub(super) fn free_slots(&self) -> usize {
-        QUEUE_JOBS_MAX.saturating_sub(self.jobs.len())
+        QUEUE_JOBS_MAX.normal().saturating_sub(self.jobs.len())
     }
 
     pub(super) fn push(&mut self, job: Job) {
-        let fits = |last: &&mut Job| {
-            last.kind == job.kind && !Limit::WriteBatchBytes.is_reached(last.bytes, BATCH_BYTES_MAX)
-        };
+        let fits =
+            |last: &&mut Job| last.kind == job.kind && !BATCH_BYTES_MAX.is_reached(last.bytes);
         match self.jobs.back_mut().filter(fits) {
             Some(last) => last.append(job),
             None => self.jobs.push_back(job),
@@ -283,7 +282,7 @@ mod tests {
         assert!(of(Vec::new()).is_awaited(), "an empty job is a barrier");
         assert!(Job::erases(vec![PartitionId(1)]).is_awaited());
         assert!(metadata_job(&log, 1, "a change").is_awaited());
-        let bytes = Bytes::from(vec![0; LARGE_BYTES]);
+        let bytes = Bytes::from(vec![0; LARGE_BYTES.normal()]);
         let checkpoint = Some(Checkpoint { applied: EntryIndex(1), from: EntryIndex(1), bytes });
         assert!(
             of(vec![WriteBatch { checkpoint, ..unawaited(1) }]).is_awaited(),

@@ -46,12 +46,12 @@ use crate::manifest::{Chunk, Manifest, ObjectRef, PartitionCopy, SegmentCopy, St
 use crate::runner::OperationRunner;
 
 /// The size of the entries at which a chunk ends.
-const CHUNK_BYTES: usize = 8 << 20;
+const CHUNK_BYTES: Limit<usize> = Limit::new(8 << 20, "backup-chunk-bytes", &[4_000, 16_000]);
 /// The size below which the last chunk is written again with the entries after it, and the
 /// newest segment is read from the leader.
-const SMALL_CHUNK_BYTES: u64 = 256 << 10;
+const SMALL_CHUNK_BYTES: Limit<u64> = Limit::new(256 << 10, "backup-kept-chunk-bytes", &[1, 2_000]);
 /// The largest state that is kept in the manifest.
-const INLINE_STATE_BYTES_MAX: usize = 16 << 10;
+const INLINE_STATE_BYTES_MAX: Limit<usize> = Limit::new(16 << 10, "backup-inline-bytes", &[1, 300]);
 
 /// The end of an attempt at a backup.
 pub(crate) enum AttemptError {
@@ -129,9 +129,7 @@ impl<'a> Copier<'a> {
         image: &PartitionImage,
     ) -> Result<PartitionCopy, AttemptError> {
         let state = match image.encode() {
-            state if state.len() <= Limit::BackupInlineBytes.get(INLINE_STATE_BYTES_MAX) => {
-                StateCopy::Inline(state)
-            }
+            state if state.len() <= INLINE_STATE_BYTES_MAX.get() => StateCopy::Inline(state),
             state => StateCopy::Object(self.write(state).await?),
         };
         let mut copy =
@@ -151,7 +149,7 @@ impl<'a> Copier<'a> {
         copy.chunks = self.reusable_chunks(partition, next, last).await?;
         copy.chunks.iter().for_each(|chunk| self.runner.advance(chunk.segment.log_bytes));
         next = copy.chunks.last().map_or(next, |chunk| chunk.segment.last.next());
-        let chunk_bytes = image.local_bytes().min(CHUNK_BYTES as u64);
+        let chunk_bytes = image.local_bytes().min(CHUNK_BYTES.normal() as u64);
         while next <= last {
             let _room = self.runner.budget.reserve(chunk_bytes).await;
             let chunk = self.copy_chunk(partition, next, last).await?;
@@ -191,7 +189,7 @@ impl<'a> Copier<'a> {
         is_newest: bool,
     ) -> Result<Bytes, AttemptError> {
         let is_own = home.partition == partition.id && !segment.is_compacted();
-        let is_small = segment.log_bytes < Limit::BackupKeptChunkBytes.get(SMALL_CHUNK_BYTES);
+        let is_small = segment.log_bytes < SMALL_CHUNK_BYTES.get();
         // The leader has usually just archived this one, so a short read saves a request.
         if is_own
             && is_newest
@@ -234,10 +232,8 @@ impl<'a> Copier<'a> {
         let mut chunks = self.known().run(partition.id, first, last);
         // A small last chunk is written again together with the new entries. Otherwise every backup
         // of a quiet partition would add another small object.
-        chunks.pop_if(|it| {
-            it.segment.log_bytes < Limit::BackupKeptChunkBytes.get(SMALL_CHUNK_BYTES)
-                && it.segment.last < last
-        });
+        chunks
+            .pop_if(|it| it.segment.log_bytes < SMALL_CHUNK_BYTES.get() && it.segment.last < last);
         let Some(newest) = chunks.last() else { return Ok(chunks) };
         // An unclean election or an unsafe recovery may have replaced the entries. If the last one
         // is the same, so are all before it (rule P2).
@@ -259,14 +255,12 @@ impl<'a> Copier<'a> {
         let mut bytes = 0;
         // A chunk never ends inside an atomic batch (rule A1).
         while next <= last
-            && (bytes < Limit::BackupChunkBytes.get(CHUNK_BYTES)
-                || entries.last().is_some_and(Record::is_continued))
+            && (bytes < CHUNK_BYTES.get() || entries.last().is_some_and(Record::is_continued))
         {
             for entry in self.read(partition, next, last).await? {
                 next = entry.header().index.next();
                 bytes += entry.len();
-                let is_end =
-                    bytes >= Limit::BackupChunkBytes.get(CHUNK_BYTES) && !entry.is_continued();
+                let is_end = bytes >= CHUNK_BYTES.get() && !entry.is_continued();
                 entries.push(entry);
                 if is_end {
                     break;

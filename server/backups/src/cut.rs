@@ -26,7 +26,7 @@ use tokio::time::{Instant, timeout};
 use crate::commands::{retry_overloaded, send, send_once};
 
 /// The commands in flight while partitions are held.
-const CONCURRENT_HOLDS_MAX: usize = 512;
+const CONCURRENT_HOLDS_MAX: Limit<usize> = Limit::new(512, "backup-holds", &[16, 32]);
 /// The wait for all leaders to drop an earlier cut.
 const CLEAR_WAIT: Duration = Duration::from_secs(10);
 
@@ -93,7 +93,7 @@ pub(crate) async fn take(service: &Service, id: CutId) -> Result<Snapshot, Snaps
             read.map_err(|error| SnapshotError::in_partition(&partition, error))?;
         Ok::<_, SnapshotError>(((partition, image), charge))
     });
-    let states: Vec<_> = reads.buffered(CONCURRENT_COMMANDS_MAX).try_collect().await?;
+    let states: Vec<_> = reads.buffered(CONCURRENT_COMMANDS_MAX.normal()).try_collect().await?;
     let (partitions, charges): (Vec<_>, Vec<_>) = states.into_iter().unzip();
     Ok(Snapshot { view, partitions, time, pause, _charges: charges })
 }
@@ -103,8 +103,7 @@ pub(crate) async fn clear(service: &Service, id: CutId) -> Result<(), SnapshotEr
     let all: Vec<_> = service.view().partitions.values().cloned().collect();
     let cleared = stream::iter(all)
         .map(|partition| async move { command(service, &partition, CutCommand::Clear(id)).await });
-    let cleared =
-        cleared.buffer_unordered(Limit::BackupHolds.get(CONCURRENT_HOLDS_MAX)).collect::<Vec<_>>();
+    let cleared = cleared.buffer_unordered(CONCURRENT_HOLDS_MAX.get()).collect::<Vec<_>>();
     let results = timeout(CLEAR_WAIT, cleared).await.map_err(|_| SnapshotError::SilentLeader)?;
     results.into_iter().try_for_each(|result| result.map(drop))
 }
@@ -122,8 +121,7 @@ async fn hold_and_release(
                 let hold = CutCommand::Hold { cut: id, hold_time };
                 let holds = stream::iter(partitions)
                     .map(|partition| async move { command(service, &partition, hold).await });
-                let mut holds =
-                    holds.buffer_unordered(Limit::BackupHolds.get(CONCURRENT_HOLDS_MAX));
+                let mut holds = holds.buffer_unordered(CONCURRENT_HOLDS_MAX.get());
                 while let Some(response) = holds.try_next().await? {
                     let CutResponse::Held(point) = response else {
                         return Err(bad_reply().into());
@@ -137,7 +135,7 @@ async fn hold_and_release(
                     command(service, &partition, CutCommand::Release { cut: id, point }).await
                 });
                 releases
-                    .buffer_unordered(Limit::BackupHolds.get(CONCURRENT_HOLDS_MAX))
+                    .buffer_unordered(CONCURRENT_HOLDS_MAX.get())
                     .try_collect::<Vec<_>>()
                     .await?;
                 return Ok((view, held));

@@ -21,7 +21,7 @@ use crate::manifest::{PartitionCopy, StateCopy};
 use crate::runner::OperationRunner;
 
 /// The size of a piece of a state, and about that of the entries in one command.
-const STEP_BYTES: usize = 1 << 20;
+const STEP_BYTES: Limit<usize> = Limit::new(1 << 20, "backup-piece-bytes", &[1_000, 4_000]);
 /// The interval at which a leader that writes is asked again, and the longest wait for it.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const STALL_MAX: Duration = Duration::from_secs(120);
@@ -146,7 +146,7 @@ impl OperationRunner {
             bytes += moved.len();
             entries.push(moved.bytes().clone());
             // A write never ends inside an atomic batch (rule A1).
-            if bytes >= Limit::BackupPieceBytes.get(STEP_BYTES) && !entry.is_continued() {
+            if bytes >= STEP_BYTES.get() && !entry.is_continued() {
                 break;
             }
         }
@@ -156,7 +156,6 @@ impl OperationRunner {
 
 fn state_step(state: Bytes, at: u64) -> LoadStep {
     let start = usize::try_from(at).unwrap_or(usize::MAX).min(state.len());
-    let piece =
-        state.slice(start..state.len().min(start + Limit::BackupPieceBytes.get(STEP_BYTES)));
+    let piece = state.slice(start..state.len().min(start + STEP_BYTES.get()));
     LoadStep::State { size: state.len() as u64, at, piece }
 }

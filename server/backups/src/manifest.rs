@@ -19,7 +19,7 @@ use sprawl_core::wire;
 /// Starts a summary and a manifest. The last byte is the format version.
 const MAGIC: &[u8] = b"sprawlb1";
 /// The bytes that are hashed before other tasks get a turn.
-const HASH_STEP_BYTES: usize = 1 << 20;
+const HASH_STEP_BYTES: Limit<usize> = Limit::new(1 << 20, "backup-hash-bytes", &[500, 2_000]);
 
 pub(crate) type Hash = [u8; 32];
 
@@ -186,7 +186,7 @@ impl PartitionCopy {
 
 pub(crate) async fn hash(content: &[u8]) -> Hash {
     let mut hash = Sha256::new();
-    for step in content.chunks(Limit::BackupHashBytes.get(HASH_STEP_BYTES)) {
+    for step in content.chunks(HASH_STEP_BYTES.get()) {
         hash.update(step);
         tokio::task::yield_now().await;
     }

@@ -50,16 +50,17 @@ const FRAME_BYTES_MAX: usize = 1 << 30;
 
 /// The size up to which a frame does not count towards its client's quota of buffered bytes, so
 /// that heartbeats pass under overload.
-const SMALL_FRAME_BYTES: usize = 8 << 10;
+const SMALL_FRAME_BYTES: Limit<usize> = Limit::new(8 << 10, "kafka-small-frame-bytes", &[50, 150]);
 
 /// The size up to which a frame is read before there is room for all of it, in bytes.
-const EAGER_FRAME_BYTES_MAX: usize = UNAUTHENTICATED_FRAME_BYTES_MAX;
+const EAGER_FRAME_BYTES_MAX: Limit<usize> =
+    Limit::new(UNAUTHENTICATED_FRAME_BYTES_MAX, "kafka-eager-frame-bytes", &[200, 1_000]);
 
 /// The interval at which a frame retries to get space in its client's quota.
 const QUOTA_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The maximum number of responses that wait to be written.
-const PIPELINE_MAX: usize = 64;
+const PIPELINE_MAX: Limit<usize> = Limit::new(64, "kafka-pipeline", &[1, 2]);
 
 /// A response, or the promise of one.
 enum Outgoing {
@@ -126,7 +127,7 @@ pub async fn serve_connection(
     let statistics = service.kafka_statistics();
     count(&statistics.connections, 1);
     let (input, output) = tokio::io::split(stream);
-    let (outgoing, queued) = mpsc::channel(Limit::KafkaPipeline.get(PIPELINE_MAX));
+    let (outgoing, queued) = mpsc::channel(PIPELINE_MAX.get());
     let session = Session::open(&kafka, &permit).await;
     let reader_id = kafka.new_reader();
     let input = BufReader::new(input);
@@ -336,7 +337,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
             let read = timeout(limits.body_wait_max, Box::pin(self.read_oversized(length)));
             return read.await.map_err(|_| Closed::Ended)?;
         }
-        if length > Limit::KafkaEagerFrameBytes.applied_to(length, EAGER_FRAME_BYTES_MAX)
+        if length > EAGER_FRAME_BYTES_MAX.applied_to(length)
             && let Some(client) = self.session.caller().map(|caller| caller.share_key())
         {
             return Box::pin(self.read_large_body(client, length)).await;
@@ -399,7 +400,7 @@ impl<R: AsyncRead + Unpin> Requests<'_, R> {
     async fn read_body(&mut self, length: usize) -> Result<(Bytes, FrameCharge), Closed> {
         let mut body = BytesMut::with_capacity(length);
         let mut reservation: Option<Reservation> = None;
-        let is_charged = length > Limit::KafkaSmallFrameBytes.applied_to(length, SMALL_FRAME_BYTES);
+        let is_charged = length > SMALL_FRAME_BYTES.applied_to(length);
         while body.len() < length {
             let read = self.read_part(&mut body, length).await?;
             while is_charged && !self.reserve(&mut reservation, read) {

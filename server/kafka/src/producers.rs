@@ -31,7 +31,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 /// The number of sequences that wait for a retry, above which a connection is closed.
-const SEQUENCES_MAX: usize = 4_096;
+const SEQUENCES_MAX: Limit<usize> = Limit::new(4_096, "kafka-sequences", &[2, 8]);
 /// The time after which a failed batch that was not sent again counts as abandoned.
 const RETRY_WAIT: Duration = Duration::from_secs(30);
 
@@ -87,7 +87,7 @@ impl Producers {
     /// overtake it. On its next connection, the client starts with its oldest batches.
     pub(crate) fn make_room(&self) -> bool {
         let sequences = &mut self.lock().sequences;
-        let sequences_max = Limit::KafkaSequences.applied_to(sequences.len(), SEQUENCES_MAX);
+        let sequences_max = SEQUENCES_MAX.applied_to(sequences.len());
         if sequences.len() <= sequences_max {
             return true;
         }
@@ -141,8 +141,9 @@ mod tests {
     fn failed_batches_are_remembered_beyond_the_limit() {
         let producers = Producers::default();
         let producer = KafkaProducer { id: 1, epoch: 0 };
-        let keys: Vec<SequenceKey> =
-            (0..=SEQUENCES_MAX).map(|index| (producer, Default::default(), index as i32)).collect();
+        let keys: Vec<SequenceKey> = (0..=SEQUENCES_MAX.normal())
+            .map(|index| (producer, Default::default(), index as i32))
+            .collect();
         for key in &keys {
             assert!(producers.begin(key, 10));
             assert!(producers.make_room(), "a batch in flight does not count");

@@ -5,7 +5,6 @@ use std::time::Duration;
 use sprawl_core::cluster::metadata::{CatalogChange, SettingUpdate, View};
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::ids::{IdHash, TopicName};
-use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError};
@@ -139,7 +138,7 @@ impl Mirrors {
         let mut failed = mirror.links(&self.service.view());
         failed.retain(|link| link.failure.is_some() && !has_lost_messages(link) && !is_paused);
         let skips_until = WallTime(self.service.now().0 + SKIP_TIME.as_millis() as u64);
-        for links in failed.chunks(Limit::MirrorChangeTopics.get(CHANGE_TOPICS_MAX)) {
+        for links in failed.chunks(CHANGE_TOPICS_MAX.get()) {
             self.edit_following(&mirror, |view, change| {
                 let current = links.iter().filter_map(|link| mirror.link(view, &link.topic));
                 let resumed = current.map(|link| TopicLink { failure: None, skips_until, ..link });

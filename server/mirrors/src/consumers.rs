@@ -55,7 +55,6 @@ use sprawl_core::cluster::subscription::{Delivery, DeliveryPatch, StartFrom, Sub
 use sprawl_core::cluster::topic::Topic;
 use sprawl_core::error::{AppendError, Refused};
 use sprawl_core::ids::{Offset, SubscriptionId, TopicName};
-use sprawl_core::small_limits::Limit;
 use sprawl_core::zoo::is_planted;
 use sprawl_server_service::{Caller, ServiceError};
 use tokio::time::timeout;
@@ -103,8 +102,7 @@ impl Mirrors {
             .into_iter()
             .filter_map(|(id, at)| Some((view.subscriptions.get(id)?.clone(), at)));
         let exports: Vec<_> = known.map(|(one, at)| self.export_consumer(view, one, at)).collect();
-        let exports =
-            stream::iter(exports).buffered(Limit::MirrorRequests.get(CONCURRENT_REQUESTS));
+        let exports = stream::iter(exports).buffered(CONCURRENT_REQUESTS.get());
         let mut consumers: Vec<SourceConsumer> = exports.collect().await;
         for consumer in &mut consumers {
             // A wildcard names no topic, and the copy needs it to read the visible ones.
@@ -153,10 +151,8 @@ impl Mirrors {
     ) -> Result<(), ServiceError> {
         let imports: Vec<_> =
             consumers.iter().map(|one| self.import_consumer(mirror, one)).collect();
-        let results: Vec<_> = stream::iter(imports)
-            .buffer_unordered(Limit::MirrorRequests.get(CONCURRENT_REQUESTS))
-            .collect()
-            .await;
+        let results: Vec<_> =
+            stream::iter(imports).buffer_unordered(CONCURRENT_REQUESTS.get()).collect().await;
         results.into_iter().collect()
     }
 

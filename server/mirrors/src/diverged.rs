@@ -18,7 +18,7 @@ use crate::Mirrors;
 use crate::failback::Diverged;
 
 /// The maximum number of messages per fetch, and so per append.
-const PAGE_MESSAGES_MAX: usize = 1_000;
+const PAGE_MESSAGES_MAX: Limit<usize> = Limit::new(1_000, "mirror-page", &[8, 32]);
 /// The time for which a write is retried under back-pressure.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between those attempts.
@@ -53,7 +53,7 @@ impl Mirrors {
                 topic,
                 partition,
                 from,
-                count_max: Limit::MirrorPage.get(PAGE_MESSAGES_MAX),
+                count_max: PAGE_MESSAGES_MAX.get(),
                 wait: Duration::ZERO,
             };
             let page = response::fetched(self.service.request(fetch, Duration::ZERO).await)?;

@@ -8,7 +8,6 @@ use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{CatalogChange, View, WriteMode};
 use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::mirror::{FailbackMachine, FailbackStep, OnDivergence, StepOutcome};
-use sprawl_core::small_limits::Limit;
 use sprawl_core::zoo::is_planted;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError};
@@ -322,7 +321,7 @@ impl FailbackRun {
             Ok((change, ()))
         });
         stored.await?;
-        for links in self.continued.chunks(Limit::MirrorChangeTopics.get(CHANGE_TOPICS_MAX)) {
+        for links in self.continued.chunks(CHANGE_TOPICS_MAX.get()) {
             let handed = self.mirrors.edit_following(&mirror, |view, change| {
                 for link in links {
                     if view.settings.write_mode(&link.topic) == WriteMode::ReadOnly {

@@ -10,7 +10,6 @@ use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingUpdate, View};
 use sprawl_core::cluster::subscription::{DeliveryPatch, Expires};
 use sprawl_core::ids::{PartitionId, SubscriptionId, TopicName};
-use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::groups::{
     Committer, GroupAction, GroupReply, OffsetsAction, OffsetsReply, OffsetsRequest,
 };
@@ -65,10 +64,8 @@ impl Mirrors {
                 one.offsets.iter().map(|(topic, at, _)| self.read_commit(&one.id, topic, *at)),
             );
         }
-        let commits: Vec<_> = stream::iter(reads)
-            .buffered(Limit::MirrorRequests.get(CONCURRENT_REQUESTS))
-            .try_collect()
-            .await?;
+        let commits: Vec<_> =
+            stream::iter(reads).buffered(CONCURRENT_REQUESTS.get()).try_collect().await?;
         groups.commits.extend(commits.into_iter().flatten().filter(|it| !it.3.metadata.is_empty()));
         Ok(())
     }
@@ -106,10 +103,7 @@ impl Mirrors {
         }
         let writes: Vec<_> =
             groups.commits.iter().map(|it| self.write_commit(mirror, it)).collect();
-        stream::iter(writes)
-            .buffer_unordered(Limit::MirrorRequests.get(CONCURRENT_REQUESTS))
-            .try_collect()
-            .await
+        stream::iter(writes).buffer_unordered(CONCURRENT_REQUESTS.get()).try_collect().await
     }
 
     async fn read_commit(

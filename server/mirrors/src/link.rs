@@ -23,7 +23,7 @@ use crate::transport::Transport;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size of the first fetch after a failure, which a slow link can carry within the timeout.
-const FETCH_BYTES_MIN: u64 = 64 << 10;
+const FETCH_BYTES_MIN: Limit<u64> = Limit::new(64 << 10, "mirror-retry-bytes", &[1_000, 4_000]);
 /// The maximum length of the source's own text in an error, in characters.
 const DETAIL_CHARS_MAX: usize = 300;
 
@@ -114,11 +114,8 @@ impl Link {
         request.action = SourceAction::Fetch;
         request.number = limit.map_or(size, |limit| size.min(limit / 4)).min(bytes_max) as u32;
         let reply = self.post("/mirror-source", &request, FETCH_TIMEOUT).await;
-        let next_size = if reply.is_ok() {
-            FETCH_BYTES_MAX.min(2 * size)
-        } else {
-            Limit::MirrorRetryBytes.get(FETCH_BYTES_MIN)
-        };
+        let next_size =
+            if reply.is_ok() { FETCH_BYTES_MAX.min(2 * size) } else { FETCH_BYTES_MIN.get() };
         self.fetch_bytes.store(next_size, Ordering::Relaxed);
         let reply = reply?;
         if let Some(limit) = limit {

@@ -7,7 +7,6 @@ use sprawl_core::broker::command::MirrorEnd;
 use sprawl_core::cluster::metadata::{CatalogChange, View, WriteMode};
 use sprawl_core::ids::TopicName;
 use sprawl_core::mirror::PromotionStage;
-use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError};
@@ -205,7 +204,7 @@ impl Mirrors {
         let view = self.service.view();
         let mut links = mirror.links(&view);
         links.retain(|link| is_unreleased(&view, link));
-        for links in links.chunks(Limit::MirrorChangeTopics.get(CHANGE_TOPICS_MAX)) {
+        for links in links.chunks(CHANGE_TOPICS_MAX.get()) {
             self.release_topics(mirror, links).await?;
         }
         self.service

@@ -46,8 +46,8 @@ pub(crate) const FETCH_PARTITIONS_MAX: usize = 64;
 /// The number of partitions that a fetch reads at once, each up to 4 MiB.
 const CONCURRENT_PAGES: usize = 4;
 /// The number of concurrent requests for figures of partitions.
-pub(crate) const CONCURRENT_REQUESTS: usize = 64;
-const PAGE_MESSAGES_MAX: usize = 10_000;
+pub(crate) const CONCURRENT_REQUESTS: Limit<usize> = Limit::new(64, "mirror-requests", &[2, 4]);
+const PAGE_MESSAGES_MAX: Limit<usize> = Limit::new(10_000, "mirror-page", &[8, 32]);
 /// The topic setting that names the promotion which made the topic read-only.
 pub(crate) const SEALED_BY: &str = "mirror.sealed_by";
 
@@ -86,9 +86,7 @@ impl Mirrors {
             SourceAction::Lag => {
                 let positions = self.readable(caller, &request.positions, PARTITIONS_MAX)?;
                 let lags = stream::iter(positions).map(|position| self.lag_at(position));
-                ReplyBody::Lags(
-                    lags.buffered(Limit::MirrorRequests.get(CONCURRENT_REQUESTS)).collect().await,
-                )
+                ReplyBody::Lags(lags.buffered(CONCURRENT_REQUESTS.get()).collect().await)
             }
             SourceAction::Consumers => {
                 let topics = self.offered_topics(caller, &view, request)?;
@@ -312,9 +310,8 @@ impl Mirrors {
         bytes_max: usize,
     ) -> Option<SourcePage> {
         let form = request.form();
-        let mut page = self
-            .read_at(position, form, Limit::MirrorPage.get(PAGE_MESSAGES_MAX), Duration::ZERO)
-            .await?;
+        let mut page =
+            self.read_at(position, form, PAGE_MESSAGES_MAX.get(), Duration::ZERO).await?;
         let partition = page.partition_id;
         let start = page.start;
         let mut entries = Vec::new();
@@ -340,8 +337,7 @@ impl Mirrors {
             let following = if is_done {
                 None
             } else {
-                self.read_at(&more, form, Limit::MirrorPage.get(PAGE_MESSAGES_MAX), Duration::ZERO)
-                    .await
+                self.read_at(&more, form, PAGE_MESSAGES_MAX.get(), Duration::ZERO).await
             };
             // A page that starts later would hide from the mirror that messages were removed.
             match following.filter(|one| one.partition_id == partition && one.start <= next) {

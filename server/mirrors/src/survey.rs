@@ -12,7 +12,6 @@ use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::topic::{Topic, dead_letters};
 use sprawl_core::ids::{SubscriptionId, TopicName};
-use sprawl_core::small_limits::Limit;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::{Caller, ServiceError};
 
@@ -88,14 +87,9 @@ impl Mirrors {
                 }
             }
         }
-        survey.acks = stream::iter(acks)
-            .buffered(Limit::MirrorRequests.get(CONCURRENT_REQUESTS))
-            .try_collect()
-            .await?;
-        survey.barriers = stream::iter(barriers)
-            .buffered(Limit::MirrorRequests.get(CONCURRENT_REQUESTS))
-            .try_collect()
-            .await?;
+        survey.acks = stream::iter(acks).buffered(CONCURRENT_REQUESTS.get()).try_collect().await?;
+        survey.barriers =
+            stream::iter(barriers).buffered(CONCURRENT_REQUESTS.get()).try_collect().await?;
         Ok(())
     }
 

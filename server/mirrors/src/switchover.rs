@@ -4,7 +4,6 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use sprawl_core::broker::command::{Command, RangeCommand};
 use sprawl_core::cluster::metadata::CatalogChange;
 use sprawl_core::mirror::{PromotionMachine, PromotionStage, PromotionStep, StepOutcome};
-use sprawl_core::small_limits::Limit;
 use sprawl_core::time::Now;
 use sprawl_server_service::ServiceError;
 
@@ -197,7 +196,7 @@ impl Switchover {
             .map(|(id, topic, number, acks)| mirrors.import_acks(mirror, id, topic, *number, acks))
             .collect();
         stream::iter(imports)
-            .buffer_unordered(Limit::MirrorRequests.get(CONCURRENT_REQUESTS))
+            .buffer_unordered(CONCURRENT_REQUESTS.get())
             .try_collect::<()>()
             .await?;
         mirrors.import_kafka_groups(mirror, &survey.kafka).await?;

@@ -16,7 +16,7 @@ use crate::protocol::{Listing, SourceTopic};
 use crate::source::SEALED_BY;
 
 /// The maximum number of topics in one change of the catalog.
-pub(crate) const CHANGE_TOPICS_MAX: usize = 32;
+pub(crate) const CHANGE_TOPICS_MAX: Limit<usize> = Limit::new(32, "mirror-change-topics", &[1, 2]);
 
 /// The settings of a topic that its mirror has too.
 pub(crate) fn copied_settings(view: &View, topic: &TopicName) -> Vec<(SettingName, SettingValue)> {
@@ -41,7 +41,7 @@ impl Mirrors {
             self.service.quotas().topics_over_quota(&mirror.actor(Vec::new()), names),
         );
         stale.retain(|topic| !waiting.contains_key(&topic.name));
-        for topics in stale.chunks(Limit::MirrorChangeTopics.get(CHANGE_TOPICS_MAX)) {
+        for topics in stale.chunks(CHANGE_TOPICS_MAX.get()) {
             self.edit_following(mirror, |view, change| {
                 for topic in topics {
                     let planned = plan_topic(mirror, view, topic, listing.version);

@@ -23,7 +23,7 @@ use tokio_tungstenite::tungstenite::http::{HeaderValue, StatusCode};
 use tokio_tungstenite::tungstenite::protocol::{Message, WebSocketConfig};
 
 /// The most bytes that one read takes from the connection.
-const READ_BYTES_MAX: usize = 16 << 10;
+const READ_BYTES_MAX: Limit<usize> = Limit::new(16 << 10, "mqtt-read-bytes", &[7, 100]);
 /// The size of a WebSocket's read buffer, which an idle connection holds too.
 const WEBSOCKET_BUFFER_BYTES: usize = 2 << 10;
 /// The number of bytes by which a WebSocket message, which may hold several packets, can exceed
@@ -92,8 +92,8 @@ impl<S: Socket> Link<S> {
         match self {
             Self::Direct(stream) => {
                 // The buffer is on the stack, so that an idle connection holds none.
-                let mut space = [MaybeUninit::uninit(); READ_BYTES_MAX];
-                let bytes_max = Limit::MqttReadBytes.get(READ_BYTES_MAX);
+                let mut space = [MaybeUninit::uninit(); READ_BYTES_MAX.normal()];
+                let bytes_max = READ_BYTES_MAX.get();
                 let mut buffer = ReadBuf::uninit(&mut space[..bytes_max]);
                 ready!(Pin::new(stream).poll_read(context, &mut buffer))?;
                 if buffer.filled().is_empty() {

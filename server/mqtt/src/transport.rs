@@ -17,7 +17,7 @@ use crate::count;
 use crate::link::{Link, Socket};
 
 /// The number of unsent bytes from which a connection produces no further output.
-const OUTPUT_BYTES_MAX: usize = 64 << 10;
+const OUTPUT_BYTES_MAX: Limit<usize> = Limit::new(64 << 10, "mqtt-output-bytes", &[1, 100]);
 /// The time allowed for the last packets to be sent, and for the client to close its side.
 const CLOSE_WAIT_MAX: Duration = Duration::from_secs(1);
 
@@ -99,7 +99,7 @@ impl<S: Socket> Transport<S> {
 
     /// Returns whether so much output is unsent that no more should be produced.
     pub(crate) fn is_congested(&self) -> bool {
-        Limit::MqttOutputBytes.is_reached(self.output.len(), OUTPUT_BYTES_MAX)
+        OUTPUT_BYTES_MAX.is_reached(self.output.len())
     }
 
     /// Adds the traffic since the previous call to the node's counters.

@@ -5,7 +5,6 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use sprawl_core::ids::TopicName;
 use sprawl_core::key_order::{KeyOrder, Question};
-use sprawl_core::small_limits::Limit;
 
 use crate::groups::commands::CONCURRENT_COMMANDS_MAX;
 use crate::{Service, ServiceError};
@@ -26,7 +25,7 @@ impl Service {
             let ask = |question: Question| async move {
                 (question, self.request(question.to_request(topic), Duration::ZERO).await)
             };
-            let commands_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
+            let commands_max = CONCURRENT_COMMANDS_MAX.get();
             let mut answers = stream::iter(questions).map(ask).buffered(commands_max);
             let mut silent = None;
             while let Some((question, response)) = answers.next().await {

@@ -144,7 +144,7 @@ impl RawOptions {
         let expiry = self.seconds(OptionId::MqttMaxSessionExpiry, u32::MAX.into())?;
         let sessions = self.count(OptionId::MqttMaxSessions, MQTT_SESSIONS_MAX)?;
         let filters = self.count(OptionId::MqttMaxSubscriptions, SUBSCRIPTIONS_MAX as u32)?;
-        let in_flight = self.count(OptionId::MqttMaxInFlight, MqttSettings::WINDOW_MAX)?;
+        let in_flight = self.count(OptionId::MqttMaxInFlight, MqttSettings::WINDOW_MAX.normal())?;
         let retained =
             self.size(OptionId::MqttMaxRetainedSize, 1 << 20, RETAINED_BYTES_MAX as u64)?;
         let default = MqttSettings::default();

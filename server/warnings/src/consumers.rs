@@ -164,7 +164,9 @@ pub(crate) async fn explain(service: &Service, stalled: Vec<(Warning, Position)>
     let (mut warnings, positions): (Vec<Warning>, Vec<Position>) = stalled.into_iter().unzip();
     explain_groups(service, &mut warnings).await;
     let mut reads = Vec::new();
-    for (warning, position) in warnings.iter_mut().zip(positions).take(CONCURRENT_COMMANDS_MAX) {
+    for (warning, position) in
+        warnings.iter_mut().zip(positions).take(CONCURRENT_COMMANDS_MAX.normal())
+    {
         reads.push(explain_transaction(service, warning, position));
     }
     join_all(reads).await;
@@ -196,7 +198,7 @@ async fn explain_groups(service: &Service, stalled: &mut [Warning]) {
         stalled.iter().filter_map(|one| one.subscription.clone()).collect();
     groups.retain(|id| view.settings.is_group(id));
     let mut calls = Vec::new();
-    for id in groups.iter().take(CONCURRENT_COMMANDS_MAX) {
+    for id in groups.iter().take(CONCURRENT_COMMANDS_MAX.normal()) {
         calls.push(service.groups().membership(id, deadline));
     }
     let found = join_all(calls).await;

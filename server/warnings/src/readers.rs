@@ -111,7 +111,7 @@ impl Readers {
         due.retain(|(_, one)| one.is_behind && one.oldest.is_none_or(|(at, _)| at != one.next));
         due.sort_by_key(|(_, one)| one.read_at);
         let mut reads = Vec::new();
-        for (id, cursor) in due.into_iter().take(CONCURRENT_COMMANDS_MAX) {
+        for (id, cursor) in due.into_iter().take(CONCURRENT_COMMANDS_MAX.normal()) {
             cursor.read_at = now;
             reads.push(cursor.read_time(service, *id));
         }

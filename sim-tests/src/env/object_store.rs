@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +12,6 @@ use sprawl_core::broker::log::Segment;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::remote::Origin;
 use sprawl_core::ids::{ClusterId, PartitionId};
-use sprawl_core::small_limits::Limit;
 use sprawl_io::archive::Archive;
 use sprawl_io::archive::objects::{LISTED_MAX, ObjectError, ObjectFuture, ObjectStore};
 use sprawl_io::encryption::is_encrypted_object;
@@ -20,6 +19,7 @@ use tokio::time::Instant;
 
 use crate::invariants::security::check_stored;
 use crate::invariants::{Findings, ObjectState, TierChecker};
+use crate::limits::Limit;
 use crate::plan::{ObjectStorePlan, SimRng};
 
 /// Maximum time from the start of a process until a fault redirects it to the wrong object store.
@@ -41,6 +41,10 @@ pub(crate) struct SimObjectStore {
     inner: Arc<Mutex<StoreState>>,
 }
 
+/// Read access to the store for a checker. It is weak, because the store holds the checkers.
+#[derive(Debug)]
+pub(crate) struct StoreProbe(Weak<Mutex<StoreState>>);
+
 #[derive(Debug)]
 struct StoreState {
     objects: BTreeMap<String, Bytes>,
@@ -52,8 +56,29 @@ struct StoreState {
     loss_sampled: BTreeSet<String>,
     /// Delayed duplicates of put requests, with the time at which each takes effect.
     delayed_puts: Vec<(Instant, String, Bytes)>,
+    /// The number of requests for the objects of backups that have been sent.
+    backup_requests: BTreeMap<BackupRequest, u64>,
+    /// The end of an outage that was aimed at an operation.
+    fails_until: Option<Instant>,
     rng: SimRng,
     healed: bool,
+}
+
+/// A request for an object of a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum BackupRequest {
+    Upload,
+    Download,
+    /// The upload of a summary.
+    Summary,
+    /// The removal of a summary or of another object.
+    Removal,
+}
+
+impl StoreProbe {
+    pub(crate) fn get(&self, name: &str) -> Option<Bytes> {
+        self.0.upgrade()?.lock().unwrap_or_else(PoisonError::into_inner).objects.get(name).cloned()
+    }
 }
 
 impl StoreState {
@@ -64,6 +89,8 @@ impl StoreState {
             wrong_store: BTreeMap::new(),
             loss_sampled: BTreeSet::new(),
             delayed_puts: Vec::new(),
+            backup_requests: BTreeMap::new(),
+            fails_until: None,
             rng,
             healed: false,
         }
@@ -102,6 +129,7 @@ impl SimObjectStore {
 
     /// Returns the archive configuration for a starting node.
     pub(crate) fn archive(&self, must_encrypt: bool) -> Archive {
+        self.findings.lock().claims.backups.store = Some(StoreProbe(Arc::downgrade(&self.inner)));
         let ms = Duration::from_millis;
         let options = ArchiveOptions {
             segment_bytes: self.plan.segment_bytes,
@@ -125,6 +153,27 @@ impl SimObjectStore {
     /// Ends all faults.
     pub(crate) fn heal(&self) {
         self.lock().healed = true;
+    }
+
+    /// Rejects all requests for some time, even after healing.
+    pub(crate) fn fail_for(&self, duration: Duration) {
+        self.lock().fails_until = Some(Instant::now() + duration);
+    }
+
+    /// Returns the number of requests of a kind that have been sent so far.
+    pub(crate) fn backup_requests(&self, kind: BackupRequest) -> u64 {
+        self.lock().backup_requests.get(&kind).copied().unwrap_or(0)
+    }
+
+    /// Returns the number of objects that hold the data of backups.
+    pub(crate) fn backup_objects(&self) -> u64 {
+        self.lock().objects.keys().filter(|name| is_backup_data(name)).count() as u64
+    }
+
+    fn count_request(&self, kind: BackupRequest, is_counted: bool) {
+        if is_counted {
+            *self.lock().backup_requests.entry(kind).or_default() += 1;
+        }
     }
 
     /// Returns a faultless store that has only the backups of this one.
@@ -227,7 +276,9 @@ impl SimObjectStore {
     fn is_in_outage(&self) -> bool {
         let elapsed_ms = self.started_at.elapsed().as_millis() as u64;
         let is_current = |&(at, span): &(u64, u64)| (at..at + span).contains(&elapsed_ms);
-        !self.lock().healed && self.plan.away_ms.iter().any(is_current)
+        let inner = self.lock();
+        inner.fails_until.is_some_and(|end| Instant::now() < end)
+            || !inner.healed && self.plan.away_ms.iter().any(is_current)
     }
 
     /// Waits for the request latency, then samples the outcome of the request.
@@ -258,6 +309,14 @@ impl SimObjectStore {
     }
 }
 
+fn is_backup_data(name: &str) -> bool {
+    name.starts_with(BACKUPS) && name.contains("/data/")
+}
+
+fn is_summary(name: &str) -> bool {
+    name.strip_prefix(BACKUPS).is_some_and(|name| name.starts_with("index/"))
+}
+
 fn unavailable<T>() -> Result<T, ObjectError> {
     Err(ObjectError::Failed("status 503".to_owned()))
 }
@@ -268,6 +327,8 @@ impl ObjectStore for SimObjectStore {
     }
 
     fn put<'a>(&'a self, name: &'a str, content: Bytes) -> ObjectFuture<'a, ()> {
+        self.count_request(BackupRequest::Upload, is_backup_data(name));
+        self.count_request(BackupRequest::Summary, is_summary(name));
         if self.must_encrypt {
             // Markers and wrapped keys hold no data.
             let is_exempt = matches!(
@@ -301,6 +362,7 @@ impl ObjectStore for SimObjectStore {
     }
 
     fn get<'a>(&'a self, name: &'a str, part: Range<u64>) -> ObjectFuture<'a, (Bytes, u64)> {
+        self.count_request(BackupRequest::Download, is_backup_data(name));
         Box::pin(async move {
             let outcome = self.next_outcome().await;
             let content = self.objects(&mut self.lock()).get(name).cloned();
@@ -330,12 +392,13 @@ impl ObjectStore for SimObjectStore {
             let found = self.objects(&mut inner).range(behind).map(|(name, _)| name);
             let found = found
                 .filter(|name| name.starts_with(prefix))
-                .take(Limit::ListedObjects.get(LISTED_MAX));
+                .take(Limit::ListedObjects.get(LISTED_MAX.normal()));
             Ok(found.cloned().collect())
         })
     }
 
     fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
+        self.count_request(BackupRequest::Removal, is_backup_data(name) || is_summary(name));
         Box::pin(async move {
             let outcome = self.next_outcome().await;
             if matches!(outcome, RequestOutcome::Rejected) {
@@ -344,6 +407,7 @@ impl ObjectStore for SimObjectStore {
             let mut inner = self.lock();
             if self.objects(&mut inner).remove(name).is_some() && !self.is_wrong_store(&inner) {
                 self.report(name, ObjectState::Removed);
+                self.findings.lock().claims.on_object_removed(name);
             }
             if matches!(outcome, RequestOutcome::ResponseLost(_)) { unavailable() } else { Ok(()) }
         })

@@ -5,10 +5,11 @@ use anyhow::anyhow;
 
 use super::case::TestCase;
 use crate::invariants::streams::Query;
+use crate::limits::Limit;
 use crate::plan;
 use crate::plan::{NodePlan, ObjectStorePlan};
 use crate::worlds::cluster;
-use crate::worlds::cluster::{ClusterPlan, FEATURES, partitions};
+use crate::worlds::cluster::{ClusterPlan, FEATURES, RecoveryKind, partitions};
 
 /// Condition names, each with its predicate.
 type Conditions<T> = &'static [(&'static str, fn(&T) -> bool)];
@@ -30,6 +31,7 @@ const NODE_CONDITIONS: Conditions<NodePlan> = &[
     ("numbers", |plan| plan.publishers.iter().any(|one| one.numbered)),
     ("long-messages", |plan| plan.publishers.iter().any(|one| one.payload_bytes_min > 64 << 10)),
     ("greedy-client", |plan| plan.greedy.is_some()),
+    (cluster::MEMORY, |plan| plan.memory_limit.is_some()),
     ("filters", |plan| plan.subscribers.iter().any(|one| one.filter.is_some())),
     ("rejections", |plan| plan.subscribers.iter().any(|one| one.rejects_percent > 1)),
     ("late-pull", |plan| plan.subscribers.iter().any(|one| one.latest && one.idle_ms > 0)),
@@ -74,20 +76,19 @@ const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
     ("replaced-jobs", |plan| {
         plan.streams.as_ref().is_some_and(|one| one.has(Query::ReplacedTotals))
     }),
-    ("small-table-pages", |plan| plan.limits.has(sprawl_core::small_limits::Limit::TaskLoadPage)),
+    ("small-table-pages", |plan| plan.limits.has(Limit::TaskLoadPage)),
     ("evicted-pages", |plan| {
-        plan.limits.has(sprawl_core::small_limits::Limit::TaskPageBytes)
-            && plan.limits.has(sprawl_core::small_limits::Limit::TaskCacheBytes)
+        plan.limits.has(Limit::TaskPageBytes) && plan.limits.has(Limit::TaskCacheBytes)
     }),
-    ("frequent-sweeps", |plan| plan.limits.has(sprawl_core::small_limits::Limit::MqttSweepMs)),
-    ("small-mailboxes", |plan| plan.limits.has(sprawl_core::small_limits::Limit::MqttMailbox)),
-    ("id-lists", |plan| plan.limits.has(sprawl_core::small_limits::Limit::CheckpointBytes)),
-    ("small-packs", |plan| plan.limits.has(sprawl_core::small_limits::Limit::PackMessages)),
-    ("few-transactional-ids", |plan| {
-        plan.limits.has(sprawl_core::small_limits::Limit::TransactionalIds)
-    }),
+    ("frequent-sweeps", |plan| plan.limits.has(Limit::MqttSweepMs)),
+    ("small-mailboxes", |plan| plan.limits.has(Limit::MqttMailbox)),
+    ("id-lists", |plan| plan.limits.has(Limit::CheckpointBytes)),
+    ("small-packs", |plan| plan.limits.has(Limit::PackMessages)),
+    ("few-transactional-ids", |plan| plan.limits.has(Limit::TransactionalIds)),
     ("frequent-checkpoints", |plan| plan.checkpoint_entries <= 10),
-    ("recovery", |plan| plan.recovery.is_some()),
+    ("recovery", |plan| plan.recovery.is_some_and(RecoveryKind::uses_archive)),
+    ("recovery-from-backup", |plan| plan.recovery == Some(RecoveryKind::Backup)),
+    ("redrives", |plan| plan.recovery == Some(RecoveryKind::Redrives)),
     ("no-object-store", |plan| plan.bucket.is_none()),
 ];
 

@@ -53,7 +53,7 @@ use queue::{AdmissionQueue, QueueLimit};
 use window::RATE_MIN;
 
 /// The minimum size of the window, in bytes.
-const WINDOW_MIN: usize = 64 << 10;
+const WINDOW_MIN: Limit<usize> = Limit::new(64 << 10, "admission-window-bytes", &[4_000, 16_000]);
 /// The longest time that a publish waits in the admission queue before it is rejected.
 pub(crate) const ADMISSION_WAIT: Duration = Duration::from_secs(5);
 /// The queue fill levels, in eighths, at which the load becomes high and severe. One greedy client
@@ -72,10 +72,7 @@ pub(crate) struct Admission {
 impl Admission {
     /// Creates the controller. `name` must identify the shard among all boots of all nodes.
     pub(crate) fn new(options: &ShardOptions, name: String) -> Self {
-        let window = AdmissionWindow::new(
-            Limit::AdmissionWindowBytes.get(WINDOW_MIN),
-            options.in_flight_bytes,
-        );
+        let window = AdmissionWindow::new(WINDOW_MIN.get(), options.in_flight_bytes);
         Self {
             window,
             queue: AdmissionQueue::new(options.waiting_bytes),

@@ -12,7 +12,7 @@ use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The initial window in bytes, clamped to the window's bounds.
-const LIMIT_START: usize = 1 << 20;
+const LIMIT_START: Limit<usize> = Limit::new(1 << 20, "admission-window-bytes", &[4_000, 16_000]);
 /// The smallest factor by which one probe multiplies the window.
 const SHRINK_FACTOR_MIN: f64 = 0.125;
 /// The bounds of the latency target, above which the window shrinks.
@@ -60,7 +60,7 @@ impl AdmissionWindow {
     /// Creates a window that stays between `min` and `max` bytes.
     #[must_use]
     pub fn new(min: usize, max: usize) -> Self {
-        let limit = Limit::AdmissionWindowBytes.get(LIMIT_START).max(min).min(max);
+        let limit = LIMIT_START.get().max(min).min(max);
         Self {
             limit,
             min: min.min(max),
@@ -229,6 +229,6 @@ mod tests {
             window.observe(Time(step * 2_000 + 1), step + 1, 1);
             window.observe(Time(step * 2_000 + 1_001), step + 1, 0);
         }
-        assert_eq!(window.limit(), LIMIT_START);
+        assert_eq!(window.limit(), LIMIT_START.normal());
     }
 }

@@ -83,7 +83,7 @@ impl MirrorCommand {
             from = first;
         }
         let mut records = records.iter().peekable();
-        while from < next && !Limit::MirrorCommands.is_reached(commands.len(), COMMANDS_MAX) {
+        while from < next && !COMMANDS_MAX.is_reached(commands.len()) {
             let mut limit = next.min(Offset(from.0 + APPEND_BATCH_MESSAGES_MAX as u64));
             let mut entries = Vec::new();
             let mut bytes = 0;
@@ -123,7 +123,7 @@ impl MirrorCommand {
 }
 
 /// The maximum number of commands for one page.
-const COMMANDS_MAX: usize = 1_000;
+const COMMANDS_MAX: Limit<usize> = Limit::new(1_000, "mirror-commands", &[1, 2]);
 
 impl MirrorCopy {
     /// Verifies the entries, and that they are messages in ascending order within the range.

@@ -38,7 +38,7 @@ impl Deliveries {
             let Some(subscriber) = self.subscribers.get(&id) else { continue };
             let changes = offsets.into_iter().filter_map(|at| subscriber.lease_change(at, now));
             let changes: Vec<LeaseChange> = changes.collect();
-            for chunk in changes.chunks(RECORD_ITEMS_MAX) {
+            for chunk in changes.chunks(RECORD_ITEMS_MAX.normal()) {
                 records.push(ControlRecord::Leases {
                     subscription: id.clone(),
                     changes: chunk.to_vec(),

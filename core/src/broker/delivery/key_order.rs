@@ -12,12 +12,13 @@ use std::ops::{Bound, Range};
 use crate::broker::log::Record;
 use crate::digest::Digest;
 use crate::ids::{Offset, Priority};
+use crate::small_limits::Limit;
 use crate::time::WallTime;
 use crate::zoo::is_planted;
 
 /// The number of held messages of a group in one partition at which the leader stops reading
 /// ahead for messages of other keys.
-pub const KEY_HELD_MAX: usize = 10_000;
+pub const KEY_HELD_MAX: Limit<usize> = Limit::new(10_000, "held-messages", &[1, 4]);
 
 /// The hash of a key and a priority. A collision only orders more messages than necessary.
 pub(super) type KeyHash = u64;

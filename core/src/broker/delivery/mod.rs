@@ -42,9 +42,9 @@ pub(crate) use subscriber::{OffsetRange, RetryStep, Subscriber};
 /// The time for which acknowledgements are batched before they are written as one entry.
 pub(crate) const PROGRESS_DELAY: Duration = Duration::from_millis(50);
 /// The maximum bytes in one delivery. The last message may exceed the limit.
-pub const DELIVERY_BYTES_MAX: usize = 4 << 20;
+pub const DELIVERY_BYTES_MAX: Limit<usize> = Limit::new(4 << 20, "delivery-bytes", &[1_000, 4_000]);
 /// The maximum attempts, lease changes or acknowledged ranges in one control record.
-const RECORD_ITEMS_MAX: usize = 1_000;
+const RECORD_ITEMS_MAX: Limit<usize> = Limit::new(1_000, "progress-items", &[1, 2]);
 
 /// The time of an input, on the node's monotonic clock and in cluster time.
 #[derive(Clone, Copy, Debug)]
@@ -379,9 +379,7 @@ impl Deliveries {
         let mut records = Vec::new();
         for (subscription, ranges) in std::mem::take(&mut self.dirty) {
             let ranges: Vec<(Offset, Offset)> = ranges.iter().collect();
-            for acked in
-                ranges.chunks(Limit::ProgressItems.applied_to(ranges.len(), RECORD_ITEMS_MAX))
-            {
+            for acked in ranges.chunks(RECORD_ITEMS_MAX.applied_to(ranges.len())) {
                 let subscription = subscription.clone();
                 let acked = acked.to_vec();
                 records.push(ControlRecord::Progress { subscription, acked });
@@ -514,7 +512,10 @@ impl Deliveries {
 
     /// The cluster time at which the next delayed message or retry is due.
     pub(crate) fn next_due(&self) -> Option<WallTime> {
-        let parked = self.parked.first().map(|(due, ..)| *due);
+        let mut parked = self.parked.first().map(|(due, ..)| *due);
+        if is_planted("retry-timer-fires-late") {
+            parked = parked.map(|due| WallTime(due.0 + 2_000));
+        }
         [parked, self.delays.next()].into_iter().flatten().min()
     }
 
@@ -543,8 +544,5 @@ pub(crate) fn attempt_records(id: &SubscriptionId, attempts: &[Attempt]) -> Vec<
         subscription: id.clone(),
         attempts: attempts.to_vec(),
     };
-    attempts
-        .chunks(Limit::ProgressItems.applied_to(attempts.len(), RECORD_ITEMS_MAX))
-        .map(record)
-        .collect()
+    attempts.chunks(RECORD_ITEMS_MAX.applied_to(attempts.len())).map(record).collect()
 }

@@ -9,7 +9,7 @@ use crate::small_limits::Limit;
 use crate::time::WallTime;
 
 /// Maximum number of entries scanned to find the time of the oldest cached message.
-const OLDEST_SCAN_MAX: usize = 1_024;
+const OLDEST_SCAN_MAX: Limit<usize> = Limit::new(1_024, "oldest-scan", &[1, 4]);
 
 /// Consecutive entries up to the end of the log.
 #[derive(Clone, Debug, Default)]
@@ -111,11 +111,8 @@ impl EntryCache {
 
     /// Statistics of the cache. `newest` is the time of the latest message.
     pub(crate) fn usage(&self, newest: Option<WallTime>) -> TierUsage {
-        let first = self
-            .records
-            .iter()
-            .take(Limit::OldestScan.get(OLDEST_SCAN_MAX))
-            .find(|one| one.header().is_message);
+        let first =
+            self.records.iter().take(OLDEST_SCAN_MAX.get()).find(|one| one.header().is_message);
         let oldest = first.or(self.records.front()).map(|record| record.header().time);
         TierUsage { messages: self.messages, bytes: self.bytes as u64, oldest, newest }
     }

@@ -14,10 +14,12 @@ use super::draft::{Draft, Envelope};
 use super::entry::{Body, Header, Record, Timing};
 use super::range_set::RangeSet;
 use crate::ids::{EntryIndex, Epoch, Offset, PartitionId, Priority};
+use crate::small_limits::Limit;
 use crate::time::WallTime;
 
 /// Maximum bytes of delayed messages that one partition carries outside its log.
-pub const CARRIED_BYTES_MAX: usize = 16 << 20;
+pub const CARRIED_BYTES_MAX: Limit<usize> =
+    Limit::new(16 << 20, "carried-total-bytes", &[500, 4_000]);
 /// Minimum bytes charged per carried message, which bounds the number of carried messages.
 const MESSAGE_BYTES_MIN: usize = 512;
 

@@ -27,18 +27,20 @@ use crate::time::WallTime;
 use crate::zoo::is_planted;
 
 /// The size of a block of survivors. A larger message gets a block of its own.
-const BLOCK_BYTES: usize = 256 << 10;
+const BLOCK_BYTES: Limit<usize> = Limit::new(256 << 10, "survivor-block-bytes", &[1, 400]);
 /// Maximum size of a block's payload. The rest of an entry holds its header and control record.
 const BLOCK_BYTES_MAX: usize = RECORD_BYTES_MAX - 512;
 /// Maximum distinct keys and bytes that one round takes from the uncompacted log.
 const ROUND_INPUT_MAX: (usize, u64) = (1_000_000, 8 << 30);
 /// The number of keys up to which that limit grows with the survivors, all of which a round
 /// rewrites. A key takes about 40 bytes of memory.
-const LARGE_ROUND_KEYS_MAX: usize = 3_000_000;
+const LARGE_ROUND_KEYS_MAX: Limit<usize> = Limit::new(3_000_000, "round-keys", &[8, 32]);
 /// The number of keys from which a round can show that a table is growing.
-const GROWTH_KEYS_MIN: u64 = 50_000;
-/// Maximum messages and bytes of one page, which bounds the work per input.
-const PAGE_MAX: (usize, usize) = (4_096, 2 * BLOCK_BYTES);
+const GROWTH_KEYS_MIN: Limit<u64> = Limit::new(50_000, "growth-keys", &[8, 16]);
+/// Maximum messages of one page, which bounds the work per input.
+const PAGE_MESSAGES_MAX: Limit<u64> = Limit::new(4_096, "compaction-page", &[2, 7]);
+/// The same in bytes.
+const PAGE_BYTES_MAX: usize = 2 * BLOCK_BYTES.normal();
 
 /// A block to append: its control record and its payload.
 #[derive(Debug)]
@@ -119,8 +121,9 @@ impl CompactionRound {
             CompactionOptions { by_key: true, end: end.offset, now, tombstone_cutoff: None };
         let aborted = state.transactions.aborted().overlapping(Offset(0), end.offset);
         let kept: usize = survivors.blocks().map(|block| block.summary.messages as usize).sum();
-        let keys_max =
-            Limit::RoundKeys.get((2 * kept).clamp(ROUND_INPUT_MAX.0, LARGE_ROUND_KEYS_MAX));
+        let keys_max = LARGE_ROUND_KEYS_MAX
+            .resized((2 * kept).clamp(ROUND_INPUT_MAX.0, LARGE_ROUND_KEYS_MAX.normal()))
+            .get();
         Self {
             rules: Compaction::new(options).without(&aborted),
             now,
@@ -140,7 +143,7 @@ impl CompactionRound {
     /// Whether a finished round has found many keys, and nearly all of them were new.
     pub(crate) fn has_found_growth(&self) -> bool {
         let keys = self.rules.keys() as u64;
-        Limit::GrowthKeys.is_reached(keys, GROWTH_KEYS_MIN) && self.removed < keys / 8
+        GROWTH_KEYS_MIN.is_reached(keys) && self.removed < keys / 8
     }
 
     /// The first offset and the limits of the next page, or `None` if the round is over. `start` is
@@ -152,8 +155,8 @@ impl CompactionRound {
             self.next = start;
         }
         let left = self.end.offset.0.checked_sub(self.next.0).filter(|left| *left > 0)?;
-        let count = left.min(Limit::CompactionPage.applied_to(left, PAGE_MAX.0 as u64));
-        Some((self.next, (count as usize, PAGE_MAX.1)))
+        let count = left.min(PAGE_MESSAGES_MAX.applied_to(left));
+        Some((self.next, (count as usize, PAGE_BYTES_MAX)))
     }
 
     /// Processes the page that [`Self::next_page`] asked for, and returns the blocks that it fills.
@@ -234,7 +237,7 @@ impl CompactionRound {
             return Err(BadEntry::Length(message.len()));
         }
         let total = self.open.payload.len() + bytes;
-        let is_full = total > Limit::SurvivorBlockBytes.applied_to(total, BLOCK_BYTES);
+        let is_full = total > BLOCK_BYTES.applied_to(total);
         if is_full && !is_same_entry {
             // A block ends with a message, and with an entry: if the round is interrupted, the log
             // continues from there (rule A9).
@@ -308,7 +311,7 @@ mod tests {
             (1..).zip(packs).flat_map(|(index, keys)| keys.bytes().map(move |it| (index, it)));
         let seal = |(offset, (index, key))| {
             let key = Some(vec![key].into());
-            let payload = Some(vec![0; BLOCK_BYTES].into());
+            let payload = Some(vec![0; BLOCK_BYTES.normal()].into());
             let message = ExtendedMessage { key, payload, ..ExtendedMessage::default() };
             let header = Header { index: EntryIndex(index), ..header(offset, true) };
             Record::seal(PARTITION, header, &Body::Extended(message, BatchPosition::Last(None)))

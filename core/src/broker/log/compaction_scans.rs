@@ -12,7 +12,7 @@ use crate::ids::PartitionId;
 use crate::small_limits::Limit;
 
 /// The maximum number of keys that one scan follows. Each takes about 32 bytes.
-const SCAN_KEYS_MAX: usize = 2_000_000;
+const SCAN_KEYS_MAX: Limit<usize> = Limit::new(2_000_000, "compaction-keys", &[3, 8]);
 
 /// Applies a [`Compaction`] to archived segments.
 ///
@@ -42,7 +42,7 @@ impl CompactionScans {
             needs_scan: rules.options().by_key,
             rules,
             partition,
-            keys_max: SCAN_KEYS_MAX,
+            keys_max: SCAN_KEYS_MAX.normal(),
             position: 0,
             newest: IdQueue::default(),
             followed: BitSet::default(),
@@ -80,7 +80,7 @@ impl CompactionScans {
     fn follow(&mut self, message: &Record) -> Result<(), BadEntry> {
         let Some(key) = self.rules.superseding_key(message)? else { return Ok(()) };
         // A full table stays full, so a scan follows either all messages of a key or none.
-        let is_full = Limit::CompactionKeys.is_reached(self.newest.len(), self.keys_max);
+        let is_full = SCAN_KEYS_MAX.resized(self.keys_max).is_reached(self.newest.len());
         if is_full && self.newest.find(key).is_none() {
             self.needs_scan = true;
             return Ok(());

@@ -12,10 +12,11 @@ use crate::small_limits::Limit;
 use crate::time::WallTime;
 
 /// The maximum number of blocks. At the limit, pairs are merged and the block size doubles.
-const BLOCKS_MAX: usize = 4_096;
+// For the small values: it must be even.
+const BLOCKS_MAX: Limit<usize> = Limit::new(4_096, "create-time-blocks", &[2, 8]);
 
 /// The initial size of a block, in bytes of entries.
-const BLOCK_BYTES_MIN: u64 = 256 << 10;
+const BLOCK_BYTES_MIN: Limit<u64> = Limit::new(256 << 10, "create-time-block-bytes", &[1, 500]);
 
 /// The index of a partition. It covers the messages after the control record that started it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -35,7 +36,7 @@ impl CreateTimes {
         Self {
             origin: (end, time),
             blocks: VecDeque::new(),
-            block_bytes: Limit::CreateTimeBlockBytes.get(BLOCK_BYTES_MIN),
+            block_bytes: BLOCK_BYTES_MIN.get(),
             room: 0,
         }
     }
@@ -58,7 +59,7 @@ impl CreateTimes {
     }
 
     fn start_block(&mut self, offset: Offset, created: WallTime) {
-        if Limit::CreateTimeBlocks.is_reached(self.blocks.len(), BLOCKS_MAX) {
+        if BLOCKS_MAX.is_reached(self.blocks.len()) {
             let (pairs, _) = self.blocks.make_contiguous().as_chunks::<2>();
             let merged = pairs.iter().map(|[one, next]| (one.0, one.1.max(next.1))).collect();
             self.blocks = merged;
@@ -98,7 +99,9 @@ impl CreateTimes {
 
     pub(super) fn check(&self, end: Offset) -> Result<(), String> {
         let firsts = self.blocks.iter().map(|(first, _)| *first);
-        if self.blocks.len() > BLOCKS_MAX || !firsts.chain([end]).is_sorted_by(|a, b| a < b) {
+        if self.blocks.len() > BLOCKS_MAX.normal()
+            || !firsts.chain([end]).is_sorted_by(|a, b| a < b)
+        {
             return Err("the index of create times is too large or out of order".to_owned());
         }
         Ok(())
@@ -112,7 +115,7 @@ mod tests {
     fn index_of(times: impl IntoIterator<Item = u64>) -> CreateTimes {
         let mut index = CreateTimes::new(Offset(0), WallTime(0));
         for (offset, time) in (0..).zip(times) {
-            index.push(Offset(offset), WallTime(time), BLOCK_BYTES_MIN);
+            index.push(Offset(offset), WallTime(time), BLOCK_BYTES_MIN.normal());
         }
         index
     }
@@ -128,7 +131,7 @@ mod tests {
 
     #[test]
     fn merged_blocks_skip_no_match() {
-        let count = 5 * BLOCKS_MAX as u64;
+        let count = 5 * BLOCKS_MAX.normal() as u64;
         let index = index_of(0..count);
         assert_eq!(index.check(Offset(count)), Ok(()));
         for time in [0, 1, 4_097, count - 1] {

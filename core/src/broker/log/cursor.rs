@@ -10,12 +10,13 @@ use super::leases::{LeaseChange, LeaseState};
 use super::ownership::Ownership;
 use super::range_set::RangeSet;
 use crate::ids::{ChangeIndex, Offset};
+use crate::small_limits::Limit;
 use crate::time::WallTime;
 use crate::zoo::is_planted;
 
 /// Number of acknowledged ranges above a cursor's floor at which its subscription is served in log
 /// order, regardless of priority.
-pub const CURSOR_RUNS_MAX: usize = 1_000_000;
+pub const CURSOR_RUNS_MAX: Limit<usize> = Limit::new(1_000_000, "cursor-runs", &[4, 16]);
 
 /// The acknowledged offsets: everything below `floor`, and the ranges in `above`.
 ///

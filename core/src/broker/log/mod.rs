@@ -58,6 +58,7 @@ mod id_queue;
 mod image;
 mod lag;
 mod leases;
+mod lost_ids;
 mod manifest;
 mod message;
 mod ownership;
@@ -595,7 +596,7 @@ impl Replica {
     }
 
     pub(crate) fn set_feature_level(&mut self, level: u32) {
-        self.state.may_write_addressed = level >= crate::level::SAFE_DEFAULTS_LEVEL;
+        self.state.may_write_optional_parts = level >= crate::level::SAFE_DEFAULTS_LEVEL;
     }
 
     /// Moves the ids of trimmed or evicted entries into the checkpoint, if that frees much more

@@ -9,6 +9,7 @@ use super::producers::PRODUCERS_MAX;
 use crate::cluster::layout::Transfer;
 use crate::cluster::topic::PARTITIONS_MAX;
 use crate::ids::{IdHash, NAME_BYTES_MAX, Offset, ProducerId};
+use crate::small_limits::Limit;
 
 /// The maximum number of barriers that a subscription has yet to pass in one partition. Further
 /// moves to the partition wait.
@@ -17,9 +18,10 @@ pub const UNPASSED_BARRIERS_MAX: usize = 1_024;
 /// passed it, even if all other partitions were donating when the limit above was reached.
 const BARRIERS_MAX: usize = UNPASSED_BARRIERS_MAX + PARTITIONS_MAX as usize;
 /// The maximum number of message ids in one [`Inheritance`].
-pub(crate) const INHERITANCE_IDS_MAX: usize = 32_768;
+pub(crate) const INHERITANCE_IDS_MAX: Limit<usize> = Limit::new(32_768, "inherited-ids", &[4, 16]);
 /// The maximum number of producers in one [`Inheritance`].
-pub(crate) const INHERITANCE_PRODUCERS_MAX: usize = 2_048;
+pub(crate) const INHERITANCE_PRODUCERS_MAX: Limit<usize> =
+    Limit::new(2_048, "inherited-producers", &[1]);
 
 /// A step of a key range move, as a control record.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -137,7 +139,8 @@ impl Inheritance {
 
     /// Whether it is small enough for one control record.
     pub(crate) fn is_within_limits(&self) -> bool {
-        self.ids.len() <= INHERITANCE_IDS_MAX && self.producers.len() <= INHERITANCE_PRODUCERS_MAX
+        self.ids.len() <= INHERITANCE_IDS_MAX.normal()
+            && self.producers.len() <= INHERITANCE_PRODUCERS_MAX.normal()
     }
 }
 

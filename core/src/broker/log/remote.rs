@@ -17,14 +17,17 @@ use crate::zoo::is_planted;
 
 /// Maximum number of segments per partition in the object store. At the limit, further entries stay
 /// on disk.
-pub const SEGMENTS_MAX: usize = 16_384;
+// For the small values: a compaction needs two slots, and a sixteenth is reserved for it.
+pub const SEGMENTS_MAX: Limit<usize> = Limit::new(16_384, "archived-segments", &[32, 48]);
 /// Minimum number of segments to merge when not compacting by key.
-const MERGE_SEGMENTS_MIN: usize = 16;
+const MERGE_SEGMENTS_MIN: Limit<usize> = Limit::new(16, "merged-segments", &[2, 4]);
 /// Number of uncompacted segments that triggers compaction, even if they hold less than half of the
 /// bytes.
-const UNCOMPACTED_MAX: usize = SEGMENTS_MAX / 16;
+const UNCOMPACTED_MAX: Limit<usize> =
+    Limit::new(SEGMENTS_MAX.normal() / 16, "uncompacted-segments", &[2, 4]);
 /// Segment count from which small neighbours are merged in pairs.
-const PAIR_MERGE_THRESHOLD: usize = SEGMENTS_MAX / 4 * 3;
+const PAIR_MERGE_THRESHOLD: Limit<usize> =
+    Limit::new(SEGMENTS_MAX.normal() / 4 * 3, "paired-segments", &[3, 8]);
 /// Maximum segments and bytes evicted from disk at a time; one segment may exceed the byte limit.
 /// Each segment is verified first.
 const EVICTION_MAX: (usize, u64) = (64, 256 << 20);
@@ -75,12 +78,12 @@ impl RemoteLog {
 
     /// Whether another segment may be uploaded without using the slots reserved for compaction.
     pub(crate) fn can_add_segment(&self) -> bool {
-        let reserve = Limit::ArchivedSegments.get(SEGMENTS_MAX) / COMPACTION_RESERVE_DIVISOR;
+        let reserve = SEGMENTS_MAX.get() / COMPACTION_RESERVE_DIVISOR;
         self.has_room_for(1 + reserve)
     }
 
     pub(crate) fn has_room_for(&self, more: usize) -> bool {
-        self.segments.len() + self.retired.len() + more <= Limit::ArchivedSegments.get(SEGMENTS_MAX)
+        self.segments.len() + self.retired.len() + more <= SEGMENTS_MAX.get()
     }
 
     /// The local log start, if older entries were evicted.
@@ -159,7 +162,7 @@ impl RemoteLog {
     /// Whether the evicted segments are too many for one compaction, whose input and output must
     /// both fit in [`SEGMENTS_MAX`]. The oldest ones then keep their superseded messages.
     pub(crate) fn is_too_long_to_compact(&self) -> bool {
-        self.segments.len() + self.evicted_below(EntryIndex(u64::MAX)) >= SEGMENTS_MAX
+        self.segments.len() + self.evicted_below(EntryIndex(u64::MAX)) >= SEGMENTS_MAX.normal()
     }
 
     /// Whether retired segments take up room that a compaction of all evicted ones needs.
@@ -186,7 +189,7 @@ impl RemoteLog {
     /// The entry after the newest run of evicted segments below entry `below` that were never
     /// merged, and are small and many enough for a merge.
     fn end_of_tiny_run(&self, below: EntryIndex, segment_bytes: u64) -> Option<EntryIndex> {
-        let count_min = Limit::MergedSegments.get(MERGE_SEGMENTS_MIN);
+        let count_min = MERGE_SEGMENTS_MIN.get();
         let mut count = 0;
         for position in (0..self.evicted_below(below)).rev() {
             let segment = &self.segments[position];
@@ -228,7 +231,7 @@ impl RemoteLog {
             }
         }
         let selected = selected.split_off(first);
-        let is_due = selected.len() >= Limit::MergedSegments.get(MERGE_SEGMENTS_MIN)
+        let is_due = selected.len() >= MERGE_SEGMENTS_MIN.get()
             && selected.iter().any(|segment| segment.messages > 0)
             && !is_planted("segments-never-merged");
         is_due.then_some(selected)
@@ -273,7 +276,7 @@ impl RemoteLog {
     /// Near the limit of segments, selects the smallest adjacent pair of evicted ones below entry
     /// `below`, if it fits into one object.
     pub(crate) fn smallest_pair(&self, below: EntryIndex, bytes_max: u64) -> Option<Vec<Segment>> {
-        if !Limit::PairedSegments.is_reached(self.segments.len(), PAIR_MERGE_THRESHOLD) {
+        if !PAIR_MERGE_THRESHOLD.is_reached(self.segments.len()) {
             return None;
         }
         let among = self.evicted_below(below);
@@ -517,7 +520,9 @@ impl RemoteLog {
             }
         }
         let all = self.segments.len() + self.retired.len();
-        if all > SEGMENTS_MAX || self.segments.iter().any(|segment| segment.last < segment.first) {
+        if all > SEGMENTS_MAX.normal()
+            || self.segments.iter().any(|segment| segment.last < segment.first)
+        {
             return Err(format!("too many segments ({all}), or one ends before it starts"));
         }
         Ok(())
@@ -529,7 +534,7 @@ fn is_worth_rewriting(segments: &[Segment], is_new: impl Fn(&Segment) -> bool) -
     let new = || segments.iter().filter(|segment| is_new(segment));
     let new_bytes: u64 = new().map(|segment| segment.log_bytes).sum();
     let all_bytes: u64 = segments.iter().map(|segment| segment.log_bytes).sum();
-    2 * new_bytes >= all_bytes || new().count() >= Limit::UncompactedSegments.get(UNCOMPACTED_MAX)
+    2 * new_bytes >= all_bytes || new().count() >= UNCOMPACTED_MAX.get()
 }
 
 #[cfg(test)]
@@ -610,14 +615,14 @@ mod tests {
         let mut archive = RemoteLog::default();
         let large = Segment { log_bytes: 1 << 29, compaction: 3.into(), ..segment(1, 0) };
         archive.add(&large, Epoch(1), EntryIndex(1));
-        for number in 1..UNCOMPACTED_MAX as u64 {
+        for number in 1..UNCOMPACTED_MAX.normal() as u64 {
             archive.add(&segment(1, number), Epoch(1), EntryIndex(1));
         }
         archive.evict_below(EntryIndex(u64::MAX >> 1));
         assert_eq!(compactable(&archive), [], "most bytes are already compacted");
-        archive.add(&segment(1, UNCOMPACTED_MAX as u64), Epoch(1), EntryIndex(1));
+        archive.add(&segment(1, UNCOMPACTED_MAX.normal() as u64), Epoch(1), EntryIndex(1));
         archive.evict_below(EntryIndex(u64::MAX >> 1));
-        assert_eq!(compactable(&archive).len(), UNCOMPACTED_MAX + 1);
+        assert_eq!(compactable(&archive).len(), UNCOMPACTED_MAX.normal() + 1);
     }
 
     #[test]
@@ -638,7 +643,7 @@ mod tests {
 
     #[test]
     fn table_is_compacted_whole_or_known_to_be_too_long() {
-        let half = SEGMENTS_MAX / 2;
+        let half = SEGMENTS_MAX.normal() / 2;
         for count in [half - 1, half] {
             let mut archive = RemoteLog::default();
             for number in 0..count as u64 {
@@ -728,8 +733,9 @@ mod tests {
             let pair = |bytes_max| archive.smallest_pair(ALL, bytes_max).unwrap_or_default();
             (pair(1_999), pair(1_700))
         };
-        assert_eq!(fill(0..PAIR_MERGE_THRESHOLD as u64 - 1), (vec![], vec![]));
-        let (selected, none) = fill(PAIR_MERGE_THRESHOLD as u64 - 1..PAIR_MERGE_THRESHOLD as u64);
+        assert_eq!(fill(0..PAIR_MERGE_THRESHOLD.normal() as u64 - 1), (vec![], vec![]));
+        let (selected, none) =
+            fill(PAIR_MERGE_THRESHOLD.normal() as u64 - 1..PAIR_MERGE_THRESHOLD.normal() as u64);
         assert_eq!((selected.len(), selected[0].log_bytes + selected[1].log_bytes), (2, 1_800));
         assert_eq!(none, []);
     }

@@ -24,6 +24,7 @@ use super::dedup::DedupWindow;
 use super::delta::{DeltaKind, StateDelta};
 use super::entry::Timing;
 use super::epoch_cache::LeaderEpochCache;
+use super::lost_ids::LostIds;
 use super::message::WriterBatch;
 use super::ownership::{CursorChange, CursorChangeKind};
 use super::producers::Producers;
@@ -43,19 +44,19 @@ use crate::time::WallTime;
 use crate::zoo::is_planted;
 
 /// Maximum number of delayed messages per partition. Further ones are rejected.
-pub const DELAYED_MAX: usize = 1_000_000;
+pub const DELAYED_MAX: Limit<usize> = Limit::new(1_000_000, "delayed-messages", &[8, 32]);
 /// Time for which retention spares a delayed message after it becomes due, so that busy consumers
 /// still receive it.
 pub const DUE_KEPT: Duration = Duration::from_secs(600);
 /// Maximum number of recently due messages that a partition tracks; the newest are kept.
-const RECENTLY_DUE_MAX: usize = DELAYED_MAX;
+const RECENTLY_DUE_MAX: usize = DELAYED_MAX.normal();
 /// Maximum number of message priorities that a partition tracks. Beyond it, the oldest messages get
 /// normal priority.
 const RANKED_MAX: usize = 1_000_000;
 /// Maximum bytes that a range of offsets, an attempt or a delay takes in a checkpoint.
 const ITEM_BYTES_MAX: usize = 24;
 /// The number of producers and writers up to which their size in a checkpoint does not matter.
-const FEW_PRODUCERS: usize = 32;
+const FEW_PRODUCERS: Limit<usize> = Limit::new(32, "free-trim-items", &[1, 4]);
 
 /// A partition's state. Only committed entries change it, each exactly once and in order.
 #[derive(Clone, Debug, Default)]
@@ -73,6 +74,8 @@ pub(crate) struct State {
     pub(crate) chain: u64,
     pub(crate) cursors: BTreeMap<SubscriptionId, Cursor>,
     pub(crate) dedup: DedupWindow,
+    /// Replicas may differ in this, as they do in the damage that it records.
+    pub(crate) lost_ids: Option<LostIds>,
     pub(crate) producers: Producers,
     pub(crate) writers: Writers,
     pub(crate) ranges: RangeState,
@@ -99,8 +102,8 @@ pub(crate) struct State {
     pub(crate) survivors: Survivors,
     /// Whether the state came from a snapshot and the entries below it are still missing.
     pub(crate) needs_backfill: bool,
-    /// Whether the feature level lets checkpoints have `addressed`.
-    pub(crate) may_write_addressed: bool,
+    /// Whether the feature level lets checkpoints have `addressed` and `lost_ids`.
+    pub(crate) may_write_optional_parts: bool,
     /// Tagged state for features above the base feature level. Empty until the cluster enables such
     /// features.
     pub(crate) parts: Parts,
@@ -120,6 +123,8 @@ impl State {
             self.epoch = delta.epoch;
             self.epochs.push(delta.epoch, delta.index);
         }
+
+        self.age_lost_ids(delta);
 
         // Entry times repeat while they are ahead of cluster time, and then make nothing due.
         let has_advanced = delta.time > self.time;
@@ -439,8 +444,7 @@ impl State {
     /// and the tables of producers and writers.
     pub(crate) fn trim_cost(&self) -> u64 {
         let producers = self.producers.len() + self.writers.stored().len();
-        let producer_bytes =
-            producers.saturating_sub(Limit::FreeTrimItems.get(FEW_PRODUCERS)) * ITEM_BYTES_MAX;
+        let producer_bytes = producers.saturating_sub(FEW_PRODUCERS.get()) * ITEM_BYTES_MAX;
         self.time_index.trim_cost() + producer_bytes as u64
     }
 

@@ -13,9 +13,9 @@ use crate::small_limits::Limit;
 use crate::time::WallTime;
 
 /// Maximum number of blocks per partition. Beyond it, small neighbours are merged.
-pub const BLOCKS_MAX: usize = 4_096;
+pub const BLOCKS_MAX: Limit<usize> = Limit::new(4_096, "time-blocks", &[8, 32]);
 /// Size at which a block is closed.
-const BLOCK_BYTES: u64 = 1 << 20;
+const BLOCK_BYTES: Limit<u64> = Limit::new(1 << 20, "time-block-bytes", &[1, 1_000]);
 /// Time span at which a block is closed, in milliseconds.
 const BLOCK_MILLIS: u64 = 10_000;
 
@@ -26,10 +26,10 @@ const THINNED_DIVISOR: u64 = 20;
 /// The approximate size of a block in a checkpoint.
 const STORED_BLOCK_BYTES: u64 = 24;
 /// The number of blocks up to which their size in a checkpoint does not matter.
-const FEW_BLOCKS: usize = 32;
+const FEW_BLOCKS: Limit<usize> = Limit::new(32, "free-trim-items", &[1, 4]);
 
 /// The exempt bytes from which a checkpoint records them.
-const EXEMPT_BYTES_MIN: u64 = 4 << 10;
+const EXEMPT_BYTES_MIN: Limit<u64> = Limit::new(4 << 10, "exempt-bytes", &[1, 200]);
 
 /// A range of consecutive entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -79,7 +79,7 @@ impl TimeIndex {
     /// Adds a committed entry. For a control record, `offset` is that of the next message.
     pub(crate) fn add(&mut self, index: EntryIndex, offset: Offset, time: WallTime, bytes: u64) {
         if let Some(last) = self.blocks.back_mut()
-            && !Limit::TimeBlockBytes.is_reached(last.bytes, BLOCK_BYTES)
+            && !BLOCK_BYTES.is_reached(last.bytes)
             && time.0 < last.from.0 + BLOCK_MILLIS
         {
             self.bytes += bytes;
@@ -111,7 +111,7 @@ impl TimeIndex {
             bytes,
             exempt: 0,
         });
-        if self.blocks.len() > Limit::TimeBlocks.get(BLOCKS_MAX) {
+        if self.blocks.len() > BLOCKS_MAX.get() {
             self.merge_blocks();
         }
     }
@@ -120,10 +120,9 @@ impl TimeIndex {
     /// when necessary, to keep blocks even: retention removes whole blocks only.
     fn merge_blocks(&mut self) {
         for grain in (1..u64::BITS).map(|doubled| 1 << doubled) {
-            let bytes_max = Limit::TimeBlockBytes.get(BLOCK_BYTES).saturating_mul(grain);
+            let bytes_max = BLOCK_BYTES.get().saturating_mul(grain);
             let millis_max = BLOCK_MILLIS.saturating_mul(grain);
-            let mut joined: VecDeque<Block> =
-                VecDeque::with_capacity(Limit::TimeBlocks.get(BLOCKS_MAX) + 1);
+            let mut joined: VecDeque<Block> = VecDeque::with_capacity(BLOCKS_MAX.get() + 1);
             for block in self.blocks.drain(..) {
                 match joined.back_mut() {
                     Some(last)
@@ -136,7 +135,7 @@ impl TimeIndex {
                 }
             }
             self.blocks = joined;
-            if self.blocks.len() <= Limit::TimeBlocks.get(BLOCKS_MAX) / 4 * 3 {
+            if self.blocks.len() <= BLOCKS_MAX.get() / 4 * 3 {
                 return;
             }
         }
@@ -210,7 +209,7 @@ impl TimeIndex {
     /// The exempt bytes of each block, unless they are too few to matter.
     pub(super) fn stored_exempt_bytes(&self) -> Option<Vec<u64>> {
         let sizes = || self.blocks.iter().map(|block| block.exempt).collect();
-        Limit::ExemptBytes.is_reached(self.exempt, EXEMPT_BYTES_MIN).then(sizes)
+        EXEMPT_BYTES_MIN.is_reached(self.exempt).then(sizes)
     }
 
     /// Adds the result of `stored_exempt_bytes` to a decoded index.
@@ -229,8 +228,7 @@ impl TimeIndex {
 
     /// The bytes that a trim should free to be worth its checkpoint, which rewrites this index.
     pub(crate) fn trim_cost(&self) -> u64 {
-        self.blocks.len().saturating_sub(Limit::FreeTrimItems.get(FEW_BLOCKS)) as u64
-            * STORED_BLOCK_BYTES
+        self.blocks.len().saturating_sub(FEW_BLOCKS.get()) as u64 * STORED_BLOCK_BYTES
     }
 
     /// Approximate bytes from entry `first` on, counting the whole block that contains it.
@@ -370,7 +368,7 @@ impl TimeIndex {
         let sum: u128 = self.blocks.iter().map(|block| u128::from(block.bytes)).sum();
         if sum != u128::from(self.bytes)
             || sum > NUMBER_MAX.into()
-            || self.blocks.len() > BLOCKS_MAX
+            || self.blocks.len() > BLOCKS_MAX.normal()
         {
             return Err(format!(
                 "invalid time index: {} blocks, {} bytes recorded, {sum} in blocks",
@@ -438,14 +436,14 @@ mod tests {
 
     #[test]
     fn block_count_is_bounded_and_sizes_stay_even() {
-        let all = 20 * BLOCKS_MAX as u64;
+        let all = 20 * BLOCKS_MAX.normal() as u64;
         for bytes in [100, 3 << 20] {
             let mut blocks = TimeIndex::default();
             for number in 0..all {
                 let time = WallTime(60_000 * number);
                 blocks.add(EntryIndex(number + 1), Offset(number), time, bytes);
             }
-            assert!(blocks.blocks.len() <= BLOCKS_MAX && blocks.bytes() == bytes * all);
+            assert!(blocks.blocks.len() <= BLOCKS_MAX.normal() && blocks.bytes() == bytes * all);
             assert_eq!(blocks.check(), Ok(()));
             let most = blocks.blocks.iter().map(|block| block.bytes).max();
             assert!(most <= Some(bytes * all / 500), "{most:?} of {}", bytes * all);

@@ -18,10 +18,11 @@ use serde::{Deserialize, Serialize};
 use super::message::WriterBatch;
 use super::range_set::RangeSet;
 use crate::ids::{EntryIndex, KafkaProducer, Offset, ProducerId};
+use crate::small_limits::Limit;
 use crate::zoo::is_planted;
 
 /// The maximum number of open transactions per partition.
-pub const OPEN_TRANSACTIONS_MAX: usize = 10_000;
+pub const OPEN_TRANSACTIONS_MAX: Limit<usize> = Limit::new(10_000, "open-transactions", &[1, 2]);
 
 /// The number of offset ranges, of aborted and of open transactions, at which a partition rejects
 /// transactional batches.

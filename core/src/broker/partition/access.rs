@@ -11,7 +11,6 @@ use crate::broker::log::{CacheRead, Record, Segment};
 use crate::broker::read_ahead::{LogVersion, Prefetch};
 use crate::error::ReadFailure;
 use crate::ids::Offset;
-use crate::small_limits::Limit;
 use crate::time::WallTime;
 
 /// The factor by which the local retention of a hot partition grows.
@@ -173,7 +172,7 @@ impl PartitionLog {
         // Half of the read slots stay free for reads that a client is waiting for.
         let is_useful = matches!(self.replica.read(from, 1, 0), CacheRead::Miss)
             && self.is_dense_at(from)
-            && ctx.resources.reads.len() < Limit::ShardReads.get(READS_MAX) / 2;
+            && ctx.resources.reads.len() < READS_MAX.get() / 2;
         let purpose = ReadPurpose::Ahead(stream);
         if is_useful && self.start_read(from, count_max, bytes_max, purpose, ctx).is_ok() {
             ctx.resources.adaptive_counters.read_aheads += 1;

@@ -38,7 +38,7 @@ const DELAY_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// The size up to which a table is compacted quickly.
 const SMALL_TABLE_BYTES: u64 = 1 << 30;
 /// The same in messages.
-const SMALL_TABLE_MESSAGES: u64 = 1_000_000;
+const SMALL_TABLE_MESSAGES: Limit<u64> = Limit::new(1_000_000, "large-table-messages", &[10, 50]);
 
 impl ArchiveWork {
     /// Whether this is a compaction by key that may take long, and much memory.
@@ -47,9 +47,7 @@ impl ArchiveWork {
         let Self::Compact { segments, options, .. } = self else { return false };
         let bytes: u64 = segments.iter().map(|segment| segment.log_bytes).sum();
         let messages: u64 = segments.iter().map(|segment| segment.messages).sum();
-        options.by_key
-            && (bytes > SMALL_TABLE_BYTES
-                || messages > Limit::LargeTableMessages.get(SMALL_TABLE_MESSAGES))
+        options.by_key && (bytes > SMALL_TABLE_BYTES || messages > SMALL_TABLE_MESSAGES.get())
     }
 }
 

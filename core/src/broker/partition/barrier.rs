@@ -37,11 +37,11 @@ const POLL_BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// The longest wait between polls of a donor.
 const POLL_BACKOFF_MAX: Duration = Duration::from_millis(200);
 /// The maximum number of subscriptions in one poll.
-const POLL_SUBSCRIPTIONS_MAX: usize = 1_024;
+const POLL_SUBSCRIPTIONS_MAX: Limit<usize> = Limit::new(1_024, "barrier-poll", &[1, 2]);
 /// The wait after a reset of a cursor, in which the same reset reaches the donors.
 const RESET_WAIT: Duration = Duration::from_millis(500);
 /// The maximum number of delayed messages that the donor skips while it answers one poll.
-const SKIPPED_MAX: usize = 100_000;
+const SKIPPED_MAX: Limit<usize> = Limit::new(100_000, "barrier-skips", &[2, 8]);
 
 /// The progress of subscriptions through the barriers of a partition, while this node leads it.
 #[derive(Debug, Default)]
@@ -208,7 +208,7 @@ impl Barriers {
         let state = &log.replica.state;
         let later = state.ranges.barriers_from(0).find(|one| !is_earlier(one)).copied();
         let target = cession.offset.min(later.map_or(state.end, |later| later.offset));
-        let mut budget = Limit::BarrierSkips.get(SKIPPED_MAX);
+        let mut budget = SKIPPED_MAX.get();
         let passed = subscriptions.into_iter().filter(|(id, created)| {
             let is_later = |number| later.is_some_and(|later| number >= later.number);
             deliveries.served(id).is_some_and(|served| served.created == *created)
@@ -290,7 +290,7 @@ impl Barriers {
             barrier.number == number && donor.is_some()
         });
         let after = poll.resume_after.take().map_or(Bound::Unbounded, Bound::Excluded);
-        let count_max = Limit::BarrierPoll.applied_to(poll.waiting.len(), POLL_SUBSCRIPTIONS_MAX);
+        let count_max = POLL_SUBSCRIPTIONS_MAX.applied_to(poll.waiting.len());
         let page = poll.waiting.range((after, Bound::Unbounded)).take(count_max);
         let page: Vec<SubscriptionId> = page.cloned().collect();
         poll.resume_after = page.get(count_max - 1).cloned();

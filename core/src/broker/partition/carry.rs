@@ -13,11 +13,11 @@ use crate::small_limits::Limit;
 use crate::zoo::is_planted;
 
 /// The most messages that one trim carries.
-pub(super) const TRIM_MESSAGES_MAX: usize = 10_000;
+pub(super) const TRIM_MESSAGES_MAX: Limit<usize> = Limit::new(10_000, "carried-messages", &[1, 3]);
 /// The most bytes that one trim carries; one message may exceed it.
-const TRIM_BYTES_MAX: usize = 4 << 20;
+const TRIM_BYTES_MAX: Limit<usize> = Limit::new(4 << 20, "carried-bytes", &[1_000, 4_000]);
 /// The most messages in one read.
-const READ_MESSAGES_MAX: usize = 1_000;
+const READ_MESSAGES_MAX: Limit<usize> = Limit::new(1_000, "carry-read-messages", &[1, 3]);
 
 /// The leader's progress in carrying delayed messages.
 #[derive(Debug, Default)]
@@ -78,9 +78,7 @@ impl CarryState {
             };
             let message = CarriedMessage::new(header, draft);
             let bytes = message.bytes();
-            if log.replica.state.carried.bytes() + trim.bytes + bytes
-                > Limit::CarriedTotalBytes.get(CARRIED_BYTES_MAX)
-            {
+            if log.replica.state.carried.bytes() + trim.bytes + bytes > CARRIED_BYTES_MAX.get() {
                 self.blocked = Some((header.offset, bytes));
                 is_stuck = true;
                 break;
@@ -115,9 +113,8 @@ impl Partition {
         mut delayed: VecDeque<Offset>,
         ctx: &mut Context<'_>,
     ) {
-        let free_bytes = Limit::CarriedTotalBytes
-            .get(CARRIED_BYTES_MAX)
-            .saturating_sub(self.log.replica.state.carried.bytes());
+        let free_bytes =
+            CARRIED_BYTES_MAX.get().saturating_sub(self.log.replica.state.carried.bytes());
         let is_blocked = |(at, bytes)| delayed.front() == Some(&at) && bytes > free_bytes;
         let is_blocked = self.carrying.blocked.is_some_and(is_blocked);
         ctx.counters().retention_blocked += u64::from(is_blocked);
@@ -145,18 +142,14 @@ impl Partition {
             // A purge may have removed some meanwhile.
             let start = self.log.replica.state.start;
             while trim.unread.pop_front_if(|offset| *offset < start).is_some() {}
-            let bytes_max = Limit::CarriedBytes.get(TRIM_BYTES_MAX);
+            let bytes_max = TRIM_BYTES_MAX.get();
             if trim.bytes >= bytes_max {
                 return self.carrying.finish_carrying(&mut self.log, &mut self.retention, ctx);
             }
             let Some(&from) = trim.unread.front() else {
                 return self.carrying.finish_carrying(&mut self.log, &mut self.retention, ctx);
             };
-            let offsets = trim
-                .unread
-                .iter()
-                .zip(from.0..)
-                .take(Limit::CarryReadMessages.get(READ_MESSAGES_MAX));
+            let offsets = trim.unread.iter().zip(from.0..).take(READ_MESSAGES_MAX.get());
             let count = offsets.take_while(|(offset, next)| offset.0 == *next).count();
             match self.log.replica.read(from, count, bytes_max) {
                 CacheRead::Hit(records) => {

@@ -56,18 +56,19 @@ use crate::zoo::is_planted;
 
 /// The size of the uncompacted log from which a round starts at once, unless the survivors are
 /// larger.
-const UNCOMPACTED_BYTES_MIN: u64 = 1 << 20;
+const UNCOMPACTED_BYTES_MIN: Limit<u64> = Limit::new(1 << 20, "uncompacted-bytes", &[500, 5_000]);
 /// The size of the survivors at which a partition is no longer compacted.
 pub(super) const SURVIVOR_BYTES_MAX: u64 = 8 << 30;
 /// The shortest and longest time for which a new message waits for a round.
-const DELAY_MIN: Duration = Duration::from_secs(10);
+const DELAY_MIN: Limit<Duration> =
+    Limit::new(Duration::from_secs(10), "compaction-delay-ms", &[200, 2_000]);
 const DELAY_MAX: Duration = Duration::from_secs(86_400);
 /// The wait in milliseconds, per byte of survivors for each byte of uncompacted log.
 const DELAY_MILLIS_PER_RATIO: u64 = 60_000;
 /// The factor by which rounds are rarer while they find mostly new keys, and so free little.
 const GROWTH_FACTOR: u64 = 3;
 /// The size of survivors that adds nothing to the wait.
-const SMALL_TABLE_BYTES: u64 = 64 << 10;
+const SMALL_TABLE_BYTES: Limit<u64> = Limit::new(64 << 10, "small-table-bytes", &[500, 4_000]);
 /// The time between a round's `Begin` and its first read, in which consumers can reach its end.
 const READER_GRACE: Duration = Duration::from_secs(2);
 /// The minimum time for which a tombstone stays once it has taken effect.
@@ -75,11 +76,11 @@ const TOMBSTONE_RETENTION: Duration = Duration::from_secs(86_400);
 /// As `TOMBSTONE_RETENTION`, for internal topics. Their only readers are tasks that load a table.
 const INTERNAL_TOMBSTONE_RETENTION: Duration = Duration::from_secs(600);
 /// The size of the input up to which a round is small.
-const SMALL_ROUND_BYTES: u64 = 4 << 20;
+const SMALL_ROUND_BYTES: Limit<u64> = Limit::new(4 << 20, "large-round-bytes", &[2_000, 10_000]);
 /// The maximum rounds in progress per shard: small ones, and large ones.
 const ROUNDS_MAX: [usize; 2] = [32, 1];
 /// The number of uncommitted blocks at which a round stops reading.
-const UNCOMMITTED_BLOCKS_MAX: usize = 4;
+const UNCOMMITTED_BLOCKS_MAX: Limit<usize> = Limit::new(4, "uncommitted-blocks", &[1]);
 /// The interval at which a blocked round is checked again.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The backoff after a failed round.
@@ -165,7 +166,7 @@ impl LocalCompaction {
             return;
         }
         if !ctx.may_append_to(&log.view.topic) {
-            let check_at = Some(ctx.now.since_start + DELAY_MIN);
+            let check_at = Some(ctx.now.since_start + DELAY_MIN.normal());
             *self = LocalCompaction { check_at, ..LocalCompaction::default() };
             return;
         }
@@ -202,17 +203,15 @@ impl LocalCompaction {
         }
         let factor = if self.is_growing { GROWTH_FACTOR } else { 1 };
         let old = factor * old;
-        if new >= old && Limit::UncompactedBytes.is_reached(new, UNCOMPACTED_BYTES_MIN) {
+        if new >= old && UNCOMPACTED_BYTES_MIN.is_reached(new) {
             return Some(self.not_before);
         }
         if state.survivors.end_offset() == state.end {
             return None;
         }
-        let millis = old.saturating_sub(Limit::SmallTableBytes.get(SMALL_TABLE_BYTES))
-            * DELAY_MILLIS_PER_RATIO
-            / new.max(1);
-        let delay = Duration::from_millis(factor * millis)
-            .clamp(Limit::CompactionDelayMs.interval(DELAY_MIN), DELAY_MAX);
+        let millis =
+            old.saturating_sub(SMALL_TABLE_BYTES.get()) * DELAY_MILLIS_PER_RATIO / new.max(1);
+        let delay = Duration::from_millis(factor * millis).clamp(DELAY_MIN.get(), DELAY_MAX);
         let delay =
             if is_planted("small-table-waits-long") { DELAY_MAX } else { delay.min(delay_max) };
         Some((*self.waiting_since.get_or_insert(now) + delay).max(self.not_before))
@@ -237,7 +236,7 @@ impl LocalCompaction {
         let aged = held_after.map(|after| state.uncompacted_until(after));
         if aged == Some(None) {
             let has_newer = state.start.max(state.survivors.end_offset()) < state.end;
-            self.check_at = has_newer.then(|| now + DELAY_MIN);
+            self.check_at = has_newer.then(|| now + DELAY_MIN.normal());
             self.requested = None;
             return;
         }
@@ -248,7 +247,7 @@ impl LocalCompaction {
             lag_max.map_or(DELAY_MAX, |max| max.saturating_sub(lag.unwrap_or_default()));
         if self.is_first_round_overdue(lag.unwrap_or_default(), log, ctx) {
             // Otherwise each new leader would start the wait again.
-            delay_max = delay_max.min(DELAY_MIN);
+            delay_max = delay_max.min(DELAY_MIN.normal());
         }
         self.check_at = self.round_due_at(new, delay_max, now, log);
         if self.check_at.take_if(|at| *at <= now).is_none() {
@@ -258,7 +257,7 @@ impl LocalCompaction {
         let is_urgent =
             self.requested.is_some() || ctx.resources.is_nearly_full || log.needs_space(ctx);
         if !is_urgent && is_in_active_segment(log, ctx) {
-            self.check_at = Some(now + DELAY_MIN);
+            self.check_at = Some(now + DELAY_MIN.normal());
             return;
         }
         let begin = ControlRecord::Compaction(Box::new(CompactionRecord::Begin));
@@ -293,8 +292,7 @@ impl LocalCompaction {
             self.check_at = Some(at);
             return;
         }
-        let is_large = state.survivors.bytes() + state.time_index.bytes()
-            > Limit::LargeRoundBytes.get(SMALL_ROUND_BYTES);
+        let is_large = state.survivors.bytes() + state.time_index.bytes() > SMALL_ROUND_BYTES.get();
         let has_turn = !is_large || self.has_turn(&mut ctx.resources.waiting_large_rounds);
         let permits = &ctx.resources.compaction_rounds[usize::from(is_large)];
         if !has_turn || Arc::strong_count(permits) > ROUNDS_MAX[usize::from(is_large)] {
@@ -323,9 +321,7 @@ impl LocalCompaction {
     ) {
         let Phase::Running(running) = &mut self.phase else { return };
         let uncommitted = &self.uncommitted;
-        if running.reading.is_some()
-            || Limit::UncommittedBlocks.is_reached(uncommitted.len(), UNCOMMITTED_BLOCKS_MAX)
-        {
+        if running.reading.is_some() || UNCOMMITTED_BLOCKS_MAX.is_reached(uncommitted.len()) {
             return;
         }
         let Some((from, limits)) = running.round.next_page(log.replica.state.start) else {

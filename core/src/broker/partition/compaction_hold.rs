@@ -22,7 +22,8 @@ use crate::time::WallTime;
 use crate::zoo::is_planted;
 
 /// The age up to which compaction keeps a message that a consumer has not acknowledged.
-const WAIT_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
+const WAIT_MAX: Limit<Duration> =
+    Limit::new(Duration::from_secs(7 * 24 * 3_600), "compaction-wait-ms", &[500, 5_000]);
 
 /// A reason for which compaction leaves out the newest entries.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +53,7 @@ fn hold_for_consumers(log: &PartitionLog, ctx: &Context<'_>) -> Option<Compactio
         return None;
     }
 
-    let mut age_max = Limit::CompactionWaitMs.interval(WAIT_MAX);
+    let mut age_max = WAIT_MAX.get();
     if let Some(lag_max) = ctx.resources.view.settings.compaction_lag_max(&log.view.topic) {
         age_max = age_max.min(lag_max);
     }

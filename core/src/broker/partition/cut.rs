@@ -26,7 +26,7 @@ use crate::time::Time;
 use crate::zoo::is_planted;
 
 /// The size of a piece of a checkpoint, and about that of the entries in one response.
-const PIECE_BYTES: usize = 1 << 20;
+const PIECE_BYTES: Limit<usize> = Limit::new(1 << 20, "backup-piece-bytes", &[1_000, 4_000]);
 /// The interval at which a leader checks that the backup is still running.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -191,8 +191,7 @@ impl Partition {
         }
         let state = held.state.as_ref().ok_or(Refused::NotReady)?;
         let start = usize::try_from(at).unwrap_or(usize::MAX).min(state.len());
-        let piece =
-            state.slice(start..state.len().min(start + Limit::BackupPieceBytes.get(PIECE_BYTES)));
+        let piece = state.slice(start..state.len().min(start + PIECE_BYTES.get()));
         Ok(CutResponse::State { size: state.len() as u64, piece })
     }
 
@@ -209,7 +208,7 @@ impl Partition {
         }
         match ctx.register_read(partition, ReadPurpose::Backup(reply, wanted)) {
             Ok(read) => {
-                let bytes_max = Limit::BackupPieceBytes.get(PIECE_BYTES);
+                let bytes_max = PIECE_BYTES.get();
                 ctx.effects.push(ShardEffect::Scan { read, partition, from, bytes_max });
             }
             Err(_) => ctx.refuse(reply, Refused::NotReady),

@@ -25,7 +25,8 @@ use crate::small_limits::Limit;
 use crate::zoo::is_planted;
 
 /// The maximum dead letters in flight per shard. Further ones wait.
-pub(in crate::broker) const DEAD_LETTERS_MAX: usize = 1_024;
+pub(in crate::broker) const DEAD_LETTERS_MAX: Limit<usize> =
+    Limit::new(1_024, "dead-letters", &[2, 4]);
 /// The headers that record the origin of a dead letter.
 const HEADERS: [&str; 8] = [
     "Sprawl-Dead-Reason",
@@ -75,8 +76,7 @@ impl Partition {
                 self.on_dead_letter_done(&source, true, ctx);
                 continue;
             }
-            if Limit::DeadLetters.is_reached(ctx.resources.dead_letters.pending(), DEAD_LETTERS_MAX)
-            {
+            if DEAD_LETTERS_MAX.is_reached(ctx.resources.dead_letters.pending()) {
                 self.deliveries.defer_dead_letter(dead_letter);
                 ctx.resources.dead_letters.defer(self.log.view.id);
                 return;

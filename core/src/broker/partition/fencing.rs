@@ -3,6 +3,9 @@
 //! An isolated leader does not know that it was replaced, so its end offset may be stale. A
 //! response that says "the log ends before your offset" therefore waits for the commit of an entry
 //! that was appended after the request arrived. A replaced leader cannot commit such an entry.
+//!
+//! A response that says only "nothing is new" may be a few seconds old, and needs no commit
+//! (rule R11).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,12 +19,16 @@ use crate::error::Refused;
 use crate::ids::{EntryIndex, Epoch};
 use crate::small_limits::Limit;
 use crate::time::Time;
+use crate::zoo::is_planted;
 
 /// The longest wait for the commit that confirms leadership. The request is then rejected as not
 /// ready.
 const FENCE_WAIT: Duration = Duration::from_secs(3);
+/// The time without a response from the controller or the ISR after which a replica is in doubt. A
+/// node notices the loss of the controller after 3 s, which leaves time for several probes.
+const PROOF_AGE_MAX: Duration = Duration::from_secs(5);
 /// The maximum waiting responses per partition.
-const FENCED_MAX: usize = 16_384;
+const FENCED_MAX: Limit<usize> = Limit::new(16_384, "fenced-responses", &[8, 16]);
 
 /// Responses that wait for a commit, in arrival order.
 #[derive(Debug, Default)]
@@ -62,7 +69,7 @@ impl FencedResponses {
             ctx.respond(reply, response);
         } else if log.view.frozen {
             ctx.refuse(reply, Refused::Frozen);
-        } else if Limit::FencedResponses.is_reached(self.0.len(), FENCED_MAX) {
+        } else if FENCED_MAX.is_reached(self.0.len()) {
             ctx.refuse(
                 reply,
                 Refused::Overloaded(
@@ -112,9 +119,32 @@ impl Partition {
     ) {
         self.fenced.respond(reply, response, &self.log, ctx);
     }
+
+    /// Asks the silent followers to confirm that this node still leads (rule R11).
+    pub(in crate::broker) fn probe_followers(&mut self, ctx: &mut Context<'_>) {
+        self.replicate(ctx, |replication, repl_ctx| replication.probe(repl_ctx));
+    }
 }
 
 impl PartitionLog {
+    pub(in crate::broker) fn needs_probe(&self, now: Time) -> bool {
+        self.replication.needs_probe(now)
+    }
+
+    /// Whether another leader may long have had messages that this replica lacks (rule R11).
+    /// `controller_lost_at` is the last contact with the controller, if the node has lost it.
+    pub(in crate::broker) fn is_in_doubt(
+        &self,
+        controller_lost_at: Option<Time>,
+        now: Time,
+    ) -> bool {
+        let Some(contact) = controller_lost_at else { return false };
+        let proof = self.replication.confirmed_at(now).map_or(contact, |at| at.max(contact));
+        self.view.replicas.len() > 1
+            && now.since(proof) > PROOF_AGE_MAX
+            && !is_planted("isolated-leader-reports-its-end")
+    }
+
     /// The leader epoch in which this partition's task runs on this node, if it does (rule J1).
     pub(in crate::broker) fn task_epoch(&self) -> Option<Epoch> {
         (self.view.topic.is_internal() && self.replica.serving()).then(|| self.replica.epoch())

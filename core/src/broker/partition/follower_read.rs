@@ -41,7 +41,7 @@ impl Partition {
             reply,
             from,
             count_max,
-            bytes_max: DELIVERY_BYTES_MAX,
+            bytes_max: DELIVERY_BYTES_MAX.normal(),
             isolation: Isolation::ReadCommitted,
             only: None,
             until: ctx.now.since_start + wait,

@@ -81,11 +81,11 @@ impl Partition {
             ));
         }
         let limits = [
-            ("delayed messages", state.delayed.len(), DELAYED_MAX),
+            ("delayed messages", state.delayed.len(), DELAYED_MAX.normal()),
             ("bytes of delivery state", self.log.replica.state_bytes(), STATE_BYTES_FULL),
-            ("open transactions", state.transactions.open(), OPEN_TRANSACTIONS_MAX),
+            ("open transactions", state.transactions.open(), OPEN_TRANSACTIONS_MAX.normal()),
             ("offset ranges of transactions", state.transactions.ranges(), TRANSACTION_RANGES_MAX),
-            ("archived segments", state.archive.segments().count(), SEGMENTS_MAX),
+            ("archived segments", state.archive.segments().count(), SEGMENTS_MAX.normal()),
             (
                 "bytes of compacted messages",
                 state.survivors.bytes() as usize,

@@ -11,9 +11,9 @@ use crate::ids::Offset;
 use crate::small_limits::Limit;
 
 /// The maximum messages that one [`LogRead`] returns.
-const READ_MESSAGES_MAX: usize = 10_000;
+const READ_MESSAGES_MAX: Limit<usize> = Limit::new(10_000, "log-read-messages", &[7, 30]);
 /// The same for a read of whole packs, whose cost depends only on its bytes.
-const PACKED_MESSAGES_MAX: usize = 1_000_000;
+const PACKED_MESSAGES_MAX: Limit<usize> = Limit::new(1_000_000, "log-read-messages", &[7, 30]);
 
 impl Partition {
     /// Reads messages without waiting.
@@ -28,12 +28,9 @@ impl Partition {
         if !self.log.serves_reads(accepts_follower) {
             return ctx.refuse(reply, self.log.not_serving());
         }
-        let count_max = Limit::LogReadMessages.get(if keeps_packs {
-            PACKED_MESSAGES_MAX
-        } else {
-            READ_MESSAGES_MAX
-        });
-        let bytes_max = bytes_max.clamp(1, Limit::DeliveryBytes.get(DELIVERY_BYTES_MAX));
+        let count_max =
+            if keeps_packs { PACKED_MESSAGES_MAX.get() } else { READ_MESSAGES_MAX.get() };
+        let bytes_max = bytes_max.clamp(1, DELIVERY_BYTES_MAX.get());
         let until = ctx.now.since_start;
         let fetch = |from| Fetch {
             reply,

@@ -296,7 +296,11 @@ impl Partition {
                     self.serve(&record.subscription, None, ctx);
                 }
             }
-            DeltaKind::Control(ControlRecord::Transaction(_)) => self.deliveries.on_end_moved(),
+            DeltaKind::Control(ControlRecord::Transaction(_)) => {
+                if !is_planted("marker-wakes-no-pull") {
+                    self.deliveries.on_end_moved();
+                }
+            }
             DeltaKind::Control(ControlRecord::CursorDropped { subscription }) => {
                 self.on_cursor_dropped(subscription, ctx);
             }
@@ -585,7 +589,7 @@ impl Partition {
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {
-        if self.fetches.len() > FETCHES_MAX {
+        if self.fetches.len() > FETCHES_MAX.normal() {
             return Err(format!(
                 "{} waiting fetches, the limit is {FETCHES_MAX}",
                 self.fetches.len()

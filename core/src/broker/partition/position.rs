@@ -21,7 +21,7 @@ use crate::small_limits::Limit;
 use crate::time::WallTime;
 
 /// The maximum message times that a leader remembers.
-const OLDEST_TIMES_MAX: usize = 256;
+const OLDEST_TIMES_MAX: Limit<usize> = Limit::new(256, "oldest-times", &[1]);
 
 /// The times of messages that were read to report a lag. A stalled consumer thus costs one read.
 #[derive(Debug, Default)]
@@ -127,7 +127,7 @@ impl CursorRequests {
     ) {
         if let Some(record) = records.first() {
             let times = &mut self.oldest.0;
-            if Limit::OldestTimes.is_reached(times.len(), OLDEST_TIMES_MAX) {
+            if OLDEST_TIMES_MAX.is_reached(times.len()) {
                 times.clear();
             }
             times.insert(pending.first, record.header().time);

@@ -13,7 +13,7 @@ use crate::ids::SubscriptionId;
 use crate::small_limits::Limit;
 
 /// The maximum disk reads per round of a pull.
-const PULL_READS_MAX: usize = 16;
+const PULL_READS_MAX: Limit<usize> = Limit::new(16, "pull-reads", &[1, 2]);
 /// The longest time that one pull spends skipping messages in a partition. The partition then
 /// returns nothing, and the pull asks again if its deadline allows.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -92,7 +92,7 @@ impl Partition {
                         break;
                     }
                 }
-                CacheRead::Miss if Limit::PullReads.is_reached(pull.reads, PULL_READS_MAX) => break,
+                CacheRead::Miss if PULL_READS_MAX.is_reached(pull.reads) => break,
                 CacheRead::Miss => {
                     pull.reads += 1;
                     self.read(range.from, range.count, ReadPurpose::Pull(pull), ctx);

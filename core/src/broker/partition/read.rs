@@ -25,7 +25,8 @@ use crate::zoo::is_planted;
 /// The backoff after a failed seek for the start of a subscription.
 const SEEK_BACKOFF: Duration = Duration::from_secs(1);
 /// The maximum fetches per partition that wait for a new message.
-pub(in crate::broker) const FETCHES_MAX: usize = 16_384;
+pub(in crate::broker) const FETCHES_MAX: Limit<usize> =
+    Limit::new(16_384, "waiting-fetches", &[8, 16]);
 
 impl Partition {
     /// Reads without a subscription. Waits for up to `wait` if there is no message yet.
@@ -46,7 +47,7 @@ impl Partition {
                 reply,
                 from,
                 count_max,
-                bytes_max: Limit::DeliveryBytes.get(DELIVERY_BYTES_MAX),
+                bytes_max: DELIVERY_BYTES_MAX.get(),
                 isolation,
                 only,
                 until,
@@ -77,8 +78,9 @@ impl Partition {
                 None if !self.log.replica.serving() && !is_planted("unserved-knows-none") => {
                     ctx.refuse(reply, self.log.not_serving());
                 }
-                None => match self.log.replica.hole_in_dedup_window() {
+                None => match self.log.replica.damage_hiding_ids() {
                     Some(hole) => ctx.refuse(reply, self.log.damage_error(hole)),
+                    None if self.is_in_doubt(ctx) => ctx.refuse(reply, Refused::NotReady),
                     None => ctx.refuse(reply, Refused::NoMessage(id)),
                 },
                 Some(_) => ctx.refuse(reply, Refused::NoMessage(id)),
@@ -156,14 +158,21 @@ impl Partition {
             let response = self.log.page(&fetch, Vec::new());
             return self.fenced.respond(fetch.reply, response, &self.log, ctx);
         }
+        if self.is_in_doubt(ctx) {
+            return ctx.refuse(fetch.reply, Refused::NotReady);
+        }
         if fetch.until <= ctx.now.since_start {
             return self.respond_to_fetch(&fetch, Vec::new(), ctx);
         }
-        if Limit::WaitingFetches.is_reached(self.fetches.len(), FETCHES_MAX) {
+        if FETCHES_MAX.is_reached(self.fetches.len()) {
             let why = "16384 reads already wait for new messages in this partition; retry later";
             return ctx.refuse(fetch.reply, Refused::Overloaded(why));
         }
         self.fetches.insert((fetch.until, fetch.reply), fetch);
+    }
+
+    fn is_in_doubt(&self, ctx: &Context<'_>) -> bool {
+        self.log.is_in_doubt(ctx.resources.controller_lost_at, ctx.now.since_start)
     }
 
     /// Responds with the records that have not expired or been aborted. Returns `false` if none is
@@ -234,7 +243,10 @@ impl Partition {
 
     /// Resumes the waiting fetches for which messages have been committed.
     pub(super) fn resume_fetches(&mut self, ctx: &mut Context<'_>) {
-        let end = self.log.replica.state.stable_end();
+        let mut end = self.log.replica.state.stable_end();
+        if is_planted("read-wakes-one-message-late") {
+            end = Offset(end.0.saturating_sub(1));
+        }
         let ready: Vec<_> = self.fetches.extract_if(.., |_, fetch| fetch.from < end).collect();
         for (_, fetch) in ready {
             self.fetch_now(fetch, ctx);
@@ -262,7 +274,7 @@ impl Partition {
             | ReadPurpose::Position(_)
             | ReadPurpose::FirstMessage(_)
             | ReadPurpose::Backup(..)
-            | ReadPurpose::Entries { .. } => Limit::DeliveryBytes.get(DELIVERY_BYTES_MAX),
+            | ReadPurpose::Entries { .. } => DELIVERY_BYTES_MAX.get(),
         };
         if let Err(purpose) = self.log.start_read(from, count_max, bytes_max, purpose, ctx) {
             self.reject_read(purpose, ctx);

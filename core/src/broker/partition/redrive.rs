@@ -32,7 +32,7 @@ use crate::small_limits::Limit;
 use crate::zoo::is_planted;
 
 /// The most messages and stored bytes that the leader searches for one redriven message.
-const SEARCH_MESSAGES_MAX: usize = 4_096;
+const SEARCH_MESSAGES_MAX: Limit<usize> = Limit::new(4_096, "redrive-search", &[1, 4]);
 const SEARCH_BYTES_MAX: usize = 4 << 20;
 
 /// Checks that a copy arrives within the period that a later redrive would search (rule S7a).
@@ -147,7 +147,7 @@ pub(super) fn pass_other_keys(
 /// Whether the cache shows that no message from `from` on, committed or not, has `key`.
 fn lacks_key(key: &[u8], from: Offset, log: &PartitionLog) -> bool {
     let last = EntryIndex(u64::MAX);
-    let count_max = Limit::RedriveSearch.get(SEARCH_MESSAGES_MAX);
+    let count_max = SEARCH_MESSAGES_MAX.get();
     let read = log.replica.cache.read(from, last, count_max, SEARCH_BYTES_MAX);
     let CacheRead::Hit(entries) = read else { return false };
     let is_other = |message: &Record| {

@@ -38,9 +38,11 @@ use crate::time::{Time, WallTime};
 use crate::zoo::is_planted;
 
 /// The maximum uncommitted bytes per partition. Further publishes are rejected.
-const UNCOMMITTED_BYTES_MAX: usize = 8 << 20;
+const UNCOMMITTED_BYTES_MAX: Limit<usize> =
+    Limit::new(8 << 20, "uncommitted-bytes", &[1_000, 8_000]);
 /// The uncommitted bytes below which a partition may use the reserve (rule L5).
-const SMALL_BACKLOG_BYTES: usize = 64 << 10;
+const SMALL_BACKLOG_BYTES: Limit<usize> =
+    Limit::new(64 << 10, "small-backlog-bytes", &[1_000, 4_000]);
 /// Such partitions may together exceed the shard's limit by so many small backlogs.
 const BACKLOG_RESERVE_FACTOR: usize = 128;
 
@@ -64,11 +66,10 @@ impl Partition {
         // A compaction round has its own limit, and appends a block whenever one commits. If its
         // blocks counted here, large ones would keep publishes out for the whole round.
         let bytes = self.log.uncommitted_bytes.saturating_sub(self.compaction.uncommitted_bytes());
-        let small_bytes = Limit::SmallBacklogBytes.get(SMALL_BACKLOG_BYTES);
+        let small_bytes = SMALL_BACKLOG_BYTES.get();
         let is_small = bytes < small_bytes;
         let reserve = if is_small { BACKLOG_RESERVE_FACTOR * small_bytes } else { 0 };
-        Limit::UncommittedBytes.is_reached(bytes, UNCOMMITTED_BYTES_MAX)
-            || ctx.is_replication_backlog_full(reserve)
+        UNCOMMITTED_BYTES_MAX.is_reached(bytes) || ctx.is_replication_backlog_full(reserve)
     }
 
     /// Applies new metadata, which may change this replica's role or the ISR.

@@ -67,7 +67,7 @@ const PREPARE_BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// The interval at which the donor repeats its report, because a proposal can be lost.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of commands per receiver that wait for a commit.
-const COMMITTING_MAX: usize = 64;
+const COMMITTING_MAX: Limit<usize> = Limit::new(64, "committing-moves", &[1, 2]);
 
 /// The leader's part in the moves of its partition.
 #[derive(Debug, Default)]
@@ -254,8 +254,7 @@ impl Transfers {
         let is_current = view.is_transferring(transfer)
             && own.is_some_and(|own| own.id == log.view.id)
             && view.receivers_of(transfer).contains(&log.view.number);
-        let has_room = self.committing.len() < Limit::CommittingMoves.get(COMMITTING_MAX)
-            && !ctx.is_write_backlog_full();
+        let has_room = self.committing.len() < COMMITTING_MAX.get() && !ctx.is_write_backlog_full();
         if is_current && has_room { Ok(()) } else { Err(Refused::NotReady) }
     }
 
@@ -274,7 +273,7 @@ impl Transfers {
         if !list.fits(state.end) {
             return Err(Refused::Append(AppendError::InvalidCopy));
         }
-        if self.committing.len() >= Limit::CommittingMoves.get(COMMITTING_MAX) || !ctx.may_write() {
+        if self.committing.len() >= COMMITTING_MAX.get() || !ctx.may_write() {
             return Err(Refused::NotReady);
         }
         Ok((list != state.ranges.barrier_list()).then_some(RangeRecord::Copied(list)))
@@ -378,8 +377,7 @@ impl Partition {
                 Ok(None)
             }
             RangeCommand::Follow(cession) => {
-                let is_ready = self.transfers.committing.len()
-                    < Limit::CommittingMoves.get(COMMITTING_MAX)
+                let is_ready = self.transfers.committing.len() < COMMITTING_MAX.get()
                     && !self.log.view.frozen
                     && ctx.may_write()
                     && self.barriers.has_room_for_barrier(&self.log);
@@ -523,9 +521,8 @@ fn commands_after(
     });
     let producers = state.ranges.producers().chain(own);
     let producers: Vec<_> = producers.map(|(id, latest)| (id.clone(), latest)).collect();
-    let mut ids = ids.chunks(Limit::InheritedIds.applied_to(ids.len(), INHERITANCE_IDS_MAX));
-    let mut producers = producers
-        .chunks(Limit::InheritedProducers.applied_to(producers.len(), INHERITANCE_PRODUCERS_MAX));
+    let mut ids = ids.chunks(INHERITANCE_IDS_MAX.applied_to(ids.len()));
+    let mut producers = producers.chunks(INHERITANCE_PRODUCERS_MAX.applied_to(producers.len()));
     let parts = std::iter::from_fn(|| {
         let ids = ids.next().unwrap_or_default().to_vec();
         let part = Inheritance { ids, producers: producers.next().unwrap_or_default().to_vec() };

@@ -201,7 +201,7 @@ impl Replication {
         }
 
         self.backfill_reads.insert(to, from);
-        let bytes_max = APPEND_BYTES_MAX.min(bytes_max as usize);
+        let bytes_max = APPEND_BYTES_MAX.normal().min(bytes_max as usize);
         ctx.duties.push(Action::Read { partition, to, from, bytes_max, is_older: true });
     }
 

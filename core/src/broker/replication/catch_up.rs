@@ -42,7 +42,7 @@ impl Replication {
         };
 
         follower.catch_up.requested = Some(from);
-        let message = ReplicaMessage::Lacks { from, bytes_max: APPEND_BYTES_MAX as u32 };
+        let message = ReplicaMessage::Lacks { from, bytes_max: APPEND_BYTES_MAX.normal() as u32 };
         ctx.duties.push(Action::Send { partition: self.id, to, message });
     }
 

@@ -11,7 +11,7 @@ use crate::wire;
 use crate::wire::BadFrame;
 
 /// Target size of a frame, in bytes.
-pub const FRAME_BYTES: usize = APPEND_BYTES_MAX;
+pub const FRAME_BYTES: usize = APPEND_BYTES_MAX.normal();
 /// Maximum size of a frame: the target size plus one more message.
 pub const FRAME_BYTES_MAX: usize = 2 * FRAME_BYTES + RECORD_BYTES_MAX + 64 * EPOCHS_MAX;
 

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{EntryIndex, Epoch};
 use crate::level::{BASE_LEVEL, Versioned};
+use crate::small_limits::Limit;
 
 /// Identifies a log entry. The same epoch and index mean the same content on every replica.
 #[derive(
@@ -184,4 +185,4 @@ pub enum MatchOutcome {
 
 /// Maximum bytes of entries per `Append`. A larger entry is sent alone, and an atomic batch is
 /// never split.
-pub const APPEND_BYTES_MAX: usize = 1 << 20;
+pub const APPEND_BYTES_MAX: Limit<usize> = Limit::new(1 << 20, "append-bytes", &[300, 2_000]);

@@ -21,7 +21,7 @@ use crate::zoo::is_planted;
 /// it.
 pub const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 /// Maximum `Append` messages with entries in flight to one follower of a partition.
-pub const IN_FLIGHT_MAX: usize = 64;
+pub const IN_FLIGHT_MAX: Limit<usize> = Limit::new(64, "appends-in-flight", &[1, 2, 4]);
 /// Initial and maximum time to wait for a response before resending.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 /// Delay before a new commit index is sent without entries. Under load, the next `Append` carries
@@ -471,7 +471,7 @@ impl Progress {
     pub(super) fn can_send(&self) -> bool {
         self.stage == ProgressStage::Streaming
             && self.reading.is_none()
-            && (!Limit::AppendsInFlight.is_reached(self.in_flight.len(), IN_FLIGHT_MAX)
+            && (!IN_FLIGHT_MAX.is_reached(self.in_flight.len())
                 && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX
                 || is_planted("flight-without-bound"))
     }
@@ -521,7 +521,7 @@ impl Progress {
         let most = self.in_flight.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
         if bytes != self.in_flight_bytes
             || bytes >= IN_FLIGHT_BYTES_MAX + most.max(1)
-            || self.in_flight.len() > IN_FLIGHT_MAX
+            || self.in_flight.len() > IN_FLIGHT_MAX.normal()
         {
             let count = self.in_flight.len();
             return Err(format!(
@@ -575,7 +575,7 @@ mod tests {
         while progress.can_send() {
             progress.on_entries_sent(progress.next, 1, START);
         }
-        assert_eq!(progress.in_flight.len(), IN_FLIGHT_MAX);
+        assert_eq!(progress.in_flight.len(), IN_FLIGHT_MAX.normal());
         assert_eq!(progress.check(), Ok(()));
     }
 

@@ -43,9 +43,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The time without a leader after which a suspended replica takes entries without a proof.
 const TRUST_AFTER: Duration = Duration::from_secs(10);
 /// The size of the second request within a hole. Each further one is four times as large.
-const SECOND_REQUEST_BYTES: usize = 4 << 10;
+const SECOND_REQUEST_BYTES: Limit<usize> = Limit::new(4 << 10, "repair-request-bytes", &[100, 500]);
 /// The most substitutes in one write.
-const SUBSTITUTES_MAX: usize = 4_096;
+const SUBSTITUTES_MAX: Limit<usize> = Limit::new(4_096, "substitutes", &[1, 3]);
 
 /// The pause after a pass that has left holes.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
@@ -190,7 +190,7 @@ impl Replication {
             self.request_patch(pass, ctx);
         } else {
             let is_suspect = hole == Some(index) || index <= pass.singles_until;
-            let bytes = if is_suspect { SINGLE_ENTRY } else { APPEND_BYTES_MAX };
+            let bytes = if is_suspect { SINGLE_ENTRY } else { APPEND_BYTES_MAX.normal() };
             self.read_own(pass, Step::Reading(bytes), ctx);
         }
     }
@@ -320,9 +320,10 @@ impl Replication {
 
         let bytes = match pass.streak.checked_sub(1) {
             // Later entries may be needed as a proof.
-            _ if ctx.replica.is_suspended() => APPEND_BYTES_MAX,
-            Some(doublings) => APPEND_BYTES_MAX
-                .min(Limit::RepairRequestBytes.get(SECOND_REQUEST_BYTES) << (2 * doublings.min(8))),
+            _ if ctx.replica.is_suspended() => APPEND_BYTES_MAX.normal(),
+            Some(doublings) => {
+                APPEND_BYTES_MAX.normal().min(SECOND_REQUEST_BYTES.get() << (2 * doublings.min(8)))
+            }
             None => SINGLE_ENTRY,
         };
 
@@ -371,7 +372,7 @@ impl Replication {
         (pass.index.0..gap.indexes.end.0)
             .map(EntryIndex)
             .take_while(|index| replica.holes.is_unavailable(*index))
-            .take(Limit::Substitutes.get(SUBSTITUTES_MAX))
+            .take(SUBSTITUTES_MAX.get())
             .map(|index| replica.substitute(gap, index))
             .collect()
     }

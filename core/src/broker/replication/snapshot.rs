@@ -23,15 +23,18 @@ use crate::time::Time;
 
 /// Maximum size of a snapshot: any checkpoint that can be stored, with its marker and checksum.
 pub const SNAPSHOT_BYTES_MAX: usize = crate::wire::STATE_BYTES_MAX + 12;
+/// Maximum bytes of a snapshot in one message.
+const CHUNK_BYTES_MAX: Limit<usize> =
+    Limit::new(APPEND_BYTES_MAX.normal(), "snapshot-chunk-bytes", &[200, 1_000]);
 /// The number of slots for the snapshots that a shard sends. After a mass failure, hundreds of its
 /// partitions may reject writes until a new replica has their snapshot.
-const SENDS_MAX: usize = 256;
+const SENDS_MAX: Limit<usize> = Limit::new(256, "snapshot-sends", &[1]);
 /// The bytes of a snapshot that take one of those slots.
 const SEND_SLOT_BYTES: usize = 64 << 10;
 /// Maximum backfill requests that a shard has in flight.
-const BACKFILLS_MAX: usize = 4;
+const BACKFILLS_MAX: Limit<usize> = Limit::new(4, "backfills", &[1, 2]);
 /// Maximum snapshots of several chunks that a shard receives at a time.
-const RECEIVES_MAX: usize = 4;
+const RECEIVES_MAX: Limit<usize> = Limit::new(4, "snapshot-receives", &[1]);
 /// Time without progress after which a leader abandons a snapshot transfer.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Burst allowance of the backfill rate limit.
@@ -63,7 +66,7 @@ pub(super) struct TransferSlot(
 impl TransferSlots {
     /// Acquires a slot for sending a snapshot, if one is free.
     pub(super) fn acquire_send(&self) -> Option<TransferSlot> {
-        Self::acquire(&self.sends, Limit::SnapshotSends.get(SENDS_MAX))
+        Self::acquire(&self.sends, SENDS_MAX.get())
     }
 
     /// Acquires a slot for a backfill request, if one is free and the rate limit allows it.
@@ -71,7 +74,7 @@ impl TransferSlots {
         if self.throttled_until > now + BURST {
             return None;
         }
-        Self::acquire(&self.backfills, Limit::Backfills.get(BACKFILLS_MAX))
+        Self::acquire(&self.backfills, BACKFILLS_MAX.get())
     }
 
     /// Charges received backfill bytes against `rate`, in bytes per second.
@@ -83,7 +86,7 @@ impl TransferSlots {
     }
 
     fn acquire_receive(&self) -> Option<TransferSlot> {
-        Self::acquire(&self.receives, Limit::SnapshotReceives.get(RECEIVES_MAX))
+        Self::acquire(&self.receives, RECEIVES_MAX.get())
     }
 
     fn acquire(counter: &Arc<()>, max: usize) -> Option<TransferSlot> {
@@ -124,7 +127,7 @@ impl SnapshotSender {
     pub(super) fn begin(state: Checkpoint, slot: TransferSlot, now: Time) -> Self {
         let Checkpoint { applied, from, bytes } = state;
         let meta = SnapshotMeta { applied, bytes: bytes.len() as u64 };
-        let _slots = vec![slot; bytes.len().div_ceil(SEND_SLOT_BYTES).clamp(1, SENDS_MAX)];
+        let _slots = vec![slot; bytes.len().div_ceil(SEND_SLOT_BYTES).clamp(1, SENDS_MAX.normal())];
         Self { bytes, meta, from, acked_bytes: 0, is_probing: false, progressed_at: now, _slots }
     }
 
@@ -138,7 +141,7 @@ impl SnapshotSender {
             // The response to an empty chunk would not show whether the follower has taken it.
             return (0, self.bytes.slice(..1));
         }
-        let bytes_max = Limit::SnapshotChunkBytes.applied_to(self.bytes.len(), APPEND_BYTES_MAX);
+        let bytes_max = CHUNK_BYTES_MAX.applied_to(self.bytes.len());
         let end = self.bytes.len().min(self.acked_bytes + bytes_max);
         (self.acked_bytes as u64, self.bytes.slice(self.acked_bytes..end))
     }
@@ -226,13 +229,14 @@ mod tests {
     #[test]
     fn snapshot_is_reassembled_despite_lost_and_duplicate_chunks() {
         let slots = TransferSlots::default();
-        let bytes: Bytes = (0..3 * APPEND_BYTES_MAX).map(|at| at as u8).collect();
+        let bytes: Bytes = (0..3 * APPEND_BYTES_MAX.normal()).map(|at| at as u8).collect();
         let whole =
             Checkpoint { applied: EntryIndex(9), from: EntryIndex(4), bytes: bytes.clone() };
         let slot = slots.acquire_send().expect("a slot is free");
         let mut sender = SnapshotSender::begin(whole, slot, Time(0));
-        let mut receiver = SnapshotReceiver::begin(sender.meta(), APPEND_BYTES_MAX, &slots)
-            .expect("a slot is free");
+        let mut receiver =
+            SnapshotReceiver::begin(sender.meta(), APPEND_BYTES_MAX.normal(), &slots)
+                .expect("a slot is free");
         let (at, first) = sender.next_chunk();
         assert_eq!(receiver.add(at, &first), None);
         assert_eq!(receiver.add(at, &first), None, "a duplicate chunk is ignored");
@@ -250,7 +254,7 @@ mod tests {
     #[test]
     fn busy_follower_is_probed_with_one_byte() {
         let slots = TransferSlots::default();
-        let bytes: Bytes = (0..=APPEND_BYTES_MAX).map(|at| at as u8).collect();
+        let bytes: Bytes = (0..=APPEND_BYTES_MAX.normal()).map(|at| at as u8).collect();
         let whole =
             Checkpoint { applied: EntryIndex(9), from: EntryIndex(4), bytes: bytes.clone() };
         let slot = slots.acquire_send().expect("a slot is free");
@@ -271,7 +275,7 @@ mod tests {
     #[test]
     fn snapshots_in_flight_are_limited_by_their_bytes() {
         let slots = TransferSlots::default();
-        for (size, expected) in [(100, SENDS_MAX), (1 << 20, 16), (20 << 20, 1)] {
+        for (size, expected) in [(100, SENDS_MAX.normal()), (1 << 20, 16), (20 << 20, 1)] {
             let bytes = Bytes::from(vec![0; size]);
             let begin = || {
                 let index = EntryIndex(1);
@@ -287,10 +291,10 @@ mod tests {
     fn snapshot_count_and_size_are_limited() {
         let slots = TransferSlots::default();
         let small = SnapshotMeta { applied: EntryIndex(1), bytes: 10 };
-        let held: Vec<SnapshotReceiver> = (0..RECEIVES_MAX)
+        let held: Vec<SnapshotReceiver> = (0..RECEIVES_MAX.normal())
             .filter_map(|_| SnapshotReceiver::begin(small, 5, &slots).ok())
             .collect();
-        assert_eq!(held.len(), RECEIVES_MAX);
+        assert_eq!(held.len(), RECEIVES_MAX.normal());
         assert_eq!(SnapshotReceiver::begin(small, 5, &slots).err(), Some(SnapshotRefusal::NoSlot));
         assert!(SnapshotReceiver::begin(small, 10, &slots).is_ok(), "one chunk needs no slot");
         drop(held);

@@ -21,7 +21,6 @@ use crate::broker::rpc::{CallFailed, PeerRequest, PeerResponse, ROUTE_HINTS_MAX,
 use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::{DiskId, RequestId, SubscriptionId};
-use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The final response of a forwarded request.
@@ -320,9 +319,7 @@ impl Forwarder {
     /// Adds route hints to the route cache. Returns whether any of them was new.
     fn apply_route_hints(&mut self, hints: Vec<RouteHint>) -> bool {
         let mut has_new_route = false;
-        for RouteHint { topic, number, route } in
-            hints.into_iter().take(Limit::RouteHints.get(ROUTE_HINTS_MAX))
-        {
+        for RouteHint { topic, number, route } in hints.into_iter().take(ROUTE_HINTS_MAX.get()) {
             has_new_route |= !route.owners.is_empty() && self.dht.redirected(&topic, number, route);
         }
         has_new_route

@@ -30,7 +30,7 @@ const RETRY_BACKOFF_MIN: Duration = Duration::from_millis(25);
 /// The maximum backoff between attempts.
 const RETRY_BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// The maximum pending requests of each [`RequestClass`] from one shard to other nodes.
-pub(crate) const FORWARDED_MAX: usize = 16_384;
+pub(crate) const FORWARDED_MAX: Limit<usize> = Limit::new(16_384, "forwarded-requests", &[32, 64]);
 /// The maximum message bytes in one shard's pending requests to other nodes. A single request may
 /// exceed the limit.
 pub(crate) const FORWARDED_BYTES_MAX: usize = 64 << 20;
@@ -160,7 +160,7 @@ impl Forwarder {
     /// Whether another request of `class` with `bytes` of messages fits.
     fn has_capacity(&self, class: RequestClass, bytes: usize) -> bool {
         let fits_bytes = self.bytes == 0 || self.bytes + bytes <= FORWARDED_BYTES_MAX;
-        !Limit::ForwardedRequests.is_reached(self.counts.get(class), FORWARDED_MAX) && fits_bytes
+        !FORWARDED_MAX.is_reached(self.counts.get(class)) && fits_bytes
     }
 
     /// Adds a request, or returns it if a limit is reached.
@@ -243,7 +243,7 @@ impl Forwarder {
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.counts.check("requests to other nodes", self.pending.len(), FORWARDED_MAX)?;
+        self.counts.check("requests to other nodes", self.pending.len(), FORWARDED_MAX.normal())?;
         let limits = [
             ("scheduled retries", self.retries.len(), self.pending.len()),
             ("remote subscription watches", self.watches.len(), self.pending.len()),
@@ -349,7 +349,7 @@ mod tests {
                 forwarder.start(purpose, request.clone(), retry, Time(0), || id).ok()
             };
             let first = start(&mut forwarder).expect("the class has room");
-            for _ in 1..FORWARDED_MAX {
+            for _ in 1..FORWARDED_MAX.normal() {
                 assert!(start(&mut forwarder).is_some());
             }
             assert!(start(&mut forwarder).is_none());

@@ -16,7 +16,7 @@ use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The maximum messages per shard that wait for earlier messages of their key or producer.
-const QUEUED_MAX: usize = 65_536;
+const QUEUED_MAX: Limit<usize> = Limit::new(65_536, "sequenced-messages", &[16, 64]);
 /// The maximum bytes per shard of messages that wait for earlier ones. An empty queue accepts a
 /// request of any size.
 const QUEUED_BYTES_MAX: usize = 128 << 20;
@@ -24,7 +24,7 @@ const QUEUED_BYTES_MAX: usize = 128 << 20;
 pub(crate) const QUEUE_FULL: &str =
     "65536 messages or 128 MiB already wait for earlier messages of their key or producer";
 /// The size beyond which a group accepts no further request.
-const GROUP_BYTES_MAX: usize = 4 << 20;
+const GROUP_BYTES_MAX: Limit<usize> = Limit::new(4 << 20, "publish-group-bytes", &[1, 500]);
 
 /// A hash of a client, a topic, and a key or producer. A collision only makes a publish wait.
 type OrderKey = u64;
@@ -88,7 +88,7 @@ impl Sequencer {
         let mut blockers: BTreeSet<RequestId> =
             keys.iter().filter_map(|key| self.newest.get(key).copied()).collect();
         let bytes: usize = messages.iter().map(|one| one.submission.draft.estimated_size()).sum();
-        let is_full = self.queued + messages.len() > Limit::SequencedMessages.get(QUEUED_MAX)
+        let is_full = self.queued + messages.len() > QUEUED_MAX.get()
             || self.queued_bytes + bytes > QUEUED_BYTES_MAX;
         if !blockers.is_empty() && self.queued > 0 && is_full {
             return Err(messages);
@@ -96,8 +96,7 @@ impl Sequencer {
         let has_room = |group: &Group| {
             group.blockers > 0
                 && group.queued.len() + messages.len() <= BATCH_ITEMS_MAX
-                && group.bytes + bytes
-                    <= Limit::PublishGroupBytes.applied_to(group.bytes + bytes, GROUP_BYTES_MAX)
+                && group.bytes + bytes <= GROUP_BYTES_MAX.applied_to(group.bytes + bytes)
         };
         let joined = blockers.last().copied().filter(|id| has_room(&self.groups[id]));
         let id = joined.unwrap_or_else(|| {
@@ -159,7 +158,7 @@ impl Sequencer {
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {
-        if self.queued > QUEUED_MAX {
+        if self.queued > QUEUED_MAX.normal() {
             return Err(format!("{} queued publishes, the limit is {QUEUED_MAX}", self.queued));
         }
         let oldest_waits = self.groups.first_key_value().is_some_and(|(_, one)| one.sent.is_none());

@@ -12,7 +12,7 @@ use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The number of pending topics from which waits are extended and a timeout counts as overload.
-const MANY_TOPICS: usize = 100;
+const MANY_TOPICS: Limit<usize> = Limit::new(100, "many-topics", &[1, 2]);
 /// The extension of the wait for each further pending topic, up to another `TOPIC_WAIT`.
 const WAIT_PER_TOPIC: Duration = Duration::from_millis(2);
 
@@ -53,7 +53,7 @@ pub(crate) struct TopicWaiters {
 impl TopicWaiters {
     /// The wait for a topic that is requested now. It grows with the number of pending topics.
     pub(crate) fn wait(&self) -> Duration {
-        let further = self.by_topic.len().saturating_sub(Limit::ManyTopics.get(MANY_TOPICS)) as u32;
+        let further = self.by_topic.len().saturating_sub(MANY_TOPICS.get()) as u32;
         TOPIC_WAIT + (WAIT_PER_TOPIC * further).min(TOPIC_WAIT)
     }
 
@@ -69,13 +69,13 @@ impl TopicWaiters {
         deadline: Time,
     ) -> Result<(), Refused> {
         let bytes = submission.draft.payload.len();
-        if Limit::AwaitingTopic.is_reached(self.len(), AWAITING_TOPIC_MAX)
+        if AWAITING_TOPIC_MAX.is_reached(self.len())
             || self.bytes + bytes > AWAITING_TOPIC_BYTES_MAX
         {
             let why = "10000 messages or 64 MiB already wait for their topics to be created";
             return Err(Refused::Overloaded(why));
         }
-        let is_behind_many = Limit::ManyTopics.is_reached(self.by_topic.len(), MANY_TOPICS);
+        let is_behind_many = MANY_TOPICS.is_reached(self.by_topic.len());
         self.next += 1;
         self.bytes += bytes;
         self.by_topic.entry(submission.topic.clone()).or_default().insert(self.next);

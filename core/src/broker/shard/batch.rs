@@ -12,7 +12,6 @@ use crate::broker::routing::forwarder::{ForwardPurpose, ForwardTarget, RetryStat
 use crate::broker::routing::{BATCH_ITEMS_MAX, BATCHES_MAX, ROUTE_WAIT};
 use crate::error::Refused;
 use crate::ids::{DiskId, Epoch, PartitionId, RequestId, ShardId};
-use crate::small_limits::Limit;
 
 /// Messages of a batch with their positions in it.
 pub(super) type BatchItems = Vec<(u32, PublishRequest)>;
@@ -265,11 +264,11 @@ impl Batches {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        check_limit("batches", self.admitted, BATCHES_MAX)
+        check_limit("batches", self.admitted, BATCHES_MAX.normal())
     }
 
     fn is_full(&self) -> bool {
-        Limit::PendingBatches.is_reached(self.admitted, BATCHES_MAX)
+        BATCHES_MAX.is_reached(self.admitted)
     }
 
     fn insert(&mut self, id: RequestId, reply: ReplyTo, len: usize, retry: RetryState) {

@@ -6,7 +6,7 @@ use crate::small_limits::Limit;
 use crate::state_machine::DiskSpace;
 
 /// The bytes that a shard appends between two rounds of checkpoints.
-const ROUND_BYTES: usize = 64 << 20;
+const ROUND_BYTES: Limit<usize> = Limit::new(64 << 20, "checkpoint-bytes", &[300, 5_000]);
 /// A round skips a partition with less than this to replay, in bytes and in sizes of its state.
 const REPLAY_BYTES_MIN: usize = 16 << 10;
 const REPLAY_STATES_MIN: usize = 16;
@@ -14,8 +14,8 @@ const REPLAY_STATES_MIN: usize = 16;
 impl Shard {
     /// Writes a round of checkpoints if one is due.
     pub(super) fn bound_replay(&mut self, ctx: &mut InputContext<'_>) {
-        let round_bytes = self.partitions.round_bytes.unwrap_or(ROUND_BYTES);
-        if Limit::CheckpointBytes.is_reached(self.partitions.replay_bytes, round_bytes) {
+        let round_bytes = self.partitions.round_bytes.unwrap_or(ROUND_BYTES.normal());
+        if ROUND_BYTES.resized(round_bytes).is_reached(self.partitions.replay_bytes) {
             self.write_checkpoints(ctx);
         }
     }
@@ -27,7 +27,7 @@ impl Shard {
             return;
         }
         // In simulation, a round is shorter than the least replay.
-        let small = Limit::CheckpointBytes.get(ROUND_BYTES) / 4;
+        let small = ROUND_BYTES.get() / 4;
         let due = self.partitions.iter().filter(|(_, partition)| {
             let least = REPLAY_STATES_MIN * partition.log.replica.state_bytes();
             partition.log.replica.bytes_since_checkpoint() >= least.max(REPLAY_BYTES_MIN.min(small))
@@ -46,6 +46,6 @@ impl Partitions {
     /// Scales the bytes between two rounds of checkpoints. A restart keeps a summary of each
     /// replayed entry in memory until it is committed again.
     pub fn scale_replay(&mut self, scale: fn(usize) -> usize) {
-        self.round_bytes = Some(scale(ROUND_BYTES));
+        self.round_bytes = Some(scale(ROUND_BYTES.normal()));
     }
 }

@@ -11,7 +11,6 @@ use crate::broker::status::QueueCounters;
 use crate::cluster::event::Report;
 use crate::error::Refused;
 use crate::ids::{IdHash, RequestId};
-use crate::small_limits::Limit;
 
 impl Shard {
     /// Replaces the numbers of dead letters that quotas allow, and returns the usage since the
@@ -84,7 +83,7 @@ impl Shard {
                 partition.on_dead_letter_done(&source, is_stored, ctx);
             });
         }
-        while self.resources.dead_letters.pending() < Limit::DeadLetters.get(DEAD_LETTERS_MAX)
+        while self.resources.dead_letters.pending() < DEAD_LETTERS_MAX.get()
             && let Some(deferred) = self.resources.dead_letters.pop_deferred()
         {
             self.with_partition(deferred, ctx, |partition, ctx| partition.start_dead_letters(ctx));

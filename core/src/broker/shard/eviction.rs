@@ -10,7 +10,8 @@ use crate::small_limits::Limit;
 use crate::time::Now;
 
 /// The maximum number of unevictable entries, such as uncommitted ones, that one pass skips.
-const SKIPPED_MAX: usize = 64;
+// For the small values: a pass evicts pinned entries only after it has skipped eight.
+const SKIPPED_MAX: Limit<usize> = Limit::new(64, "eviction-skips", &[9, 16]);
 /// The number of entries that one eviction pass skips before a full cache also evicts entries of
 /// topics that are pinned to memory.
 const PINNED_SKIPPED_MAX: usize = 8;
@@ -18,7 +19,7 @@ const PINNED_SKIPPED_MAX: usize = 8;
 const SPARED_MAX: usize = 8;
 /// The number of stale items that the eviction queue may gain, beyond twice its live items,
 /// before it is compacted.
-const STALE_SLACK: usize = 1_024;
+const STALE_SLACK: Limit<usize> = Limit::new(1_024, "eviction-slack", &[1, 8]);
 
 impl Partitions {
     /// Evicts entries until the cache is within its size and age limits. `queued_bytes`, the size
@@ -42,7 +43,7 @@ impl Partitions {
         // then evicted instead.
         let mut skipped = 0;
         while (budget.cached > capacity || cutoff.is_some())
-            && !Limit::EvictionSkips.is_reached(skipped, SKIPPED_MAX)
+            && !SKIPPED_MAX.is_reached(skipped)
             && let Some(&id) = budget.evictions.front()
         {
             let partition = self.get_mut(id);
@@ -91,7 +92,7 @@ impl Partitions {
                 live.push_front(id);
             }
         }
-        budget.evictions_max = 2 * live.len() + Limit::EvictionSlack.get(STALE_SLACK);
+        budget.evictions_max = 2 * live.len() + STALE_SLACK.get();
         budget.evictions = live;
     }
 }

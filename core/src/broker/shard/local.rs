@@ -16,9 +16,10 @@ use crate::error::Refused;
 use crate::ids::{Offset, PartitionId};
 use crate::small_limits::Limit;
 use crate::time::Time;
+use crate::zoo::is_planted;
 
 /// The maximum positions, summed over all watches of a shard, that wait for messages.
-const WATCHED_POSITIONS_MAX: usize = 1 << 20;
+const WATCHED_POSITIONS_MAX: Limit<usize> = Limit::new(1 << 20, "watched-positions", &[32, 64]);
 
 /// The watches that wait, by reader.
 #[derive(Debug, Default)]
@@ -43,6 +44,9 @@ impl LogWatches {
     /// Ends the wait of a partition's readers that are no longer caught up. `partition` is `None`
     /// if this shard no longer has it.
     pub(super) fn on_change(&mut self, id: PartitionId, partition: Option<&Partition>) {
+        if is_planted("kafka-fetch-not-woken") {
+            return;
+        }
         let [for_leader, for_replica] = [false, true].map(|accepts| partition?.log.bounds(accepts));
         let readers = self.positions.range((id, 0)..=(id, u64::MAX));
         let ready = readers.filter(|(_, (offset, isolation, accepts_follower))| {
@@ -65,7 +69,7 @@ impl LogWatches {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        check_limit("watched positions", self.positions.len(), WATCHED_POSITIONS_MAX)
+        check_limit("watched positions", self.positions.len(), WATCHED_POSITIONS_MAX.normal())
     }
 
     fn insert(&mut self, waiting: WaitingWatch) {
@@ -111,14 +115,12 @@ impl LogWatches {
         let waiting = WaitingWatch { reply, watch, deadline };
         let watch = &waiting.watch;
         let is_caught_up = |&(id, offset): &(PartitionId, Offset)| {
-            let bounds = partitions.bounds_of(id, watch.accepts_follower);
+            let bounds = partitions.watched_bounds(id, offset, watch, ctx);
             bounds.is_some_and(|bounds| bounds.is_caught_up(offset, watch.isolation))
         };
         if watch.wait.is_zero() || !watch.positions.iter().all(is_caught_up) {
             respond_with_bounds(&waiting, partitions, ctx);
-        } else if self.positions.len() + watch.positions.len()
-            > Limit::WatchedPositions.get(WATCHED_POSITIONS_MAX)
-        {
+        } else if self.positions.len() + watch.positions.len() > WATCHED_POSITIONS_MAX.get() {
             let why = "too many reads already wait for new messages; retry later";
             ctx.refuse(reply, Refused::Overloaded(why));
         } else {
@@ -188,7 +190,14 @@ impl Shard {
         let has_responded = self.with_partition(id, ctx, |it, ctx| {
             it.pull(reply, &consumer, count_max, &[], None, ctx)
         });
-        if has_responded != Some(true) {
+        if has_responded == Some(true) {
+            return;
+        }
+        let lost_at = self.resources.controller_lost_at;
+        let now = ctx.now.since_start;
+        if self.partitions.get(id).is_some_and(|it| it.log.is_in_doubt(lost_at, now)) {
+            self.reject(reply, Refused::NotReady, ctx);
+        } else {
             self.respond(reply, Response::Pulled(Vec::new()), ctx);
         }
     }
@@ -218,11 +227,27 @@ impl Partitions {
     fn bounds_of(&self, id: PartitionId, accepts_follower: bool) -> Option<LogBounds> {
         self.get(id)?.log.bounds(accepts_follower)
     }
+
+    /// The bounds for a reader at `offset`. A replica in doubt gives them only to a reader for
+    /// which it has messages (rule R11).
+    fn watched_bounds(
+        &self,
+        id: PartitionId,
+        offset: Offset,
+        watch: &LogWatch,
+        ctx: &Context<'_>,
+    ) -> Option<LogBounds> {
+        let log = &self.get(id)?.log;
+        let bounds = log.bounds(watch.accepts_follower)?;
+        let is_at_end = offset >= bounds.readable_end(watch.isolation);
+        let is_in_doubt = log.is_in_doubt(ctx.resources.controller_lost_at, ctx.now.since_start);
+        (!is_at_end || !is_in_doubt).then_some(bounds)
+    }
 }
 
 fn respond_with_bounds(waiting: &WaitingWatch, partitions: &Partitions, ctx: &mut Context<'_>) {
     let positions = waiting.watch.positions.iter();
-    let bounds = positions.map(|(id, _)| partitions.bounds_of(*id, waiting.watch.accepts_follower));
+    let bounds = positions.map(|&(id, at)| partitions.watched_bounds(id, at, &waiting.watch, ctx));
     let response = CommandResponse::Bounds(bounds.collect());
     ctx.respond(waiting.reply, Response::Command(Box::new(response)));
 }

@@ -17,6 +17,7 @@ mod batch;
 mod checkpoints;
 mod client_traffic;
 mod command;
+mod controller_loss;
 mod dead_letter;
 mod dedup_budget;
 mod dispatch;
@@ -126,6 +127,8 @@ pub struct Shard {
     tasks: TaskLinks,
     dedup_budget: DedupBudget,
     client_meter: Option<ClientMeter>,
+    /// The time of the next round of probes, while the controller is lost.
+    probe_at: Option<Time>,
     /// Set when a disk sync fails. The shard then ignores all inputs.
     failed: bool,
     last_input: Time,
@@ -181,6 +184,7 @@ impl Shard {
             tasks: TaskLinks::default(),
             dedup_budget: DedupBudget::new(),
             client_meter: None,
+            probe_at: None,
             failed: false,
             last_input: origin.since_start,
         }
@@ -326,6 +330,7 @@ impl Shard {
             }
             ShardInput::Timed(clock) => self.resources.clock = clock,
             ShardInput::DiskSpace(space) => self.on_disk_space(space, ctx),
+            ShardInput::ControllerLost(since) => self.on_controller_lost(since, ctx),
             ShardInput::DiskFailed => self.failed = true,
             ShardInput::Woke => self.on_timer(ctx),
             ShardInput::Latencies(all) => self.resources.transfer_slots.sources.set_latencies(all),
@@ -358,6 +363,7 @@ impl Shard {
                 partition.on_timer(ctx);
             });
         }
+        self.probe_followers_if_due(ctx);
         self.retry_due(ctx);
         self.expire_topic_waiters(ctx);
         self.expire_pulls(ctx);
@@ -463,6 +469,7 @@ impl Machine for Shard {
             self.partitions.wakeup(),
             self.keepalive.wakeup(),
             self.log_watches.wakeup(),
+            self.probe_at,
         ];
         wakeups.into_iter().flatten().min()
     }

@@ -18,7 +18,7 @@ use crate::time::Time;
 /// wrap only after so many other partitions were opened that no old write is still in flight.
 const WRITES_PER_PARTITION: u64 = 1 << 40;
 /// The maximum number of partitions with a buffered early message.
-const EARLY_MESSAGES_MAX: usize = 4_096;
+const EARLY_MESSAGES_MAX: Limit<usize> = Limit::new(4_096, "early-messages", &[1]);
 /// The number of partitions that keep the capacity to which a burst has grown their queues. Busy
 /// partitions reuse it, but after a catch-up every partition has some.
 const PARTITIONS_WITH_SPARE_QUEUES: usize = 16;
@@ -197,7 +197,7 @@ impl Partitions {
         message: ReplicaMessage,
     ) {
         if matches!(message, ReplicaMessage::Match { .. })
-            && !Limit::EarlyMessages.is_reached(self.early_messages.len(), EARLY_MESSAGES_MAX)
+            && !EARLY_MESSAGES_MAX.is_reached(self.early_messages.len())
         {
             self.early_messages.insert(id, (from, message));
         }

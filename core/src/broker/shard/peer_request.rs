@@ -22,7 +22,7 @@ use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The maximum number of requests from other nodes in progress in one shard, per [`RequestClass`].
-const INBOUND_REQUESTS_MAX: usize = 16_384;
+const INBOUND_REQUESTS_MAX: Limit<usize> = Limit::new(16_384, "inbound-requests", &[32, 64]);
 /// The longest time that a shard spends on a request from another node.
 const INBOUND_WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -199,7 +199,11 @@ impl InboundRequests {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        self.counts.check("requests from other nodes", self.pending.len(), INBOUND_REQUESTS_MAX)
+        self.counts.check(
+            "requests from other nodes",
+            self.pending.len(),
+            INBOUND_REQUESTS_MAX.normal(),
+        )
     }
 
     /// Registers a call and returns its request, or `None` if too many are in progress.
@@ -215,7 +219,7 @@ impl InboundRequests {
             self.miscounted_hops = Some(hops);
         }
         let class = RequestClass::of(&request);
-        if Limit::InboundRequests.is_reached(self.counts.get(class), INBOUND_REQUESTS_MAX) {
+        if INBOUND_REQUESTS_MAX.is_reached(self.counts.get(class)) {
             return None;
         }
         let inbound = InboundRequest {
@@ -276,7 +280,7 @@ mod tests {
                 inbound.accept(id, DiskId(1), call, Time(0)).map(|_| id)
             };
             let first = accept(&mut inbound).expect("the class has room");
-            for _ in 1..INBOUND_REQUESTS_MAX {
+            for _ in 1..INBOUND_REQUESTS_MAX.normal() {
                 assert!(accept(&mut inbound).is_some());
             }
             assert!(accept(&mut inbound).is_none());

@@ -39,7 +39,7 @@ pub(super) const REMOTE_POLL_WAIT: Duration = Duration::from_secs(5);
 /// counts as down too, but responds sooner, and the messages that it has leased must not be lost.
 const STRANDED_POLL_AGE: Duration = Duration::from_millis(250);
 /// The maximum number of matched topics for which a subscription's exact sources are computed.
-const EXACT_SOURCES_TOPICS_MAX: usize = 16;
+const EXACT_SOURCES_TOPICS_MAX: Limit<usize> = Limit::new(16, "exact-source-topics", &[1]);
 
 impl Shard {
     /// Starts a client's pull, if its subscription exists.
@@ -182,8 +182,16 @@ impl Shard {
 
     /// Responds to the idle pulls whose deadline has passed.
     pub(super) fn expire_pulls(&mut self, ctx: &mut InputContext<'_>) {
-        while let Some((reply, response)) = self.pulls.pop_expired(ctx.now.since_start) {
-            self.respond(reply, response, ctx);
+        while let Some(id) = self.pulls.pop_expired(ctx.now.since_start) {
+            // This node may have been replaced during the wait, so its shards are asked again.
+            let sources = match self.pulls.get(id) {
+                Some(pull) if self.pulls.is_controller_lost => {
+                    self.placement.sources_of(&pull.subscription, true, &self.view)
+                }
+                Some(_) | None => Vec::new(),
+            };
+            self.pulls.set_sources(id, sources);
+            self.poll_next_source(id, ctx);
         }
     }
 
@@ -208,6 +216,9 @@ impl Shard {
         }
         match offline_error(&consumer, &self.partitions, &self.watchers, &self.view) {
             Some(error) => self.reject(reply, error, ctx),
+            None if self.leads_in_doubt(&consumer, ctx.now.since_start) => {
+                self.reject(reply, Refused::NotReady, ctx);
+            }
             None => self.respond(reply, Response::Pulled(Vec::new()), ctx),
         }
     }
@@ -296,7 +307,7 @@ impl Placement {
             }
         };
         let topics = subscription.matched.len();
-        if topics > Limit::ExactSourceTopics.applied_to(topics, EXACT_SOURCES_TOPICS_MAX) {
+        if topics > EXACT_SOURCES_TOPICS_MAX.applied_to(topics) {
             let shards = (0..self.shard_count).map(|index| PullSource::Shard(ShardId(index)));
             let live = view.nodes.iter().filter(|(_, node)| node.down.is_none());
             let nodes = live.map(|(disk, _)| PullSource::Node(*disk)).filter(is_eligible);

@@ -8,15 +8,14 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use super::check_limit;
 use super::pull_queues::{PullQueues, QueuePosition};
-use super::{Completion, check_limit};
 use crate::broker::delivery::DELIVERY_BYTES_MAX;
 use crate::broker::request::{AckToken, Delivered, PrefetchOptions, ReplyTo, Request, Response};
 use crate::broker::routing::PULLS_MAX;
 use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::{DiskId, RequestId, ShardId, SubscriptionId};
-use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::is_planted;
 
@@ -155,11 +154,12 @@ impl ActivePull {
         }
     }
 
-    /// Returns the response for a pull that ends without messages.
-    fn empty_response(&self) -> Response {
+    /// Returns the response for a pull that ends without messages. A node that has lost the
+    /// controller may never learn of new leaders, so it needs an answer from every source.
+    fn empty_response(&self, is_controller_lost: bool) -> Response {
         if self.is_watch_only {
             Response::Available(false)
-        } else if self.saw_not_ready && !self.saw_empty {
+        } else if self.saw_not_ready && (is_controller_lost || !self.saw_empty) {
             Response::Refused(Refused::NotReady)
         } else {
             Response::Pulled(Vec::new())
@@ -199,6 +199,8 @@ pub(super) struct Pulls {
     active: BTreeMap<RequestId, ActivePull>,
     deadlines: BTreeSet<(Time, RequestId)>,
     pub(super) queues: PullQueues,
+    /// Whether the node has lost the controller (rule R11).
+    pub(super) is_controller_lost: bool,
 }
 
 impl Pulls {
@@ -207,7 +209,7 @@ impl Pulls {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        Limit::PendingPulls.is_reached(self.active.len(), PULLS_MAX)
+        PULLS_MAX.is_reached(self.active.len())
     }
 
     pub(super) fn insert(&mut self, id: RequestId, pull: ActivePull) {
@@ -293,7 +295,7 @@ impl Pulls {
             return self.finish(id, Response::Refused(error));
         }
         if pull.deadline <= now {
-            let response = pull.empty_response();
+            let response = pull.empty_response(self.is_controller_lost);
             return self.finish(id, response);
         }
         let subscription = pull.subscription.clone();
@@ -358,15 +360,15 @@ impl Pulls {
         Some(PullStep::Respond(pull.reply, response))
     }
 
-    /// Removes an idle pull whose deadline has passed, and returns its empty response.
-    pub(super) fn pop_expired(&mut self, now: Time) -> Option<Completion> {
+    /// Returns an idle pull whose deadline has passed. Advancing it then ends it.
+    pub(super) fn pop_expired(&mut self, now: Time) -> Option<RequestId> {
         while let Some(&(deadline, id)) = self.deadlines.first()
             && deadline <= now
         {
             self.deadlines.pop_first();
             // A pull with a poll in flight ends on the response, which may carry leased messages.
             if self.get_idle(id).is_some() {
-                return self.remove(id).map(|pull| (pull.reply, pull.empty_response()));
+                return Some(id);
             }
         }
         None
@@ -379,7 +381,7 @@ impl Pulls {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        check_limit("pulls", self.active.len(), PULLS_MAX)?;
+        check_limit("pulls", self.active.len(), PULLS_MAX.normal())?;
         self.queues.check(self.active.len())?;
         check_limit("pull deadlines", self.deadlines.len(), self.active.len())
     }
@@ -415,7 +417,7 @@ impl Pulls {
             }
         }
         let has_space = pull.collected.len() < pull.count_max
-            && !Limit::DeliveryBytes.is_reached(pull.collected_bytes, DELIVERY_BYTES_MAX);
+            && !DELIVERY_BYTES_MAX.is_reached(pull.collected_bytes);
         let subscription = view
             .subscriptions
             .get(&id_in_view)

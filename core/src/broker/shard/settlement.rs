@@ -21,7 +21,6 @@ use crate::broker::routing::forwarder::{ForwardPurpose, ForwardTarget, RetryStat
 use crate::broker::routing::{ROUTE_WAIT, SETTLEMENTS_MAX};
 use crate::error::Refused;
 use crate::ids::{DiskId, Epoch, PartitionId, RequestId, ShardId, SubscriptionId};
-use crate::small_limits::Limit;
 use crate::zoo::is_planted;
 
 /// The settle requests of a shard that have no response yet.
@@ -285,11 +284,11 @@ impl SettleRequests {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        check_limit("settle requests", self.pending.len(), SETTLEMENTS_MAX)
+        check_limit("settle requests", self.pending.len(), SETTLEMENTS_MAX.normal())
     }
 
     fn check_room(&self) -> Result<(), Refused> {
-        if Limit::PendingSettlements.is_reached(self.pending.len(), SETTLEMENTS_MAX) {
+        if SETTLEMENTS_MAX.is_reached(self.pending.len()) {
             return Err(Refused::Overloaded("16384 acknowledgement requests are in progress"));
         }
         Ok(())

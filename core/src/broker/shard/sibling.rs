@@ -11,7 +11,6 @@ use crate::broker::routing::attempts::after_unknown_attempt;
 use crate::broker::routing::request_class::{ClassCounts, RequestClass};
 use crate::error::Refused;
 use crate::ids::{RequestId, ShardId};
-use crate::small_limits::Limit;
 
 /// The error when a shard has [`FORWARDS_MAX`] requests of one class in flight to sibling shards.
 pub(super) const SIBLINGS_OVERLOADED: &str = "16384 requests between shards are in progress";
@@ -40,7 +39,7 @@ pub(super) struct SiblingRequests {
 
 impl SiblingRequests {
     pub(super) fn check(&self) -> Result<(), String> {
-        self.counts.check("requests to sibling shards", self.pending.len(), FORWARDS_MAX)
+        self.counts.check("requests to sibling shards", self.pending.len(), FORWARDS_MAX.normal())
     }
 
     fn remove(&mut self, id: RequestId) -> Option<SiblingPurpose> {
@@ -82,7 +81,7 @@ impl Shard {
     ) -> Option<RequestId> {
         let class = RequestClass::of(&request);
         let count = self.sibling_requests.counts.get(class);
-        if Limit::SiblingRequests.is_reached(count, FORWARDS_MAX) {
+        if FORWARDS_MAX.is_reached(count) {
             if let SiblingPurpose::Whole(reply) = purpose {
                 self.reject(reply, Refused::Overloaded(SIBLINGS_OVERLOADED), ctx);
             }

@@ -16,7 +16,7 @@ use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The maximum calls per shard that wait for a task.
-const TASK_CALLS_MAX: usize = 16_384;
+const TASK_CALLS_MAX: Limit<usize> = Limit::new(16_384, "task-calls", &[24, 48]);
 /// The time for which a confirmation of the leadership serves [`Freshness::Recent`] reads.
 const CONFIRMATION_AGE_MAX: Duration = Duration::from_secs(5);
 
@@ -75,7 +75,7 @@ impl TaskLinks {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        check_limit("calls to tasks", self.calls.len(), TASK_CALLS_MAX)
+        check_limit("calls to tasks", self.calls.len(), TASK_CALLS_MAX.normal())
     }
 
     /// Passes a call to the task of a partition.
@@ -90,7 +90,7 @@ impl TaskLinks {
         let Some(epoch) = self.running.get(&partition).map(|task| task.epoch) else {
             return ctx.refuse(reply, Refused::NotReady);
         };
-        if Limit::TaskCalls.is_reached(self.calls.len(), TASK_CALLS_MAX) {
+        if TASK_CALLS_MAX.is_reached(self.calls.len()) {
             let error = Refused::Overloaded("16384 calls to tasks are in progress; retry later");
             return ctx.refuse(reply, error);
         }

@@ -11,11 +11,12 @@ use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The bound on the watchers of one subscription in one shard, which has one per entry shard.
-const WATCHERS_MAX: usize = 32_768;
+// For the small values: only BoundsHold uses it: a subscription has at most one watcher from each shard.
+const WATCHERS_MAX: Limit<usize> = Limit::new(32_768, "subscription-watchers", &[16, 32]);
 /// The minimum interval between two reports that a subscription is in use.
 const USE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The fewest entries at which those of idle group members are removed.
-const MEMBER_SWEEP_MIN: usize = 1_024;
+const MEMBER_SWEEP_MIN: Limit<usize> = Limit::new(1_024, "member-sweep", &[1, 4]);
 /// The number of a member's pulls after which its empty sources get their turn again.
 const EMPTY_SOURCE_PULLS_MAX: u8 = 16;
 
@@ -96,9 +97,7 @@ impl Watchers {
     /// of entries has doubled. A shard does not learn that a member has left.
     pub(super) fn sweep_members(&mut self, now: Time) {
         if self.by_subscription.len()
-            < self
-                .sweep_at
-                .max(Limit::MemberSweep.applied_to(self.by_subscription.len(), MEMBER_SWEEP_MIN))
+            < self.sweep_at.max(MEMBER_SWEEP_MIN.applied_to(self.by_subscription.len()))
         {
             return;
         }
@@ -196,7 +195,7 @@ impl Watchers {
 
     pub(super) fn check(&self) -> Result<(), String> {
         let most = self.by_subscription.values().map(|watch| watch.watchers.len()).max();
-        check_limit("watchers", most.unwrap_or(0), Limit::SubscriptionWatchers.get(WATCHERS_MAX))
+        check_limit("watchers", most.unwrap_or(0), WATCHERS_MAX.get())
     }
 }
 
@@ -211,7 +210,7 @@ mod tests {
         let mut watchers = Watchers::default();
         let sibling = (ShardId(1), RequestId(0));
         watchers.add(id.clone(), sibling, long, Time(0));
-        for queue in (1..).take(WATCHERS_MAX) {
+        for queue in (1..).take(WATCHERS_MAX.normal()) {
             watchers.add(id.clone(), (ShardId(0), RequestId(queue)), long, Time(0));
         }
         let latest = (ShardId(0), RequestId(0));

@@ -24,16 +24,16 @@ use crate::zoo::is_planted;
 /// reported as unknown.
 pub const SUBSCRIBE_WAIT: Duration = Duration::from_secs(10);
 /// The maximum number of pending subscribe requests.
-pub const SUBSCRIBES_MAX: usize = 4_096;
+pub const SUBSCRIBES_MAX: Limit<usize> = Limit::new(4_096, "pending-subscribes", &[2, 4]);
 /// The maximum number of pending automatic topic creations.
-pub const CREATIONS_MAX: usize = 16_384;
+pub const CREATIONS_MAX: Limit<usize> = Limit::new(16_384, "topic-creations", &[4, 8]);
 /// The time for which a request waits for its change to commit before its outcome is reported as
 /// unknown.
 pub const CHANGE_WAIT: Duration = Duration::from_secs(10);
 /// The maximum number of requests that wait for a change to commit.
-pub const CHANGES_MAX: usize = 4_096;
+pub const CHANGES_MAX: Limit<usize> = Limit::new(4_096, "pending-changes", &[2, 4]);
 /// The maximum number of requests that wait for this boot's registration.
-pub const DEFERRED_REQUESTS_MAX: usize = 4_096;
+pub const DEFERRED_REQUESTS_MAX: Limit<usize> = Limit::new(4_096, "deferred-requests", &[1, 2]);
 
 /// A request that waits for its change to commit.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl Control {
         let received = ReceivedRequest { id, request, received_at: since, mirror: None };
         if self.may_serve(&received.request) {
             self.serve(received, now, effects);
-        } else if !Limit::DeferredRequests.is_reached(self.deferred.len(), DEFERRED_REQUESTS_MAX) {
+        } else if !DEFERRED_REQUESTS_MAX.is_reached(self.deferred.len()) {
             self.deferred.push_back(received);
         } else {
             reject(
@@ -390,7 +390,7 @@ impl Control {
         {
             return Some(Refused::DiskFull);
         }
-        if Limit::PendingChanges.is_reached(self.pending_changes.len(), CHANGES_MAX) {
+        if CHANGES_MAX.is_reached(self.pending_changes.len()) {
             return Some(Refused::Overloaded("too many metadata changes are waiting to commit"));
         }
         effects.push(ControlEffect::Propose(change.clone()));

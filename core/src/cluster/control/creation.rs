@@ -14,7 +14,6 @@ use crate::cluster::pattern::TopicPattern;
 use crate::cluster::topic::{DEAD_LETTERS, TopicConfig};
 use crate::error::Refused;
 use crate::ids::{SubscriptionId, TopicName};
-use crate::small_limits::Limit;
 
 impl Control {
     /// Replaces the default limits on creating topics and subscriptions.
@@ -41,7 +40,7 @@ impl Control {
         let known = self.view.topics.contains_key(&name) || self.creating.contains_key(&name);
         // Above the limit the topic is not created, and its publishes are rejected when they time
         // out.
-        if known || Limit::TopicCreations.is_reached(self.creating.len(), CREATIONS_MAX) {
+        if known || CREATIONS_MAX.is_reached(self.creating.len()) {
             return;
         }
         self.creating.insert(name.clone(), self.now + CREATE_RETRY_INTERVAL);

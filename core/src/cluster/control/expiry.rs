@@ -16,7 +16,7 @@ const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(3_600);
 /// The minimum interval between sweeps.
 const SWEEP_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The maximum number of subscriptions whose last-use time one metadata change updates.
-const USES_PER_CHANGE_MAX: usize = 1_000;
+const USES_PER_CHANGE_MAX: Limit<usize> = Limit::new(1_000, "expiry-uses", &[1, 2]);
 /// A subscription's last-use time is recorded with a resolution of its lifetime divided by this
 /// number.
 const LIFETIME_PARTS: u32 = 8;
@@ -95,7 +95,7 @@ impl Control {
                 used.push(id.clone());
             }
         }
-        for part in used.chunks(Limit::ExpiryUses.get(USES_PER_CHANGE_MAX)) {
+        for part in used.chunks(USES_PER_CHANGE_MAX.get()) {
             let subscriptions = part.to_vec();
             effects.push(ControlEffect::Propose(Change::RecordUse { subscriptions, at }));
         }

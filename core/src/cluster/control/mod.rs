@@ -83,6 +83,10 @@ pub struct Control {
     correct_at: Time,
     /// The last time at which a voter reported being the active controller.
     controller_seen_at: Option<Time>,
+    /// The last tick at which this node was the active controller.
+    controlled_at: Time,
+    /// Whether the shards were last told that the controller is lost.
+    is_controller_lost: bool,
     space: DiskSpace,
     /// Whether a full disk still has room for the changes that consumers need (rule X2).
     has_reserve: bool,
@@ -137,6 +141,8 @@ impl Control {
             heartbeat_at: Time(0),
             correct_at: Time(0),
             controller_seen_at: None,
+            controlled_at: Time(0),
+            is_controller_lost: false,
             space: DiskSpace::Free,
             has_reserve: false,
             policy: CreationPolicy::default(),
@@ -314,6 +320,7 @@ impl Control {
         self.correct_time(now, effects);
         self.start_if_time_known(now, effects);
         self.send_heartbeats(now, effects);
+        self.report_controller_loss(now, effects);
         self.try_register(now, effects);
         let time = self.clock.at(now);
         self.controller.decide(&self.view, now, time, effects);
@@ -430,11 +437,19 @@ impl Machine for Control {
         let violation = |detail| InvariantViolation { invariant: "BoundsHold", detail };
         self.controller.check().map_err(violation)?;
         let bounds = [
-            ("pending subscribe requests", self.pending_subscribes.len(), SUBSCRIBES_MAX),
-            ("pending topic creations", self.creating.len(), CREATIONS_MAX),
-            ("requests waiting for registration", self.deferred.len(), DEFERRED_REQUESTS_MAX),
-            ("nodes waiting for start offsets", self.remote_waiters.len(), REMOTE_WAITERS_MAX),
-            ("pending metadata changes", self.pending_changes.len(), CHANGES_MAX),
+            ("pending subscribe requests", self.pending_subscribes.len(), SUBSCRIBES_MAX.normal()),
+            ("pending topic creations", self.creating.len(), CREATIONS_MAX.normal()),
+            (
+                "requests waiting for registration",
+                self.deferred.len(),
+                DEFERRED_REQUESTS_MAX.normal(),
+            ),
+            (
+                "nodes waiting for start offsets",
+                self.remote_waiters.len(),
+                REMOTE_WAITERS_MAX.normal(),
+            ),
+            ("pending metadata changes", self.pending_changes.len(), CHANGES_MAX.normal()),
             (
                 "deadlines",
                 self.deadlines.len(),

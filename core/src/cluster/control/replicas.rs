@@ -11,7 +11,6 @@ use crate::cluster::message::{ControlMessage, LogEnds, LogEndsQuery, ReplicaRepo
 use crate::cluster::metadata::{Change, ISR_CHANGES_MAX, IsrChange, View};
 use crate::error::Refused;
 use crate::ids::{DiskId, Epoch, PartitionId, RequestId};
-use crate::small_limits::Limit;
 use crate::time::{Now, Time};
 
 /// The delay that batches ISR changes into one proposal. A returning node rejoins thousands of ISRs
@@ -86,7 +85,7 @@ impl Control {
             replicas.proposed.retain(|_, isr_change| is_pending(isr_change, view));
         }
         let mut isr_changes = Vec::new();
-        while !Limit::IsrChanges.is_reached(isr_changes.len(), ISR_CHANGES_MAX)
+        while !ISR_CHANGES_MAX.is_reached(isr_changes.len())
             && let Some((_, isr_change)) = replicas.queued.pop_first()
         {
             // A busy shard sees views late, and repeats changes that have committed.
@@ -217,7 +216,7 @@ impl Control {
         request: LogEndsQuery,
         effects: &mut Vec<ControlEffect>,
     ) {
-        if request.partitions.len() > LOG_ENDS_PARTITIONS_MAX {
+        if request.partitions.len() > LOG_ENDS_PARTITIONS_MAX.normal() {
             self.ignored += 1;
         } else {
             effects.push(ControlEffect::AskShards { asker: requester, ask: request });

@@ -21,7 +21,7 @@ const QUERY_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// than that.
 const REMOTE_WAITER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of remote waiters, each of which is one node and one subscription.
-pub(super) const REMOTE_WAITERS_MAX: usize = 1_024;
+pub(super) const REMOTE_WAITERS_MAX: Limit<usize> = Limit::new(1_024, "start-waiters", &[1, 2]);
 
 /// The partitions that have committed each subscription's start offset. If an id was reused, only
 /// its newest subscription is tracked.
@@ -121,9 +121,7 @@ impl Control {
             }
             for (to, mut partitions) in missing {
                 partitions.sort_unstable();
-                partitions.truncate(
-                    Limit::StartQuery.applied_to(partitions.len(), START_QUERY_PARTITIONS_MAX),
-                );
+                partitions.truncate(START_QUERY_PARTITIONS_MAX.applied_to(partitions.len()));
                 let request = SubscriptionPartitions {
                     subscription: found.id.clone(),
                     created: found.created,
@@ -152,7 +150,7 @@ impl Control {
         effects: &mut Vec<ControlEffect>,
     ) {
         self.remote_waiters.retain(|_, waiter| waiter.until > now.since_start);
-        if request.partitions.len() > START_QUERY_PARTITIONS_MAX {
+        if request.partitions.len() > START_QUERY_PARTITIONS_MAX.normal() {
             self.ignored += 1;
             return;
         }
@@ -161,7 +159,7 @@ impl Control {
         let started = self.started_partitions(&request);
         if started.len() == request.partitions.len() || is_retry && !started.is_empty() {
             send_starts(from, &request, started, effects);
-        } else if !Limit::StartWaiters.is_reached(self.remote_waiters.len(), REMOTE_WAITERS_MAX) {
+        } else if !REMOTE_WAITERS_MAX.is_reached(self.remote_waiters.len()) {
             let until = now.since_start + REMOTE_WAITER_TIMEOUT;
             self.remote_waiters.insert(key, RemoteWaiter { request, until });
         }

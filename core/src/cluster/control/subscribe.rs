@@ -12,7 +12,6 @@ use crate::cluster::subscription::{
 };
 use crate::error::{GroupError, Refused};
 use crate::ids::{RequestId, SubscriptionId, TopicName};
-use crate::small_limits::Limit;
 use crate::time::{Now, Time};
 use crate::zoo::is_planted;
 
@@ -125,7 +124,7 @@ impl Control {
             if !self.has_room_for_consumers() {
                 return Some(Refused::DiskFull);
             }
-            if Limit::PendingSubscribes.is_reached(self.pending_subscribes.len(), SUBSCRIBES_MAX) {
+            if SUBSCRIBES_MAX.is_reached(self.pending_subscribes.len()) {
                 return Some(Refused::Overloaded("too many subscriptions are being created"));
             }
             let mut default = Delivery::default();

@@ -14,7 +14,7 @@ use crate::time::{Now, Time};
 use crate::zoo::is_planted;
 
 /// The maximum number of pending registrations.
-pub const JOINS_MAX: usize = 1_000;
+pub const JOINS_MAX: Limit<usize> = Limit::new(1_000, "pending-joins", &[2, 3]);
 /// How long a pending registration is kept. The joining node retries sooner than that.
 const PENDING_JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -121,7 +121,7 @@ impl Controller {
         if let Some(copied) = self.copied_directory_error(view, registration, now) {
             return Some(JoinResponse::Refused(copied));
         }
-        if Limit::PendingJoins.is_reached(self.joins.waiting.len(), JOINS_MAX) {
+        if JOINS_MAX.is_reached(self.joins.waiting.len()) {
             return Some(JoinResponse::Retry);
         }
         let by = registration.clone();

@@ -57,7 +57,7 @@ const FAILURE_BATCH_WINDOW: Duration = Duration::from_millis(200);
 /// The time without heartbeats after which a voter is replaced.
 pub(crate) const VOTER_LOST: Duration = Duration::from_secs(30);
 /// The maximum number of entries by which a learner may lag to become a voter.
-const CATCH_UP_MAX: u64 = 100;
+const CATCH_UP_MAX: Limit<u64> = Limit::new(100, "learner-lag", &[4, 16]);
 /// The retry interval for a decision that does not appear in the metadata.
 const DECISION_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The retry interval for a Raft membership change that does not appear in the status.
@@ -480,9 +480,8 @@ impl Controller {
                 is_lost: !is_me && age >= VOTER_LOST,
                 is_gone: node.leaving.is_some(),
                 is_caught_up: self.sessions.is_steady(*disk, node.boot, now)
-                    && matched.is_some_and(|at| {
-                        *at > 0 && at.saturating_add(Limit::LearnerLag.get(CATCH_UP_MAX)) >= end
-                    }),
+                    && matched
+                        .is_some_and(|at| *at > 0 && at.saturating_add(CATCH_UP_MAX.get()) >= end),
                 is_voter: self.status.voters.contains(&node.id),
                 is_leader: is_me,
             }
@@ -537,7 +536,7 @@ impl Controller {
         let bounds = [
             ("sessions", self.sessions.len(), NODES_MAX),
             ("pending decisions", self.pending.len(), 6 * NODES_MAX),
-            ("pending joins", self.joins.len(), JOINS_MAX),
+            ("pending joins", self.joins.len(), JOINS_MAX.normal()),
         ];
         match bounds.iter().find(|(_, len, max)| len > max) {
             Some((what, len, max)) => Err(format!("{len} {what}; the limit is {max}")),

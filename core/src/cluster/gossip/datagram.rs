@@ -7,9 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::member::{Incarnation, Load};
 use super::update::MemberUpdate;
 use crate::ids::{ClusterId, DiskId, NUMBER_MAX};
+use crate::small_limits::Limit;
 
 /// The maximum number of members in one exchange message.
-pub(super) const PAGE_MEMBERS_MAX: usize = 256;
+pub(super) const PAGE_MEMBERS_MAX: Limit<usize> = Limit::new(256, "gossip-page", &[1, 2]);
 
 /// The header of every gossip message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -127,5 +128,5 @@ impl Datagram {
 
 /// Returns whether a page and its updates are within their limits.
 pub(super) fn is_plausible_page(members: &[MemberUpdate]) -> bool {
-    members.len() <= PAGE_MEMBERS_MAX && members.iter().all(MemberUpdate::is_plausible)
+    members.len() <= PAGE_MEMBERS_MAX.normal() && members.iter().all(MemberUpdate::is_plausible)
 }

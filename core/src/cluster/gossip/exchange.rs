@@ -21,7 +21,6 @@ use super::event::GossipEffect;
 use super::members::CONTACTS_MAX;
 use super::update::{MemberUpdate, ReportedState};
 use crate::ids::{DiskId, ExchangeId, RequestId};
-use crate::small_limits::Limit;
 use crate::state_machine::InvariantViolation;
 use crate::time::Time;
 
@@ -98,7 +97,7 @@ impl Exchanges {
     pub(super) fn add_contacts(&mut self, addresses: &[SocketAddr]) {
         for address in addresses {
             if !self.contacts.contains(address) {
-                if Limit::GossipContacts.is_reached(self.contacts.len(), CONTACTS_MAX) {
+                if CONTACTS_MAX.is_reached(self.contacts.len()) {
                     self.contacts.remove(0);
                 }
                 self.contacts.push(*address);
@@ -126,7 +125,7 @@ impl Exchanges {
 
     pub(super) fn check(&self) -> Result<(), InvariantViolation> {
         let sizes = (self.open.len(), self.contacts.len());
-        if sizes.0 <= EXCHANGES_MAX && sizes.1 <= CONTACTS_MAX {
+        if sizes.0 <= EXCHANGES_MAX && sizes.1 <= CONTACTS_MAX.normal() {
             return Ok(());
         }
         Err(InvariantViolation {
@@ -172,7 +171,7 @@ impl Gossip {
     /// Returns the page of this node's view that starts at `from`, and whether more members follow.
     fn page(&self, from: DiskId) -> (Vec<MemberUpdate>, bool) {
         let mut above = self.table.from(from);
-        let members = above.by_ref().take(Limit::GossipPage.get(PAGE_MEMBERS_MAX));
+        let members = above.by_ref().take(PAGE_MEMBERS_MAX.get());
         let updates = members
             .map(|m| MemberUpdate::with_description(m, self.suspicions.accusers(m.disk)))
             .collect();
@@ -226,7 +225,7 @@ impl Gossip {
                 members.extend(suspicions);
                 // The peer continues after the last disk id of the page.
                 members.sort_by_key(|update| update.disk);
-                let limit = Limit::GossipPage.get(PAGE_MEMBERS_MAX);
+                let limit = PAGE_MEMBERS_MAX.get();
                 more |= members.len() > limit;
                 members.truncate(limit);
                 ExchangeResponse::Page { members, more }

@@ -10,7 +10,7 @@ use crate::wire;
 use crate::wire::BadFrame;
 
 /// The maximum number of contact addresses saved for the next boot.
-pub const CONTACTS_MAX: usize = 64;
+pub const CONTACTS_MAX: Limit<usize> = Limit::new(64, "gossip-contacts", &[3, 6]);
 
 /// A snapshot of all members that a node knows, including itself.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -45,7 +45,7 @@ impl Members {
         let live = others().filter(|member| member.state().is_live());
         let rest = others().filter(|member| member.state() == MemberState::Failed);
         let all = live.chain(rest).map(|member| member.about.address);
-        wire::encode(&all.take(Limit::GossipContacts.get(CONTACTS_MAX)).collect::<Vec<_>>())
+        wire::encode(&all.take(CONTACTS_MAX.get()).collect::<Vec<_>>())
     }
 }
 
@@ -56,6 +56,6 @@ impl Members {
 /// Returns [`BadFrame`] if the bytes are invalid. The node then uses only its seeds.
 pub fn read_contacts(stored: &[u8]) -> Result<Vec<SocketAddr>, BadFrame> {
     let mut all: Vec<SocketAddr> = wire::decode(stored)?;
-    all.truncate(CONTACTS_MAX);
+    all.truncate(CONTACTS_MAX.normal());
     Ok(all)
 }

@@ -23,7 +23,7 @@ use crate::state_machine::InvariantViolation;
 use crate::time::Time;
 
 /// The maximum number of concurrent indirect probes on behalf of other nodes.
-const RELAYS_MAX: usize = 256;
+const RELAYS_MAX: Limit<usize> = Limit::new(256, "relayed-probes", &[2, 4]);
 /// The worst health score, at which a node probes a third as often as a healthy one.
 const HEALTH_MAX: u32 = 2;
 /// The sequence number of a ping that asks a suspect to refute. Only the header of its ack matters.
@@ -122,7 +122,8 @@ impl Prober {
     pub(super) fn check(&self) -> Result<(), InvariantViolation> {
         let sorted = self.relays.iter().zip(self.relays.iter().skip(1));
         let ascending = sorted.fold(true, |so_far, (a, b)| so_far && a.number < b.number);
-        let within_limits = self.relays.len() <= RELAYS_MAX && self.order.len() <= 2 * MEMBERS_MAX;
+        let within_limits =
+            self.relays.len() <= RELAYS_MAX.normal() && self.order.len() <= 2 * MEMBERS_MAX;
         if ascending && within_limits && self.health <= HEALTH_MAX {
             return Ok(());
         }
@@ -281,7 +282,7 @@ impl Gossip {
         address: SocketAddr,
         effects: &mut Vec<GossipEffect>,
     ) {
-        if Limit::RelayedProbes.is_reached(self.probing.relays.len(), RELAYS_MAX) {
+        if RELAYS_MAX.is_reached(self.probing.relays.len()) {
             return;
         }
         let number = self.probing.next_number();

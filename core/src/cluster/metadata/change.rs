@@ -23,6 +23,7 @@ use crate::ids::{
     SubscriptionId, TopicName,
 };
 use crate::level::SAFE_DEFAULTS_LEVEL;
+use crate::small_limits::Limit;
 use crate::time::WallTime;
 
 /// Identifies the client request that waits for a metadata change, by node, boot and request id.
@@ -35,9 +36,9 @@ pub const FEATURE_LEVEL: u32 = 11;
 pub const CAPACITY_NORMAL: u32 = 100;
 
 /// The maximum number of [`PartitionChange`]s in one change.
-pub const PARTITION_CHANGES_MAX: usize = 1_000;
+pub const PARTITION_CHANGES_MAX: Limit<usize> = Limit::new(1_000, "partition-changes", &[2, 5]);
 /// The maximum number of [`IsrChange`]s in one change.
-pub const ISR_CHANGES_MAX: usize = 1_000;
+pub const ISR_CHANGES_MAX: Limit<usize> = Limit::new(1_000, "isr-changes", &[1, 3]);
 
 /// The details that a node registers at each boot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

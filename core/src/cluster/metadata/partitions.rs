@@ -193,7 +193,7 @@ impl View {
 
     /// Applies the controller's partition changes.
     pub(super) fn apply_partition_changes(&mut self, changes: &[PartitionChange]) {
-        for change in changes.iter().take(PARTITION_CHANGES_MAX) {
+        for change in changes.iter().take(PARTITION_CHANGES_MAX.normal()) {
             let choice = self.partitions.get(&change.partition).zip(change.leader);
             let is_unclean = choice.is_some_and(|(it, leader)| self.is_unclean_choice(it, leader));
             if let Some(next) = change.applied_to(self, is_unclean) {
@@ -212,7 +212,7 @@ impl View {
         boot: Boot,
         isr_changes: &[IsrChange],
     ) {
-        for isr_change in isr_changes.iter().take(ISR_CHANGES_MAX) {
+        for isr_change in isr_changes.iter().take(ISR_CHANGES_MAX.normal()) {
             let Some(before) = self.partitions.get(&isr_change.partition) else { continue };
             let is_stale =
                 before.version != isr_change.version && !is_planted("stale-isr-change-applied");

@@ -30,7 +30,7 @@ use crate::wire::BadFrame;
 use crate::zoo::is_planted;
 
 /// The maximum number of nodes, topics or partitions in one chunk.
-const CHUNK_ITEMS_MAX: usize = 1_024;
+const CHUNK_ITEMS_MAX: Limit<usize> = Limit::new(1_024, "metadata-chunk", &[1, 3]);
 /// The maximum number of subscriptions in one chunk; each may name a thousand topics.
 const CHUNK_SUBSCRIPTIONS_MAX: usize = 64;
 /// The maximum number of settings in one chunk; each may have 64 KiB, and many times that with the
@@ -137,14 +137,14 @@ impl View {
         };
         writer.push(&head);
         let nodes = self.nodes.iter().map(|(disk, node)| (*disk, Node::clone(node)));
-        writer.push_all(nodes, CHUNK_ITEMS_MAX, Chunk::Nodes);
+        writer.push_all(nodes, CHUNK_ITEMS_MAX.normal(), Chunk::Nodes);
         let retired =
             self.nodes.retired().iter().map(|(disk, retired)| (*disk, Retired::clone(retired)));
-        writer.push_all(retired, CHUNK_ITEMS_MAX, Chunk::Retired);
+        writer.push_all(retired, CHUNK_ITEMS_MAX.normal(), Chunk::Retired);
         let topics = self.topics.values().map(|topic| Topic::clone(topic));
-        writer.push_all(topics, CHUNK_ITEMS_MAX, Chunk::Topics);
+        writer.push_all(topics, CHUNK_ITEMS_MAX.normal(), Chunk::Topics);
         let partitions = self.partitions.values().map(|partition| StoredPartition::of(partition));
-        writer.push_all(partitions, CHUNK_ITEMS_MAX, Chunk::Partitions);
+        writer.push_all(partitions, CHUNK_ITEMS_MAX.normal(), Chunk::Partitions);
         let stored =
             self.subscriptions.values().map(|subscription| StoredSubscription::of(subscription));
         writer.push_all(stored, CHUNK_SUBSCRIPTIONS_MAX, Chunk::Subscriptions);
@@ -244,7 +244,8 @@ impl ChunkWriter {
         chunk: impl Fn(Vec<T>) -> Chunk,
     ) {
         loop {
-            let part: Vec<T> = items.by_ref().take(Limit::MetadataChunk.get(count_max)).collect();
+            let part: Vec<T> =
+                items.by_ref().take(CHUNK_ITEMS_MAX.resized(count_max).get()).collect();
             if part.is_empty() {
                 return;
             }

@@ -20,7 +20,7 @@ const CONTRIBUTION_BYTES_MAX: usize = 1 << 20;
 /// The bytes that a group counts in addition to its key and its values.
 const GROUP_OVERHEAD_BYTES: usize = 512;
 /// The size above which an argument can change the size of a group noticeably.
-const SMALL_ARGUMENT_BYTES: usize = 64;
+const SMALL_ARGUMENT_BYTES: Limit<usize> = Limit::new(64, "small-argument-bytes", &[1, 8]);
 
 /// The part of an input row that its groups need. Adding it cannot fail.
 #[derive(Debug)]
@@ -103,9 +103,7 @@ impl Contribution {
     }
 
     pub(super) fn has_large_argument(&self) -> bool {
-        self.arguments
-            .iter()
-            .any(|argument| argument.bytes() > Limit::SmallArgumentBytes.get(SMALL_ARGUMENT_BYTES))
+        self.arguments.iter().any(|argument| argument.bytes() > SMALL_ARGUMENT_BYTES.get())
     }
 }
 

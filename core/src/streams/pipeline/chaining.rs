@@ -17,7 +17,7 @@ use crate::streams::state::{Section, StoredRows, read_time, successor};
 use crate::streams::watermark::FAST_CLOCK_WAIT;
 
 /// The maximum number of open sessions that one report looks at.
-const SCAN_ROWS_MAX: usize = 10_000;
+const SCAN_ROWS_MAX: Limit<usize> = Limit::new(10_000, "window-scan-rows", &[4, 16]);
 /// A time before every event time.
 const NO_TIME: i64 = -TIME_MAX - 1;
 
@@ -183,7 +183,7 @@ impl SessionScan {
     fn advance(&mut self, watermark: i64, rows: &dyn StoredRows) -> i64 {
         let prefix = Section::Slice.key(&[]);
         let (mut from, mut earliest) = self.pass.take().unwrap_or((prefix.clone(), watermark));
-        for _ in 0..Limit::WindowScanRows.get(SCAN_ROWS_MAX) {
+        for _ in 0..SCAN_ROWS_MAX.get() {
             let Some((key, _)) = rows.seek(&prefix, &from) else {
                 return *self.earliest.insert(earliest);
             };

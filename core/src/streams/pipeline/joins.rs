@@ -17,7 +17,7 @@ use crate::streams::value::Value;
 
 /// The number of right rows up to which a changing left row is joined with all of them again when
 /// one changes.
-const NARROW_CANDIDATES_MAX: usize = 256;
+const NARROW_CANDIDATES_MAX: Limit<usize> = Limit::new(256, "job-join-candidates", &[1, 2]);
 
 /// The effects of a row of a join.
 #[derive(Default)]
@@ -222,7 +222,7 @@ impl Step<'_> {
         let follows = self.plan.follows_changes && self.mode != Mode::Batch;
         let is_change_stream = follows && self.keeps_message_keys();
         let may_defer = !is_change_stream;
-        let candidates_max = if follows { NARROW_CANDIDATES_MAX } else { FAN_OUT_MAX };
+        let candidates_max = if follows { NARROW_CANDIDATES_MAX.normal() } else { FAN_OUT_MAX };
         let fuel_before = self.env.fuel();
         let mut matches = Matches::default();
         let mut from = Vec::new();
@@ -230,7 +230,7 @@ impl Step<'_> {
         while let Some((state_key, other)) =
             join::next_candidate(join.kind, side, key, row.time, &from, &self.state)
         {
-            if may_defer && Limit::JobJoinCandidates.is_reached(seen, candidates_max) {
+            if may_defer && NARROW_CANDIDATES_MAX.resized(candidates_max).is_reached(seen) {
                 return Ok(None);
             }
             seen += 1;

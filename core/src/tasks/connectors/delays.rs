@@ -24,7 +24,7 @@ use crate::time::WallTime;
 use crate::zoo::is_planted;
 
 /// The number of spans, in all partitions of a sink, above which neighbours are merged.
-const SPANS_MAX: usize = 512;
+const SPANS_MAX: Limit<usize> = Limit::new(512, "sink-delay-spans", &[1, 3]);
 /// The difference in due time up to which adjacent messages always share a span.
 const SHARED_SPAN_MILLIS: u64 = 1_000;
 
@@ -169,7 +169,7 @@ impl SinkDelays {
         }
         let sharers = self.0.values().filter(|delays| !delays.spans.is_empty()).count();
         let spans: usize = self.0.values().map(|delays| delays.spans.len()).sum();
-        let limit = Limit::SinkDelaySpans.applied_to(spans + messages.len(), SPANS_MAX);
+        let limit = SPANS_MAX.applied_to(spans + messages.len());
         let spans_max = (limit / sharers.max(1)).max(1);
         let delays = self.0.entry(partition).or_default();
         for &(offset, due) in messages {
@@ -391,7 +391,7 @@ mod tests {
                     next = end;
                 }
                 prop_assert!(batch.iter().all(|at| log[*at] <= now));
-                prop_assert!(delays.0[&0].spans.len() <= SPANS_MAX + 2);
+                prop_assert!(delays.0[&0].spans.len() <= SPANS_MAX.normal() + 2);
                 written.extend(batch);
             }
             written.sort_unstable();

@@ -8,6 +8,7 @@ use crate::broker::request::Request;
 use crate::cluster::metadata::View;
 use crate::cluster::topic::TopicConfig;
 use crate::ids::{BadName, PartitionId, TopicName};
+use crate::small_limits::Limit;
 use crate::tasks::runtime::call_request;
 use crate::wire;
 
@@ -20,7 +21,9 @@ pub const COMMIT_BYTES_MAX: usize = 2 << 20;
 /// The maximum size of a checkpoint in bytes.
 pub const CHECKPOINT_BYTES_MAX: usize = 256 << 10;
 /// The size of the outbox in bytes above which the task rejects commits that have messages.
-pub const OUTBOX_BYTES_MAX: usize = 16 << 20;
+// For the small values: it counts the checkpoint and the rows of writers too, which never go away.
+pub const OUTBOX_BYTES_MAX: Limit<usize> =
+    Limit::new(16 << 20, "connector-outbox-bytes", &[4_000, 16_000]);
 /// The maximum length of a failure's message in bytes. The task truncates a longer one.
 pub const FAILURE_BYTES_MAX: usize = 2_000;
 

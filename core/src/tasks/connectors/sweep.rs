@@ -23,11 +23,12 @@ use crate::zoo::is_planted;
 /// The header that tells apart the sources that write one topic.
 pub const CONNECTOR_HEADER: &str = "postgres-connector";
 /// The memory for keys. Beyond it, a sweep works in parts, and a key may get several tombstones.
-const KEYS_BYTES_MAX: usize = 64 << 20;
+const KEYS_BYTES_MAX: Limit<usize> = Limit::new(64 << 20, "swept-key-bytes", &[200, 1_000]);
 /// The memory that a key takes in addition to its bytes.
 const KEY_OVERHEAD_BYTES: usize = 64;
 /// The size of the keys in one commit, which leaves room for the tombstones' headers.
-const COMMIT_KEYS_BYTES_MAX: usize = COMMIT_BYTES_MAX / 4;
+const COMMIT_KEYS_BYTES_MAX: Limit<usize> =
+    Limit::new(COMMIT_BYTES_MAX / 4, "tombstone-bytes", &[20, 200]);
 
 /// The rows that a sweep deletes.
 #[derive(Clone, Debug)]
@@ -164,7 +165,7 @@ impl TopicSweep {
             self.collect(message);
         }
         let has_ended = advance(&mut self.unread, (older == messages.len()).then_some(next));
-        if has_ended || self.collected_bytes >= Limit::SweptKeyBytes.get(KEYS_BYTES_MAX) {
+        if has_ended || self.collected_bytes >= KEYS_BYTES_MAX.get() {
             self.collected_bytes = 0;
             if self.scope.except.is_some() {
                 self.unchecked = self.bounds.clone().unwrap_or_default();
@@ -194,9 +195,7 @@ impl TopicSweep {
     fn take_keys(&mut self) -> Vec<Vec<u8>> {
         let mut keys = Vec::new();
         let mut bytes = 0;
-        while keys.len() < COMMIT_MESSAGES_MAX
-            && bytes < Limit::TombstoneBytes.get(COMMIT_KEYS_BYTES_MAX)
-        {
+        while keys.len() < COMMIT_MESSAGES_MAX && bytes < COMMIT_KEYS_BYTES_MAX.get() {
             let Some(key) = self.keys.pop_first() else { break };
             bytes += key.len();
             keys.push(key);

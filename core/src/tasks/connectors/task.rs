@@ -15,7 +15,6 @@ use crate::cluster::metadata::View;
 use crate::error::Refused;
 use crate::ids::{IdHash, PartitionId, TopicName};
 use crate::marks::rare_branch;
-use crate::small_limits::Limit;
 use crate::state_machine::InvariantViolation;
 use crate::tasks::jobs::Routes;
 use crate::tasks::runtime::{
@@ -39,7 +38,7 @@ const _: () = {
     let overhead = (COMMIT_MESSAGES_MAX + 1) * MESSAGE_OVERHEAD_BYTES;
     assert!(COMMIT_BYTES_MAX + CHECKPOINT_BYTES_MAX + overhead <= STEP_BYTES_MAX);
     assert!(2 * COMMIT_MESSAGES_MAX < STEP_ROWS_MAX && COMMIT_BYTES_MAX <= ROW_BYTES_MAX);
-    assert!(OUTBOX_BYTES_MAX + 2 * STEP_BYTES_MAX <= TABLE_BYTES_MAX);
+    assert!(OUTBOX_BYTES_MAX.normal() + 2 * STEP_BYTES_MAX <= TABLE_BYTES_MAX);
 };
 
 /// The task that holds the checkpoint, the counters and the health of one connector.
@@ -259,9 +258,7 @@ fn check_commit(commit: &ConnectorCommit, ctx: &TaskContext<'_>) -> Result<(), R
     messages.iter().try_for_each(|message| message.check(ctx.view))?;
     if messages.iter().map(OutboxMessage::bytes).sum::<usize>() > COMMIT_BYTES_MAX {
         Err(RejectedCommit::TooLarge)
-    } else if !messages.is_empty()
-        && ctx.table_bytes() > Limit::ConnectorOutboxBytes.get(OUTBOX_BYTES_MAX)
-    {
+    } else if !messages.is_empty() && ctx.table_bytes() > OUTBOX_BYTES_MAX.get() {
         Err(RejectedCommit::OutboxFull)
     } else {
         Ok(())

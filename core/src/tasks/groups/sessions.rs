@@ -21,9 +21,10 @@ const ENDED_MAX: usize = 16_384;
 /// The time after its timeout for which an ended session is remembered.
 const ENDED_KEPT: Duration = Duration::from_secs(24 * 3_600);
 /// The maximum number of timers that one step examines.
-const TIMERS_PER_STEP_MAX: usize = 1_024;
+const TIMERS_PER_STEP_MAX: Limit<usize> = Limit::new(1_024, "session-timers", &[1]);
 /// The interval at which a member's partitions are checked against the assignment.
-const AUDIT_INTERVAL: Duration = Duration::from_secs(60);
+const AUDIT_INTERVAL: Limit<Duration> =
+    Limit::new(Duration::from_secs(60), "assignment-audit-ms", &[300, 2_000]);
 
 /// A group, and one of its members.
 type Key = (SubscriptionId, MemberId);
@@ -61,8 +62,7 @@ impl Sessions {
     pub(super) fn renew(&mut self, key: &Key, now: Time) -> bool {
         let Some(session) = self.live.get_mut(key) else { return false };
         session.heartbeat = now;
-        let is_due =
-            now.since(session.audited) >= Limit::AssignmentAuditMs.interval(AUDIT_INTERVAL);
+        let is_due = now.since(session.audited) >= AUDIT_INTERVAL.get();
         if is_due {
             session.audited = now;
         }
@@ -124,7 +124,7 @@ impl Sessions {
 
     /// Sets the due timers of renewed sessions again, until it finds a group with an expired one.
     fn find_expired(&mut self, now: Time) -> Option<SubscriptionId> {
-        for _ in 0..Limit::SessionTimers.get(TIMERS_PER_STEP_MAX) {
+        for _ in 0..TIMERS_PER_STEP_MAX.get() {
             let (_, key) = self.timers.first().filter(|(at, _)| *at <= now)?.clone();
             let session = self.live.get_mut(&key).expect("every timer has a session");
             if session.deadline() <= now {

@@ -36,7 +36,7 @@ use crate::time::Time;
 /// The backoff after a failed attempt, and between the polls of a draining partition.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// The maximum number of possible owners that a transfer tracks. With more, the owner is unknown.
-const CANDIDATES_MAX: usize = 8;
+const CANDIDATES_MAX: Limit<usize> = Limit::new(8, "owner-candidates", &[1, 2]);
 /// The due time of a change of owner, which puts it ahead of retries and audits.
 const URGENT: Time = Time(0);
 
@@ -151,8 +151,7 @@ impl Transfers {
             transfer.attempt = Some(id);
             transfer.candidates.iter_mut().for_each(|candidates| candidates.extend(owner));
             transfer.candidates.take_if(|candidates| {
-                candidates.len()
-                    > Limit::OwnerCandidates.applied_to(candidates.len(), CANDIDATES_MAX)
+                candidates.len() > CANDIDATES_MAX.applied_to(candidates.len())
             });
             self.in_flight.insert(id, Attempt { key, generation, owner, handoff });
         }
@@ -200,7 +199,7 @@ impl Transfers {
 
     pub(super) fn wakeup(&self) -> Option<Time> {
         let (at, _) = self.queue.first()?;
-        if self.in_flight.len() >= Limit::TaskRequests.get(REQUESTS_MAX) {
+        if self.in_flight.len() >= REQUESTS_MAX.get() {
             return None;
         }
         Some(*at)
@@ -210,7 +209,7 @@ impl Transfers {
         let sent = self.pending.values().filter(|transfer| transfer.attempt.is_some()).count();
         let pending = self.pending.len();
         let queued = self.queue.len();
-        if pending != queued + sent || self.in_flight.len() > REQUESTS_MAX {
+        if pending != queued + sent || self.in_flight.len() > REQUESTS_MAX.normal() {
             return Err(format!("of {pending} transfers, {queued} are queued and {sent} sent"));
         }
         Ok(())

@@ -47,7 +47,7 @@ use crate::tasks::runtime::{BulkStep, TaskContext};
 use crate::zoo::is_planted;
 
 /// The maximum number of rows that one step deletes, lists or sweeps.
-const STEP_ROWS: usize = 500;
+const STEP_ROWS: Limit<usize> = Limit::new(500, "replacement-rows", &[3, 16]);
 /// A size that no message key of a table reaches.
 const KEY_BYTES_MAX: usize = 4 << 10;
 
@@ -209,10 +209,8 @@ impl Job {
         let next = match self.replacement.stage.clone()? {
             Stage::Clearing(replay) => {
                 let all = rows::PAGED.iter().flat_map(|prefix| ctx.scan_paged(prefix, &[]));
-                let deletions: Vec<_> = all
-                    .take(Limit::ReplacementRows.get(STEP_ROWS))
-                    .map(|(key, _)| (key, None))
-                    .collect();
+                let deletions: Vec<_> =
+                    all.take(STEP_ROWS.get()).map(|(key, _)| (key, None)).collect();
                 if !deletions.is_empty() {
                     return commit(deletions, ctx);
                 }
@@ -295,13 +293,8 @@ impl Job {
         let Some((partition, offset, _)) = ranges.last_mut() else { return Some(false) };
         let from = FetchFrom::offset(*offset);
         let wait = std::time::Duration::ZERO;
-        let read = Request::Fetch {
-            topic,
-            partition: *partition,
-            from,
-            count_max: Limit::ReplacementRows.get(STEP_ROWS),
-            wait,
-        };
+        let read =
+            Request::Fetch { topic, partition: *partition, from, count_max: STEP_ROWS.get(), wait };
         let (records, next) = match exchange.poll([read], ctx)?.pop() {
             Some(Response::Fetched { records, next, .. }) if next > *offset => (records, next),
             // The topic may have been deleted, so the listing starts again.
@@ -322,8 +315,7 @@ impl Job {
     }
 
     fn sweep(&mut self, ctx: &mut TaskContext<'_>) -> Option<()> {
-        let leftovers =
-            ctx.scan_paged(rows::LEFTOVER, &[]).take(Limit::ReplacementRows.get(STEP_ROWS));
+        let leftovers = ctx.scan_paged(rows::LEFTOVER, &[]).take(STEP_ROWS.get());
         let (rows, keys): (_, Vec<_>) = leftovers.map(|(row, key)| ((row, None), key)).unzip();
         let routes = self.routes.current.as_ref();
         let messages = tombstones(keys, &self.definition, routes, ctx.view);

@@ -9,7 +9,7 @@ use crate::streams::{Section, table_row};
 use crate::tasks::runtime::TaskContext;
 
 /// The size at which a page of a table ends.
-const PAGE_BYTES_MAX: usize = 1 << 20;
+const PAGE_BYTES_MAX: Limit<usize> = Limit::new(1 << 20, "job-table-page-bytes", &[1, 100]);
 /// The number of rows after which a page ends, counting the groups that HAVING leaves out.
 const PAGE_ROWS_MAX: usize = 20_000;
 
@@ -40,9 +40,7 @@ impl Job {
         let mut bytes = 0;
         let mut next = None;
         for (seen, (key, value)) in all.take_while(|(key, _)| &key[1..] < before).enumerate() {
-            if rows.len() >= count_max
-                || seen >= PAGE_ROWS_MAX
-                || Limit::JobTablePageBytes.is_reached(bytes, PAGE_BYTES_MAX)
+            if rows.len() >= count_max || seen >= PAGE_ROWS_MAX || PAGE_BYTES_MAX.is_reached(bytes)
             {
                 next = Some(key[1..].to_vec());
                 break;

@@ -45,13 +45,14 @@ use crate::tasks::runtime::{BulkStep, TaskContext, TopicPartition};
 use crate::zoo::is_planted;
 
 /// The maximum number of messages and closed windows in one step.
-const STEP_UNITS_MAX: usize = 4_096;
+const STEP_UNITS_MAX: Limit<usize> = Limit::new(4_096, "job-step-units", &[1, 3]);
 /// The number of changed rows and results, their bytes, and the fuel, at which a step ends.
 const STEP_LIMITS: (usize, usize, u64) = (2_000, 1 << 20, 8_000_000);
 /// The maximum number of consecutive messages from one input.
-const RUN_MESSAGES_MAX: usize = 64;
+const RUN_MESSAGES_MAX: Limit<usize> = Limit::new(64, "job-run-messages", &[1, 2]);
 /// The size of the outbox at which the task waits.
-const OUTBOX_BYTES_MAX: usize = 6 << 20;
+// For the small values: it counts the rows of input positions and writers too, which never go away.
+const OUTBOX_BYTES_MAX: Limit<usize> = Limit::new(6 << 20, "job-outbox-bytes", &[2_000, 4_000]);
 /// The time for which a new message waits for its schema to reach this node's view.
 const SCHEMA_WAIT: Duration = Duration::from_secs(5);
 /// The failure of a task whose state is damaged.
@@ -115,7 +116,7 @@ impl Job {
         if self.control.is_paused
             || self.is_damaged
             || self.successor.is_none() && self.failure(ctx).is_some()
-            || waiting > Limit::JobOutboxBytes.applied_to(waiting, OUTBOX_BYTES_MAX)
+            || waiting > OUTBOX_BYTES_MAX.applied_to(waiting)
             || ctx.is_cache_full()
             || !self.routes.poll(&self.definition.output, ctx)
         {
@@ -302,7 +303,7 @@ impl Job {
         let end = self.inputs.end_of(&name, self.replacement.replay());
         let results = self.pipeline.results().len();
         let is_stream = self.definition.plan.joined_table() != Some(&name.topic);
-        for record in input.page.range(before..).take(Limit::JobRunMessages.get(RUN_MESSAGES_MAX)) {
+        for record in input.page.range(before..).take(RUN_MESSAGES_MAX.get()) {
             is_waiting = is_stream && self.awaits_table(record.header().time, turns);
             if is_waiting || record.header().offset >= end || !turns.allow(&name, record) {
                 break;
@@ -328,7 +329,7 @@ impl Job {
     fn is_step_full(&self, progress: &StepProgress, env: &Environment<'_>) -> bool {
         let (rows, bytes) = self.pipeline.pending_size();
         progress.units >= self.units_max
-            || Limit::JobStepUnits.is_reached(progress.units, STEP_UNITS_MAX)
+            || STEP_UNITS_MAX.is_reached(progress.units)
             || rows >= STEP_LIMITS.0
             || bytes >= STEP_LIMITS.1
             || env.fuel() >= STEP_LIMITS.2

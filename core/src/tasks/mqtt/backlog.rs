@@ -26,7 +26,7 @@ use crate::tasks::runtime::TaskContext;
 /// The maximum number of replaced subscriptions that one save removes.
 const FORGOTTEN_MAX: usize = 8;
 /// The maximum number of offsets in the page of one partition.
-const PAGE_OFFSETS_MAX: usize = 1_024;
+const PAGE_OFFSETS_MAX: Limit<usize> = Limit::new(1_024, "mqtt-backlog-page", &[1, 3]);
 /// The maximum number of offsets in the pages of one reply.
 const REPLY_OFFSETS_MAX: usize = 65_536;
 
@@ -173,8 +173,8 @@ impl Session {
                 }
                 None => (Vec::new(), from.offset),
             };
-            let share = (REPLY_OFFSETS_MAX / ranges.len()).clamp(1, PAGE_OFFSETS_MAX);
-            let count_max = Limit::MqttBacklogPage.applied_to(offsets.len(), share);
+            let share = (REPLY_OFFSETS_MAX / ranges.len()).clamp(1, PAGE_OFFSETS_MAX.normal());
+            let count_max = PAGE_OFFSETS_MAX.resized(share).applied_to(offsets.len());
             next = offsets.get(count_max).copied().unwrap_or(next);
             offsets.truncate(count_max);
             BacklogPage { partition: from.partition, offsets, next }

@@ -12,7 +12,7 @@ use crate::ids::{Offset, PartitionId};
 use crate::small_limits::Limit;
 
 /// The most offsets that one read spans.
-const READ_SPAN_MAX: u64 = 256;
+const READ_SPAN_MAX: Limit<u64> = Limit::new(256, "mqtt-read-span", &[2, 8]);
 
 /// The state machine of one catch-up.
 #[derive(Debug, Default)]
@@ -140,8 +140,7 @@ impl Lane {
     fn next_read(&self) -> Option<CatchUpStep> {
         let first = *self.listed.front()?;
         let spans = self.listed.iter().map(|offset| offset.0 - first.0 + 1);
-        let span =
-            spans.take_while(|span| *span <= Limit::MqttReadSpan.get(READ_SPAN_MAX)).last()?;
+        let span = spans.take_while(|span| *span <= READ_SPAN_MAX.get()).last()?;
         Some(CatchUpStep::Read(self.at(first), span as usize))
     }
 }

@@ -24,7 +24,7 @@ use crate::tasks::runtime::{INPUTS_MAX, TaskContext};
 /// The pages of each partition's backlog that are counted for one session.
 pub(super) const COUNTED_PAGES: usize = 128;
 /// The work after which a count of backlogs pauses, in messages; and the cost of a subscription.
-const COUNT_WORK_MAX: usize = 500_000;
+const COUNT_WORK_MAX: Limit<usize> = Limit::new(500_000, "mqtt-count-work", &[1, 100]);
 const SUBSCRIPTION_WORK: usize = 100;
 
 impl Sessions {
@@ -35,7 +35,7 @@ impl Sessions {
         let work_per_subscription = SUBSCRIPTION_WORK * width;
         let mut work = 0;
         for (id, session) in self.by_id.range_mut(std::mem::take(&mut self.uncounted)..) {
-            if Limit::MqttCountWork.is_reached(work, COUNT_WORK_MAX) {
+            if COUNT_WORK_MAX.is_reached(work) {
                 self.uncounted = *id;
                 return;
             }
@@ -72,7 +72,7 @@ impl Sessions {
     ) -> Option<Fanout> {
         let mut targets = fanout.targets(&self.index, is_delayed).into_iter();
         let mut refused = Vec::new();
-        let mut room = Limit::MqttStepRows.get(STEP_WRITES_MAX);
+        let mut room = STEP_WRITES_MAX.get();
         // One step has all copies of a session, because the stored progress names only sessions.
         while room > 0
             && let Some((id, matching)) = targets.next()

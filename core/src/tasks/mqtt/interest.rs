@@ -8,7 +8,7 @@ use crate::mqtt_topic::TopicFilter;
 use crate::small_limits::Limit;
 
 /// The maximum number of filters, and of their bytes. Beyond them, similar ones are merged.
-const FILTERS_MAX: usize = 64;
+const FILTERS_MAX: Limit<usize> = Limit::new(64, "mqtt-interest-filters", &[1, 3]);
 const BYTES_MAX: usize = 4 << 10;
 
 /// The summary of a reader's subscriptions.
@@ -65,7 +65,7 @@ impl Interest {
     /// Returns whether the patterns have changed.
     fn widen(&mut self, filter: &TopicFilter) -> bool {
         // Too many patterns that cannot be merged stand for all topics.
-        if self.patterns.len() > Limit::MqttInterestFilters.get(FILTERS_MAX)
+        if self.patterns.len() > FILTERS_MAX.get()
             || self.patterns.iter().any(|one| one.covers(filter))
         {
             return false;
@@ -75,8 +75,7 @@ impl Interest {
             self.patterns.retain(|one| !new.covers(one));
             let bytes: usize = self.patterns.iter().chain([&new]).map(|it| it.as_str().len()).sum();
             let merged = self.patterns.iter().filter_map(|one| merge(one, &new));
-            let is_full = self.patterns.len() >= Limit::MqttInterestFilters.get(FILTERS_MAX)
-                || bytes > BYTES_MAX;
+            let is_full = self.patterns.len() >= FILTERS_MAX.get() || bytes > BYTES_MAX;
             if !is_full {
                 break;
             }
@@ -90,7 +89,7 @@ impl Interest {
     fn publish(&mut self) {
         let filter = |key| Filter { key: Some(key), headers: Vec::new() };
         let keys = self.patterns.iter().cloned().map(Condition::Mqtt);
-        self.filters = match self.patterns.len() > Limit::MqttInterestFilters.get(FILTERS_MAX) {
+        self.filters = match self.patterns.len() > FILTERS_MAX.get() {
             true => [filter(Condition::Exists(true))].into(),
             false => keys.map(filter).collect(),
         };
@@ -156,7 +155,7 @@ mod tests {
             names in prop::collection::vec(r"\$?[a-k](/([a-e]|)){0,3}", 20),
         ) {
             let (interest, all) = of(filters);
-            prop_assert!(interest.filters().len() <= FILTERS_MAX);
+            prop_assert!(interest.filters().len() <= FILTERS_MAX.normal());
             for name in names {
                 let is_wanted = all.iter().any(|filter| filter.matches_key(name.as_bytes()));
                 prop_assert!(!is_wanted || passes(&interest, &name), "{name}");

@@ -21,14 +21,15 @@ use crate::zoo::is_planted;
 /// The number of offsets in a block.
 const BLOCK_OFFSETS: u64 = 256;
 /// The size of the marks from which a message is marked once, for all filters.
-const BYTES_MAX: usize = 2 << 30;
+const BYTES_MAX: Limit<usize> = Limit::new(2 << 30, "mqtt-mark-bytes", &[1, 300]);
 /// The most blocks that one listing merges.
-const LISTED_BLOCKS_MAX: usize = 32;
+const LISTED_BLOCKS_MAX: Limit<usize> = Limit::new(32, "mqtt-listed-blocks", &[1, 2]);
 /// The rows that one step of a sweep looks at, and the pause after it.
-const SWEEP_ROWS: usize = 256;
+const SWEEP_ROWS: Limit<usize> = Limit::new(256, "sweep-rows", &[2, 8]);
 const SWEEP_STEP_PAUSE: Duration = Duration::from_millis(20);
 /// The pause between two sweeps.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
+const SWEEP_INTERVAL: Limit<Duration> =
+    Limit::new(Duration::from_secs(30), "mqtt-sweep-ms", &[200, 2_000]);
 
 type Bitmap = [u8; BLOCK_OFFSETS as usize / 8];
 
@@ -43,8 +44,8 @@ pub(super) struct Sweep {
 
 /// Marks a message for the filters that match it.
 pub(super) fn mark(filters: &[FilterId], message: &LogPosition, ctx: &mut TaskContext<'_>) {
-    let is_coarse = filters.len() > STEP_WRITES_MAX
-        || ctx.paged(MARKS).bytes > Limit::MqttMarkBytes.get(BYTES_MAX);
+    let is_coarse =
+        filters.len() > STEP_WRITES_MAX.normal() || ctx.paged(MARKS).bytes > BYTES_MAX.get();
     let block = message.offset.0 / BLOCK_OFFSETS;
     let bit = message.offset.0 % BLOCK_OFFSETS;
     for filter in if is_coarse && !filters.is_empty() { &[FilterId::ANY] } else { filters } {
@@ -89,7 +90,7 @@ pub(super) fn list(
                 break;
             };
             blocks.entry(block).or_default().extend(offsets_in(block, &row, from..until.min(end)));
-            if blocks.len() > Limit::MqttListedBlocks.get(LISTED_BLOCKS_MAX)
+            if blocks.len() > LISTED_BLOCKS_MAX.get()
                 && let Some((last, _)) = blocks.pop_last()
             {
                 until = Offset(last * BLOCK_OFFSETS);
@@ -106,7 +107,7 @@ impl Sweep {
     /// Schedules a sweep if there are marks.
     pub(super) fn schedule(&mut self, ctx: &TaskContext<'_>) {
         if self.at.is_none() && ctx.paged(MARKS).rows > 0 {
-            self.at = Some(ctx.now.since_start + Limit::MqttSweepMs.interval(SWEEP_INTERVAL));
+            self.at = Some(ctx.now.since_start + SWEEP_INTERVAL.get());
         }
     }
 
@@ -124,7 +125,7 @@ impl Sweep {
         ctx: &mut TaskContext<'_>,
     ) {
         let mut known = None;
-        for _ in 0..Limit::SweepRows.get(SWEEP_ROWS) {
+        for _ in 0..SWEEP_ROWS.get() {
             let next = ctx.scan_paged(MARKS, &self.from).next();
             let Some(((filter, id, block), key, row)) =
                 next.and_then(|(key, row)| Some((parse_key(&key)?, key, row)))

@@ -81,7 +81,7 @@ impl Queue {
         let count_max = count_max.min(PAGE_ITEMS_MAX) as usize;
         let rows = self.rows_from(from.min(self.sent_below), ctx);
         for (position, row) in rows.take_while(|(position, _)| *position < limit) {
-            if updated.deliveries.len() >= count_max || expired.len() >= STEP_WRITES_MAX {
+            if updated.deliveries.len() >= count_max || expired.len() >= STEP_WRITES_MAX.normal() {
                 updated.has_more = true;
                 break;
             } else if position >= self.sent_below && row.has_expired(ctx) {

@@ -12,7 +12,7 @@ use crate::time::WallTime;
 use crate::zoo::is_planted;
 
 /// The number of messages that the partitions together read ahead.
-const READ_AHEAD_MAX: usize = 256;
+const READ_AHEAD_MAX: Limit<usize> = Limit::new(256, "mqtt-read-span", &[2, 8]);
 
 /// The state machine of one replay.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl Replay {
             self.lanes.push(Lane { next, until, is_delayed: true, read: VecDeque::new() });
         }
         if let Some(lane) = self.lanes.iter().find(|lane| lane.read.is_empty()) {
-            let share = Limit::MqttReadSpan.get(READ_AHEAD_MAX).div_ceil(self.lanes.len());
+            let share = READ_AHEAD_MAX.get().div_ceil(self.lanes.len());
             let left = (lane.until.0 - lane.next.offset.0) as usize;
             return ReplayStep::Read(lane.next.clone(), share.min(left));
         }

@@ -47,7 +47,7 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 /// by a millisecond for each message.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// The rows that one step of a sweep looks at, and the pause after it.
-const SWEEP_ROWS: usize = 256;
+const SWEEP_ROWS: Limit<usize> = Limit::new(256, "sweep-rows", &[2, 8]);
 const SWEEP_STEP_PAUSE: Duration = Duration::from_millis(20);
 
 /// The sweep of expired messages, and the reads that wait.
@@ -137,7 +137,7 @@ impl Retained {
     pub(super) fn delete(topic: &MqttTopic, ctx: &mut TaskContext<'_>) -> Result<(), SessionError> {
         let keys: Vec<_> = ctx
             .scan_paged(&prefix_of(topic), &[])
-            .take(STEP_WRITES_MAX)
+            .take(STEP_WRITES_MAX.normal())
             .map(|row| row.0.to_vec())
             .collect();
         keys.iter().for_each(|key| rows::delete(key, ctx));
@@ -199,7 +199,7 @@ impl Retained {
         self.sweep_at = now + SWEEP_INTERVAL;
         let start = || self.first_expiry.take_if(|at| *at <= wall).map(|_| Vec::new());
         let Some(from) = self.sweep_from.take().or_else(start) else { return };
-        let rows_max = Limit::SweepRows.get(SWEEP_ROWS);
+        let rows_max = SWEEP_ROWS.get();
         let mut page: Vec<_> = ctx.scan_paged(rows::RETAINED, &from).take(rows_max + 1).collect();
         self.sweep_from = page.get(rows_max).map(|(key, _)| key.to_vec());
         page.truncate(rows_max);

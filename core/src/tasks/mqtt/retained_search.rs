@@ -12,9 +12,9 @@ use crate::tasks::runtime::TaskContext;
 use crate::wire;
 
 /// The size from which a page takes no further topics.
-const PAGE_BYTES_MAX: usize = 1 << 20;
+const PAGE_BYTES_MAX: Limit<usize> = Limit::new(1 << 20, "retained-page-bytes", &[1, 200]);
 /// The number of rows after which a page ends, however few of them match.
-const PAGE_SCANNED_MAX: usize = 2_000;
+const PAGE_SCANNED_MAX: Limit<usize> = Limit::new(2_000, "retained-scan", &[1, 2]);
 /// The length of a key's part after the MQTT topic.
 const KEY_SUFFIX_BYTES: usize = 9;
 
@@ -32,8 +32,8 @@ pub(super) fn read_page(read: &ReadRetained, ctx: &TaskContext<'_>) -> RetainedP
     while let Some((key, value)) = ctx.scan_paged(&prefix, &from).next() {
         let name = key.slice(RETAINED.len()..key.len() - KEY_SUFFIX_BYTES);
         let is_full = messages.len() >= count_max
-            || bytes >= Limit::RetainedPageBytes.get(PAGE_BYTES_MAX)
-            || Limit::RetainedScan.is_reached(scanned, PAGE_SCANNED_MAX);
+            || bytes >= PAGE_BYTES_MAX.get()
+            || PAGE_SCANNED_MAX.is_reached(scanned);
         if is_full && name != last {
             let next = std::str::from_utf8(&last).ok().and_then(|last| last.parse().ok());
             return RetainedPage { messages, next };

@@ -13,6 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::reply::SessionCounters;
+use crate::small_limits::Limit;
 use crate::tasks::runtime::{Holder, TableLayout, TaskContext};
 use crate::wire;
 
@@ -43,7 +44,7 @@ pub(super) const LAYOUT: TableLayout = TableLayout {
 };
 
 /// The maximum number of rows that one activity writes or deletes in a step.
-pub(super) const STEP_WRITES_MAX: usize = 1_000;
+pub(super) const STEP_WRITES_MAX: Limit<usize> = Limit::new(1_000, "mqtt-step-rows", &[1, 2]);
 /// The table size from which nothing is queued for sessions without a connection.
 pub(super) const OFFLINE_TABLE_BYTES_MAX: usize = 256 << 20;
 /// The table size from which new sessions, subscriptions and QoS 2 messages are refused.

@@ -21,7 +21,6 @@ use crate::cluster::access::Owner;
 use crate::fair_share::FairShare;
 use crate::ids::ChangeIndex;
 use crate::marks::rare_branch;
-use crate::small_limits::Limit;
 use crate::tasks::runtime::{CallId, TaskContext};
 use crate::time::Time;
 use crate::wire;
@@ -399,11 +398,11 @@ impl Sessions {
         let prefix = rows::parts_prefix(id);
         let keys: Vec<_> = ctx
             .scan_paged(&prefix, &[])
-            .take(Limit::MqttStepRows.get(STEP_WRITES_MAX))
+            .take(STEP_WRITES_MAX.get())
             .map(|(key, _)| key.to_vec())
             .collect();
         keys.iter().for_each(|key| rows::delete(key, ctx));
-        if Limit::MqttStepRows.is_reached(keys.len(), STEP_WRITES_MAX) {
+        if STEP_WRITES_MAX.is_reached(keys.len()) {
             self.ended.insert(id);
         }
     }

@@ -17,9 +17,10 @@ use crate::broker::event::Freshness;
 use crate::small_limits::Limit;
 use crate::tasks::runtime::{CallId, TaskContext};
 use crate::time::Time;
+use crate::zoo::is_planted;
 
 /// The maximum number of notices that wait for a node. Beyond it the node gets a complete list.
-const NOTICES_MAX: usize = 65_536;
+const NOTICES_MAX: Limit<usize> = Limit::new(65_536, "mqtt-notices", &[1, 2]);
 /// The time after its last reply at which a node is forgotten.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
@@ -77,7 +78,7 @@ impl Watchers {
     pub(super) fn wake(&mut self, connection: ConnectionId) {
         if let Some(watcher) = self.with_space(connection.node) {
             watcher.wake.insert(connection.number);
-            if watcher.call.is_some() {
+            if watcher.call.is_some() && !is_planted("mqtt-notice-not-urgent") {
                 watcher.deadline = Time(0);
             }
         }
@@ -99,7 +100,7 @@ impl Watchers {
     /// Returns a node's watcher, after making space for a notice.
     fn with_space(&mut self, node: NodeRun) -> Option<&mut Watcher> {
         let watcher = self.by_node.get_mut(&node)?;
-        if Limit::MqttNotices.is_reached(watcher.open.len() + watcher.wake.len(), NOTICES_MAX) {
+        if NOTICES_MAX.is_reached(watcher.open.len() + watcher.wake.len()) {
             (watcher.cursor, watcher.open, watcher.wake) = Default::default();
         }
         Some(watcher)

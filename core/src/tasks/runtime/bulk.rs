@@ -13,7 +13,7 @@ use crate::small_limits::Limit;
 use crate::wire;
 
 /// The size from which an outbox row takes no further messages.
-const PACK_BYTES: usize = 256 << 10;
+const PACK_BYTES: Limit<usize> = Limit::new(256 << 10, "outbox-row-bytes", &[1, 200]);
 /// An upper bound of the size of an outbox key, a writer's row or an input's position.
 const RUNTIME_ROW_BYTES: usize = 512;
 
@@ -68,7 +68,7 @@ fn packs(mut messages: &[ExtendedMessage]) -> impl Iterator<Item = &[ExtendedMes
     std::iter::from_fn(move || {
         let mut bytes = 0;
         let has_room = |message: &&ExtendedMessage| {
-            let had_room = !Limit::OutboxRowBytes.is_reached(bytes, PACK_BYTES);
+            let had_room = !PACK_BYTES.is_reached(bytes);
             bytes += message.bytes();
             had_room
         };

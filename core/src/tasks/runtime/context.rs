@@ -30,7 +30,7 @@ use crate::time::{Now, WallTime};
 use crate::wire;
 
 /// The maximum number of a task's own requests that have no response yet.
-pub const REQUESTS_MAX: usize = 1_024;
+pub const REQUESTS_MAX: Limit<usize> = Limit::new(1_024, "task-requests", &[8, 16]);
 
 /// The runtime's state of a loaded task.
 #[derive(Debug)]
@@ -221,7 +221,7 @@ impl TaskContext<'_> {
     /// [`REQUESTS_MAX`] requests have no response yet.
     pub fn request(&mut self, request: Request) -> Option<RequestId> {
         let requests = &mut self.state.requests;
-        if Limit::TaskRequests.is_reached(requests.pending, REQUESTS_MAX) {
+        if REQUESTS_MAX.is_reached(requests.pending) {
             return None;
         }
         requests.pending += 1;

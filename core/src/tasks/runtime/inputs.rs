@@ -16,7 +16,6 @@ use crate::cluster::metadata::{Partition, View};
 use crate::cluster::subscription::Filter;
 use crate::ids::{Offset, PartitionId};
 use crate::key_order::KeyOrder;
-use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};
 use crate::wire;
 use crate::zoo::is_planted;
@@ -299,7 +298,7 @@ impl Inputs {
                     None => FetchFrom::offset(input.next),
                 };
                 let from = KeyOrder::guard(view, &name.topic, from);
-                let count_max = Limit::TaskInputPage.get(input.share.messages(inputs));
+                let count_max = input.share.messages(inputs);
                 let request = name.fetch(from, count_max, wait);
                 outgoing.push((Purpose::Input(name.clone(), self.resets), request));
             }

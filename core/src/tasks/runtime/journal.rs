@@ -46,9 +46,9 @@ pub(super) const FULL_TABLE_BYTES: usize = TABLE_BYTES_MAX - 2 * STEP_BYTES_MAX;
 /// The size from which a batch takes no further steps. With one more step, it fits an append.
 const BATCH_BYTES: usize = 1 << 20;
 /// The number of rows from which a batch takes no further steps.
-const BATCH_ROWS: usize = 2_000;
+const BATCH_ROWS: Limit<usize> = Limit::new(2_000, "task-batch-rows", &[1, 4]);
 /// The number of waiting batches from which the task gets no timers and no input messages.
-const BACKLOG_BATCHES: usize = 8;
+const BACKLOG_BATCHES: Limit<usize> = Limit::new(8, "task-backlog", &[1, 2]);
 /// The number of further batches that only calls may fill. A task that lags behind its input keeps
 /// its backlog full, and would otherwise refuse every call until it has caught up.
 const CALL_BATCHES: usize = 4;
@@ -244,9 +244,7 @@ impl Journal {
 
     /// Ends a step. Returns whether it wrote anything.
     pub(super) fn end_step(&mut self) -> bool {
-        if self.open.bytes >= BATCH_BYTES
-            || Limit::TaskBatchRows.is_reached(self.open.writes.len(), BATCH_ROWS)
-        {
+        if self.open.bytes >= BATCH_BYTES || BATCH_ROWS.is_reached(self.open.writes.len()) {
             self.seal();
         }
         self.step_bytes = 0;
@@ -273,11 +271,11 @@ impl Journal {
     }
 
     pub(super) fn is_backlogged(&self) -> bool {
-        Limit::TaskBacklog.is_reached(self.sealed.len(), BACKLOG_BATCHES)
+        BACKLOG_BATCHES.is_reached(self.sealed.len())
     }
 
     pub(super) fn has_room_for_call(&self) -> bool {
-        self.sealed.len() < Limit::TaskBacklog.get(BACKLOG_BATCHES) + CALL_BATCHES
+        self.sealed.len() < BACKLOG_BATCHES.get() + CALL_BATCHES
     }
 
     /// Whether the table is within two steps of its limit.

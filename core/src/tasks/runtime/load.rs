@@ -22,7 +22,7 @@ use crate::time::Time;
 use crate::zoo::is_planted;
 
 /// The maximum number of messages per fetch.
-const PAGE_MESSAGES_MAX: usize = 4_096;
+const PAGE_MESSAGES_MAX: Limit<usize> = Limit::new(4_096, "task-load-page", &[3, 16]);
 /// The maximum passes over the log. If the checksum still differs, the log has lost rows for good,
 /// and the task starts from the remaining ones.
 const PASSES_MAX: u32 = 4;
@@ -68,7 +68,7 @@ impl Loader {
     /// Fetches the next page, if that is due.
     pub(super) fn poll(&mut self, now: Time, outgoing: &mut Outgoing) {
         if self.retry.try_begin(now) {
-            let count_max = Limit::TaskLoadPage.get(PAGE_MESSAGES_MAX);
+            let count_max = PAGE_MESSAGES_MAX.get();
             let wait = if self.is_at_end { FOLLOWER_WAIT } else { Duration::ZERO };
             outgoing.push((
                 Purpose::Load,

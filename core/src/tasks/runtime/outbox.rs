@@ -35,7 +35,7 @@ use crate::time::Time;
 use crate::wire;
 
 /// The number of messages from which a chunk takes no further rows.
-const CHUNK_MESSAGES_MAX: u64 = 1_024;
+const CHUNK_MESSAGES_MAX: Limit<u64> = Limit::new(1_024, "outbox-chunk", &[1, 3]);
 /// The time after which a rejection is not just the effect of a view that lags.
 const REJECTION_REPORT_DELAY: Duration = Duration::from_secs(5);
 
@@ -136,7 +136,7 @@ impl Outbox {
         // A chunk grows only within one batch. Once that commits, the chunk may have been sent.
         let open = newest.filter(|&(chunk, chunk_batch)| {
             chunk_batch == journal.open_batch()
-                && !Limit::OutboxChunk.is_reached(writer.count - chunk, CHUNK_MESSAGES_MAX)
+                && !CHUNK_MESSAGES_MAX.is_reached(writer.count - chunk)
         });
         let chunk = open.map_or(writer.count, |(chunk, _)| chunk);
         (writer, chunk)

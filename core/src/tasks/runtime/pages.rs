@@ -25,11 +25,11 @@ use crate::small_limits::Limit;
 use crate::zoo::is_planted;
 
 /// The size above which a page is split.
-const PAGE_BYTES: usize = 8 << 10;
+const PAGE_BYTES: Limit<usize> = Limit::new(8 << 10, "task-page-bytes", &[100, 300]);
 /// The maximum size of the buffered writes of one page, and of all pages of a table.
 const BUFFER_BYTES_MAX: (usize, usize) = (1 << 10, 64 << 20);
 /// The size of one table's pages in memory, unless the store has no space for the others.
-pub(super) const CACHE_BYTES: usize = 16 << 20;
+pub(super) const CACHE_BYTES: Limit<usize> = Limit::new(16 << 20, "task-cache-bytes", &[1, 500]);
 
 /// Scratch space for the pages of task tables. It need not survive the process.
 ///
@@ -166,7 +166,7 @@ impl Pages {
     /// Whether the store has had no space for many pages.
     pub(super) fn is_overfull(&mut self) -> bool {
         self.evict(usize::MAX);
-        self.store.is_some() && self.cached_bytes >= 8 * CACHE_BYTES
+        self.store.is_some() && self.cached_bytes >= 8 * CACHE_BYTES.normal()
     }
 
     /// Deletes all rows.
@@ -216,7 +216,7 @@ impl Pages {
     fn split(&mut self, id: usize) {
         while let Some(rows) = &mut self.pages[id].rows
             && rows.count() > 1
-            && Limit::TaskPageBytes.is_reached(rows.encoded().len(), PAGE_BYTES)
+            && PAGE_BYTES.is_reached(rows.encoded().len())
         {
             let upper = rows.split_off();
             let first = PageKey::between(rows.key_at(rows.count() - 1), upper.key_at(0));
@@ -241,7 +241,9 @@ impl Pages {
     fn evict(&mut self, kept: usize) {
         let Some(store) = &self.store else { return };
         while self.cached.len() > 1
-            && Limit::TaskCacheBytes.is_reached(self.cached_bytes, store.allowance(CACHE_BYTES))
+            && CACHE_BYTES
+                .resized(store.allowance(CACHE_BYTES.normal()))
+                .is_reached(self.cached_bytes)
         {
             let page = &mut self.pages[self.cached[0]];
             if std::mem::take(&mut page.is_used) || self.cached[0] == kept {
@@ -349,7 +351,7 @@ mod tests {
     #[test]
     fn cache_is_bounded_while_the_store_has_space() {
         let store = Arc::new(MemoryPages::default());
-        assert!(filled(&store).cached_bytes < CACHE_BYTES + 2 * LARGE);
+        assert!(filled(&store).cached_bytes < CACHE_BYTES.normal() + 2 * LARGE);
         store.set_full(true);
         let mut pages = filled(&store);
         assert!(pages.cached_bytes > 40 * LARGE);

@@ -27,19 +27,20 @@ use crate::wire;
 
 /// The maximum number of transactional ids with one first level, per coordinator. Their rows leave
 /// space in the table for a reserve of other ids, and for the participants of open transactions.
-pub const TRANSACTIONAL_IDS_MAX: usize = 100_000;
+pub const TRANSACTIONAL_IDS_MAX: Limit<usize> = Limit::new(100_000, "transactional-ids", &[8]);
 
 /// The longest timeout that Kafka's protocol can express.
 const TIMEOUT_MAX: Duration = Duration::from_millis(i32::MAX as u64);
 /// The maximum number of ids in one page of a listing.
-const PAGE_IDS_MAX: usize = 2_000;
+const PAGE_IDS_MAX: Limit<usize> = Limit::new(2_000, "transaction-page", &[1, 3]);
 /// The maximum number of idle ids that are evicted for one request.
-const EVICTIONS_MAX: usize = 64;
+// For the small values: only the second turn finds the room that the first has made.
+const EVICTIONS_MAX: Limit<usize> = Limit::new(64, "id-evictions", &[2, 4]);
 
 /// The maximum number of timers that one step handles.
-const STEP_TIMERS_MAX: usize = 256;
+const STEP_TIMERS_MAX: Limit<usize> = Limit::new(256, "transaction-timers", &[1]);
 /// The maximum number of markers that one step sends or postpones.
-const STEP_MARKERS_MAX: usize = 1_024;
+const STEP_MARKERS_MAX: Limit<usize> = Limit::new(1_024, "transaction-markers", &[1, 2]);
 
 /// The coordinator of the transactional ids that map to one partition of `_sys.transactions`.
 #[derive(Debug, Default)]
@@ -79,7 +80,7 @@ impl Task for TransactionCoordinator {
     }
 
     fn occupancy(&self, _: &TaskContext<'_>) -> Vec<Occupancy> {
-        vec![Occupancy::new("transactional ids", self.by_id.len(), TRANSACTIONAL_IDS_MAX)]
+        vec![Occupancy::new("transactional ids", self.by_id.len(), TRANSACTIONAL_IDS_MAX.normal())]
     }
 
     fn wakeup(&self) -> Option<Time> {
@@ -159,7 +160,7 @@ impl TransactionCoordinator {
     /// Evicts idle ids until the namespace of `id` may write, and add `new` ids. Returns whether it
     /// may (rule Y9).
     fn make_room(&mut self, id: &SubscriptionId, new: usize, ctx: &mut TaskContext<'_>) -> bool {
-        for _ in 0..Limit::IdEvictions.get(EVICTIONS_MAX) {
+        for _ in 0..EVICTIONS_MAX.get() {
             let held = || self.stored.namespace_size(id);
             if ctx.has_room_for(id.as_str(), 1)
                 && (new == 0 || id_pool().admits(self.stored.count, new, held))
@@ -181,11 +182,7 @@ impl TransactionCoordinator {
 
     fn on_timer(&mut self, ctx: &mut TaskContext<'_>) {
         let now = ctx.now.since_start;
-        let due = self
-            .timers
-            .iter()
-            .take_while(|(at, _)| *at <= now)
-            .take(Limit::TransactionTimers.get(STEP_TIMERS_MAX));
+        let due = self.timers.iter().take_while(|(at, _)| *at <= now).take(STEP_TIMERS_MAX.get());
         for id in due.map(|(_, id)| id.clone()).collect::<Vec<_>>() {
             if let Some(mut transaction) = self.take(&id) {
                 transaction.on_timer(&mut self.markers, ctx);
@@ -196,7 +193,7 @@ impl TransactionCoordinator {
     }
 
     fn send_markers(&mut self, ctx: &mut TaskContext<'_>) {
-        for _ in 0..Limit::TransactionMarkers.get(STEP_MARKERS_MAX) {
+        for _ in 0..STEP_MARKERS_MAX.get() {
             let Some(pending) = self.markers.pop_due(ctx.now.since_start) else { return };
             // The transaction may have moved on while the marker was queued.
             if !self.by_id.get(&pending.id).is_some_and(|found| found.awaits(&pending)) {
@@ -242,7 +239,7 @@ fn query(
     ctx: &TaskContext<'_>,
 ) -> Option<Vec<TransactionSummary>> {
     if let TransactionAction::List(after) = action {
-        let page = ids::scan(after.as_ref(), ctx).take(Limit::TransactionPage.get(PAGE_IDS_MAX));
+        let page = ids::scan(after.as_ref(), ctx).take(PAGE_IDS_MAX.get());
         return Some(page.map(|(id, row)| row.summary(&id, false)).collect());
     }
     if *action != TransactionAction::Describe {
@@ -252,5 +249,5 @@ fn query(
 }
 
 fn id_pool() -> FairShare {
-    FairShare::above(Limit::TransactionalIds.get(TRANSACTIONAL_IDS_MAX))
+    FairShare::above(TRANSACTIONAL_IDS_MAX.get())
 }

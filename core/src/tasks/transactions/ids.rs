@@ -23,7 +23,7 @@ use crate::zoo::is_planted;
 /// One search for ids to evict finds one in this many, so it costs that many rows per eviction.
 const IDS_PER_CANDIDATE: usize = 64;
 /// The rows that one step of a search for expired ids looks at, and the pause after it.
-const SWEEP_ROWS: usize = 256;
+const SWEEP_ROWS: Limit<usize> = Limit::new(256, "sweep-rows", &[2, 8]);
 const SWEEP_STEP_PAUSE: Duration = Duration::from_millis(20);
 /// The pause between two such searches.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
@@ -97,7 +97,7 @@ impl StoredIds {
         if self.sweep_at > ctx.now.since_start {
             return;
         }
-        let rows_max = Limit::SweepRows.get(SWEEP_ROWS);
+        let rows_max = SWEEP_ROWS.get();
         let page: Vec<_> = scan(self.swept.as_ref(), ctx).take(rows_max).collect();
         // A page that is not full ends the search.
         self.swept = page.get(rows_max - 1).map(|(id, _)| id.clone());

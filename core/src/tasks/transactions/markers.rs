@@ -15,7 +15,6 @@ use crate::broker::request::{Request, Response};
 use crate::cluster::metadata::View;
 use crate::ids::{PartitionId, RequestId, SubscriptionId};
 use crate::level::SAFE_DEFAULTS_LEVEL;
-use crate::small_limits::Limit;
 use crate::tasks::groups::{GroupAction, GroupReply, GroupRequest, OffsetsReply};
 use crate::tasks::runtime::{REQUESTS_MAX, TaskContext};
 use crate::time::Time;
@@ -97,7 +96,7 @@ impl Markers {
     pub(super) fn wakeup(&self) -> Option<Time> {
         let (&(at, _), _) = self.queue.first_key_value()?;
         // With all slots in use, only a response can let the next marker leave.
-        if self.in_flight.len() >= Limit::TaskRequests.get(REQUESTS_MAX) {
+        if self.in_flight.len() >= REQUESTS_MAX.get() {
             return None;
         }
         Some(at)

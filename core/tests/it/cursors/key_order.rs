@@ -205,7 +205,7 @@ fn second_pull_waits_for_the_read_of_the_first() {
 fn search_for_other_keys_is_bounded() {
     let mut it = Fixture::group("a");
     let first = it.pull(A);
-    (0..KEY_HELD_MAX / 1_000 + 1).for_each(|_| it.publish(&"a".repeat(1_000)));
+    (0..KEY_HELD_MAX.normal() / 1_000 + 1).for_each(|_| it.publish(&"a".repeat(1_000)));
     it.publish("b");
     assert_eq!(it.pull(A), []);
     it.settle(A, &first, ACK);

@@ -80,7 +80,7 @@ fn batch_that_takes_the_last_slot_is_stored() {
         Request::PublishBatch(items, Routed::default())
     };
     nodes.set_link(2, Link::Down);
-    for at in 1..BATCHES_MAX as u64 {
+    for at in 1..BATCHES_MAX.normal() as u64 {
         nodes.send(1, batch("waiting", at));
     }
     nodes.set_link(2, Link::Good);

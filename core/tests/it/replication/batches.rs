@@ -15,7 +15,7 @@ use crate::harness::cluster::replicas::{PARTITION, ReplicaCluster, ReplicaNode};
 use crate::is_long_tier;
 
 /// The messages of a large batch, which fills three `Append` messages.
-const LARGE: (u32, usize) = (12, APPEND_BYTES_MAX / 4);
+const LARGE: (u32, usize) = (12, APPEND_BYTES_MAX.normal() / 4);
 
 fn open(bytes: &Bytes) -> Record {
     Record::open(PARTITION, bytes.clone()).expect("record verifies")

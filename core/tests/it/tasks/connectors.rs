@@ -169,7 +169,7 @@ fn full_outbox_rejects_messages_until_it_drains() {
     let mut fixture = Fixture::new();
     fixture.cluster.env.tasks.hold_if = is_forward;
     let messages = || vec![message("out", vec![0; 1 << 20])];
-    let count = (OUTBOX_BYTES_MAX >> 20) as u64;
+    let count = (OUTBOX_BYTES_MAX.normal() >> 20) as u64;
     for version in 0..count {
         assert_eq!(fixture.commit(version, version, messages()), Done);
     }

@@ -257,7 +257,7 @@ fn oldest_idle_id_makes_room_and_an_open_transaction_stays() {
     let ids = ids.filter(|id| {
         TransactionRequest::partition_of(id) == TransactionRequest::partition_of(&open)
     });
-    let ids: Vec<SubscriptionId> = ids.take(TRANSACTIONAL_IDS_MAX).collect();
+    let ids: Vec<SubscriptionId> = ids.take(TRANSACTIONAL_IDS_MAX.normal()).collect();
     for id in &ids {
         fixture.id = id.clone();
         assert_eq!(fixture.init(1, None), Producer(producer(0)));

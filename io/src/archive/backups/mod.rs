@@ -14,7 +14,6 @@ use bytes::Bytes;
 use sprawl_core::backoff::Backoff;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::ClusterId;
-use sprawl_core::small_limits::Limit;
 use tokio::time::{Instant, sleep};
 
 use super::encrypted::{EncryptedStore, NO_ROOT_KEY, is_encrypted_object};
@@ -135,7 +134,7 @@ impl BackupStore {
             let after = all.last().cloned().unwrap_or_default();
             let list = || self.objects.list(prefix, &after);
             let page = request("list", prefix, Duration::ZERO, list).await?;
-            let is_last = !Limit::ListedObjects.is_reached(page.len(), LISTED_MAX);
+            let is_last = !LISTED_MAX.is_reached(page.len());
             if page.first().is_some_and(|first| *first <= after) {
                 return Err(ArchiveReadError::Away(format!("the listing of {prefix} repeats")));
             }

@@ -92,7 +92,7 @@ impl ArchiveClient {
             (_, object) = pack_entries(home.partition, &moved).await.ok_or_else(empty)?;
         }
         let name = segment.name(home.cluster, home.partition);
-        let tail = object.len().saturating_sub(TAIL_BYTES as usize);
+        let tail = object.len().saturating_sub(TAIL_BYTES.normal() as usize);
         let upload = || -> ObjectFuture<'_, ()> {
             let upload = self.upload_verified(home.cluster, &name, object.clone(), tail);
             Box::pin(async move { upload.await.map_err(ObjectError::from) })

@@ -41,7 +41,7 @@ const WRAPPINGS_MAX: usize = 64;
 /// Maximum size of a key object.
 const OBJECT_BYTES_MAX: u64 = 64 << 10;
 /// Maximum number of cached keys of other clusters.
-const FOREIGN_KEYS_MAX: usize = 4 * DATA_KEYS_MAX;
+const FOREIGN_KEYS_MAX: Limit<usize> = Limit::new(4 * DATA_KEYS_MAX, "foreign-keys", &[1, 2]);
 
 /// The reason why an archive key cannot be loaded or stored.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -206,7 +206,7 @@ impl ArchiveKeys {
         let key = unwrap_any(&name, &wrapped, &roots)?;
         let key = key.ok_or(ArchiveKeyError::Lost { name })?;
         let mut state = self.state();
-        if Limit::ForeignKeys.is_reached(state.foreign.len(), FOREIGN_KEYS_MAX) {
+        if FOREIGN_KEYS_MAX.is_reached(state.foreign.len()) {
             state.foreign.pop_first();
         }
         state.foreign.insert(key.id(), key.clone());
@@ -353,7 +353,7 @@ impl ArchiveKeys {
             let after = names.last().cloned().unwrap_or_default();
             let page = with_timeout(REQUEST_TIMEOUT, self.objects.list(&prefix, &after)).await;
             let page = page.map_err(ArchiveKeyError::List)?;
-            let is_last = !Limit::ListedObjects.is_reached(page.len(), LISTED_MAX);
+            let is_last = !LISTED_MAX.is_reached(page.len());
             names.extend(page);
             if is_last {
                 break;

@@ -245,7 +245,7 @@ impl ObjectStore for S3 {
     fn list<'a>(&'a self, prefix: &'a str, after: &'a str) -> ObjectFuture<'a, Vec<String>> {
         let list =
             self.client.list_objects_v2().bucket(&self.bucket).prefix(self.prefix.key(prefix));
-        let list = list.max_keys(LISTED_MAX as i32);
+        let list = list.max_keys(LISTED_MAX.normal() as i32);
         let list = if after.is_empty() { list } else { list.start_after(self.prefix.key(after)) };
         Box::pin(async move {
             let mut names = Vec::new();
@@ -266,8 +266,10 @@ impl ObjectStore for S3 {
                     names.extend((name != after).then(|| name.to_owned()));
                 }
                 token = found.next_continuation_token.filter(|token| !token.is_empty());
-                if names.len() >= LISTED_MAX || !found.is_truncated.unwrap_or(token.is_some()) {
-                    names.truncate(LISTED_MAX);
+                if names.len() >= LISTED_MAX.normal()
+                    || !found.is_truncated.unwrap_or(token.is_some())
+                {
+                    names.truncate(LISTED_MAX.normal());
                     return Ok(names);
                 }
                 if token.is_none() {

@@ -40,9 +40,9 @@ const SMALL_SHARE: u64 = 16;
 /// A background pass ends the active log file if 1/N of a full file is unused in it.
 const ACTIVE_UNUSED_SHARE: u64 = 4;
 /// A pass on a full disk copies about this many full files. The disk may have room after that.
-const URGENT_FILES_MAX: u64 = 64;
+const URGENT_FILES_MAX: Limit<u64> = Limit::new(64, "urgent-files", &[1, 2]);
 /// The number of rows from which no further file joins a round.
-pub(super) const ROUND_ROWS_MAX: usize = 65_536;
+pub(super) const ROUND_ROWS_MAX: Limit<usize> = Limit::new(65_536, "cleaner-rows", &[2, 16]);
 
 /// The state of a pass, reported after each copied row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -159,8 +159,7 @@ impl SegmentStore {
             let index = self.index();
             let mut copied = 0;
             files.retain(|id| {
-                let fits =
-                    copied < Limit::UrgentFiles.get(URGENT_FILES_MAX) * self.options.file_bytes;
+                let fits = copied < URGENT_FILES_MAX.get() * self.options.file_bytes;
                 copied += index.usage().get(*id).map_or(0, |usage| usage.live_bytes);
                 fits
             });
@@ -179,9 +178,7 @@ impl SegmentStore {
         let mut count = 0;
         for &id in files {
             bytes += self.index().usage().get(id).map_or(0, |usage| usage.live_bytes);
-            if count > 0
-                && (bytes > self.options.file_bytes
-                    || rows.len() >= Limit::CleanerRows.get(ROUND_ROWS_MAX))
+            if count > 0 && (bytes > self.options.file_bytes || rows.len() >= ROUND_ROWS_MAX.get())
             {
                 break;
             }

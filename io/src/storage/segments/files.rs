@@ -20,9 +20,10 @@ use sprawl_core::small_limits::Limit;
 use crate::storage::{CommitError, Usage};
 
 /// Bytes that an [`Appender`] collects for one write.
-const APPEND_BUFFER_BYTES: usize = 256 << 10;
+const APPEND_BUFFER_BYTES: Limit<usize> =
+    Limit::new(256 << 10, "append-buffer-bytes", &[300, 4_000]);
 /// The size up to which it is cheaper to copy bytes together than to write them as separate parts.
-const COPIED_BYTES_MAX: usize = 4 << 10;
+const COPIED_BYTES_MAX: Limit<usize> = Limit::new(4 << 10, "append-buffer-bytes", &[300, 4_000]);
 
 /// One directory of a file system. All operations may block.
 pub trait FileSystem: Send + Sync {
@@ -215,7 +216,7 @@ impl Appender {
 
     /// Appends `bytes`, and copies them only if they are few.
     pub(super) fn append_shared(&mut self, bytes: &Bytes) -> io::Result<()> {
-        if bytes.len() <= Limit::AppendBufferBytes.get(COPIED_BYTES_MAX) {
+        if bytes.len() <= COPIED_BYTES_MAX.get() {
             return self.append(bytes);
         }
         self.end_buffer();
@@ -240,7 +241,7 @@ impl Appender {
 
     fn on_appended(&mut self, bytes: usize) -> io::Result<()> {
         self.unwritten_bytes += bytes;
-        if self.unwritten_bytes > Limit::AppendBufferBytes.get(APPEND_BUFFER_BYTES) {
+        if self.unwritten_bytes > APPEND_BUFFER_BYTES.get() {
             self.flush()?;
         }
         Ok(())

@@ -33,7 +33,8 @@ const HEADER_BYTES: usize = 32;
 /// The polynomial of CRC32C, with the lowest bit first.
 const CRC32C_POLYNOMIAL: u32 = 0x82f6_3b78;
 /// The bytes that are read together with a header, which usually include the operations.
-const HEAD_READ_BYTES: usize = 512;
+// For the small values: it must cover the header.
+const HEAD_READ_BYTES: Limit<usize> = Limit::new(512, "frame-head-bytes", &[32, 64]);
 
 /// One change of the index. The order of the variants is part of the stored format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -185,7 +186,7 @@ impl StoredFrame {
         position: u64,
         length: u64,
     ) -> io::Result<Option<Self>> {
-        let head = read(position, Limit::FrameHeadBytes.get(HEAD_READ_BYTES))?;
+        let head = read(position, HEAD_READ_BYTES.get())?;
         let Some(mut header) = head.get(..HEADER_BYTES) else { return Ok(None) };
         let sequence = header.get_u64_le();
         let operation_bytes = header.get_u64_le();

@@ -24,13 +24,13 @@ use super::table::{BufferedTable, Changes, Key, Table, TableError, encode};
 use super::usage::UsageMap;
 
 /// The number of frames at which a flush is due. It limits the replay after a crash.
-const UNFLUSHED_FRAMES_MAX: u64 = 32_768;
+const UNFLUSHED_FRAMES_MAX: Limit<u64> = Limit::new(32_768, "unflushed-frames", &[16, 128]);
 /// The size of the buffered changes at which a flush is due.
 const BUFFERED_BYTES_MAX: usize = 8 << 20;
 /// The factor by which these limits are exceeded before writes wait for a flush.
 const OVERDUE_FACTOR: usize = 8;
 /// The number of rows that a deletion holds in memory at once.
-const REMOVED_ROWS_MAX: usize = 256;
+const REMOVED_ROWS_MAX: Limit<usize> = Limit::new(256, "removed-rows", &[1, 3]);
 
 /// The partition and the index of the next entry to migrate, as stored at [`Key::Migration`].
 pub(crate) type MigrationCursor = (u64, u64);
@@ -236,7 +236,7 @@ impl Index {
                 !row.as_ref().is_ok_and(|row| row.indexes.start >= indexes.end)
             };
             let rows = self.stored_rows(partition, from).take_while(is_affected);
-            let rows_max = Limit::RemovedRows.get(REMOVED_ROWS_MAX);
+            let rows_max = REMOVED_ROWS_MAX.get();
             let rows: Vec<Row> = rows.take(rows_max).collect::<Result<_, _>>()?;
             // Fewer rows than the limit mean that these are the last.
             from = rows.get(rows_max - 1).map_or(u64::MAX, |last| last.indexes.end);
@@ -325,8 +325,7 @@ impl Index {
     }
 
     fn exceeds_limits(&self, factor: usize) -> bool {
-        self.position.sequence - self.flushed.sequence
-            >= Limit::UnflushedFrames.get(UNFLUSHED_FRAMES_MAX) * factor as u64
+        self.position.sequence - self.flushed.sequence >= UNFLUSHED_FRAMES_MAX.get() * factor as u64
             || self.table.buffered_bytes() >= BUFFERED_BYTES_MAX * factor
     }
 

@@ -23,10 +23,10 @@ use crate::storage::{Batch, CommitError};
 pub const MARKER_FILE: &str = "synced";
 /// A file is preallocated by as much as it already holds, within these limits. The upper one is a
 /// share of the file's full size.
-const PREALLOCATED_BYTES_MIN: u64 = 128 << 10;
+const PREALLOCATED_BYTES_MIN: Limit<u64> = Limit::new(128 << 10, "preallocated-bytes", &[1, 512]);
 const PREALLOCATED_SHARE: u64 = 8;
 /// A frame of this size goes to the disk at once, while earlier ones are still being synced.
-const WRITEBACK_BYTES_MIN: u64 = 128 << 10;
+const WRITEBACK_BYTES_MIN: Limit<u64> = Limit::new(128 << 10, "writeback-bytes", &[1, 1_000]);
 
 /// A place between two frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,9 +93,8 @@ impl LogWriter {
         };
 
         if end > self.allocated {
-            let ahead = start
-                .max(Limit::PreallocatedBytes.get(PREALLOCATED_BYTES_MIN))
-                .min(self.file_bytes / PREALLOCATED_SHARE);
+            let ahead =
+                start.max(PREALLOCATED_BYTES_MIN.get()).min(self.file_bytes / PREALLOCATED_SHARE);
             let wanted = (end + ahead).min(self.file_bytes).max(end);
             // Without that much space, the write itself may still fit.
             if active.file().allocate(wanted).is_ok() {
@@ -114,7 +113,7 @@ impl LogWriter {
         // The index computes the places of entries from the frame's size.
         assert_eq!(active.position() - before, end - start, "a frame has the size in its header");
 
-        if Limit::WritebackBytes.is_reached(end - start, WRITEBACK_BYTES_MIN) {
+        if WRITEBACK_BYTES_MIN.is_reached(end - start) {
             active.file().start_writeback(start, end - start);
         }
         self.position = Position { byte: end, sequence, ..self.position };

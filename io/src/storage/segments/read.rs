@@ -25,7 +25,7 @@ use super::table::{Key, TableError};
 use crate::storage::{Cell, ReadError, ReadRange};
 
 /// The most corrupt entries that are skipped in search of the first requested one.
-const CORRUPT_SKIPS_MAX: usize = 4_096;
+const CORRUPT_SKIPS_MAX: Limit<usize> = Limit::new(4_096, "corrupt-skips", &[2, 8]);
 
 impl SegmentStore {
     /// Reads and verifies messages, skipping control records.
@@ -271,11 +271,7 @@ impl SkippedEntries {
     fn add(&mut self, failure: ReadFailure) -> Result<(), ReadFailure> {
         self.first.get_or_insert(failure);
         self.count += 1;
-        if self.count > Limit::CorruptSkips.get(CORRUPT_SKIPS_MAX) {
-            self.resolve(false)
-        } else {
-            Ok(())
-        }
+        if self.count > CORRUPT_SKIPS_MAX.get() { self.resolve(false) } else { Ok(()) }
     }
 
     /// Fails with the first skipped entry, unless a later one shows that none was wanted.

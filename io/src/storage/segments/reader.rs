@@ -22,11 +22,11 @@ use super::table::TableError;
 use crate::storage::{DamagedPart, ReadError};
 
 /// The most extents and files that are looked up at once.
-const PLANNED_EXTENTS_MAX: usize = 4_096;
+const PLANNED_EXTENTS_MAX: Limit<usize> = Limit::new(4_096, "planned-extents", &[1, 4]);
 const PLANNED_FILES_MAX: usize = 8;
 /// Extents that are at most this far apart are read with one call, up to `SPAN_BYTES_MAX`.
-const GAP_BYTES_MAX: u64 = 512;
-const SPAN_BYTES_MAX: u64 = 1 << 20;
+const GAP_BYTES_MAX: Limit<u64> = Limit::new(512, "read-gap-bytes", &[1, 64]);
+const SPAN_BYTES_MAX: Limit<u64> = Limit::new(1 << 20, "read-span-bytes", &[200, 2_000]);
 
 const BAD_LENGTH: &str = "the entry's length is corrupt, or it is cut off";
 const MISSING: &str = "the entry is missing";
@@ -201,7 +201,7 @@ impl<'a> EntryReader<'a> {
             self.planned.push_back(PlannedRead { indexes, place: Ok((file.clone(), *extent)) });
             if left.entries == 0
                 || left.bytes == 0
-                || self.planned.len() >= Limit::PlannedExtents.get(PLANNED_EXTENTS_MAX)
+                || self.planned.len() >= PLANNED_EXTENTS_MAX.get()
             {
                 return Ok(false);
             }
@@ -226,8 +226,8 @@ impl<'a> EntryReader<'a> {
         for planned in &self.planned {
             let Ok((other, extent)) = &planned.place else { break };
             let is_close = Arc::ptr_eq(other, &file)
-                && (end..=end + Limit::ReadGapBytes.get(GAP_BYTES_MAX)).contains(&extent.position)
-                && extent.end_position() - start <= Limit::ReadSpanBytes.get(SPAN_BYTES_MAX);
+                && (end..=end + GAP_BYTES_MAX.get()).contains(&extent.position)
+                && extent.end_position() - start <= SPAN_BYTES_MAX.get();
             if count > 0 && !is_close {
                 break;
             }
@@ -280,9 +280,7 @@ impl<'a> EntryReader<'a> {
         self.plan()?;
         let places = || self.planned.iter().filter_map(|planned| planned.place.as_ref().ok());
         for ((_, previous), (file, extent)) in places().zip(places().skip(1)) {
-            if extent.position.abs_diff(previous.end_position())
-                > Limit::ReadGapBytes.get(GAP_BYTES_MAX)
-            {
+            if extent.position.abs_diff(previous.end_position()) > GAP_BYTES_MAX.get() {
                 file.prefetch(extent.position, extent.bytes.into());
             }
         }

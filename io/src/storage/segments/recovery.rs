@@ -35,7 +35,7 @@ use super::usage::UsageMap;
 use crate::storage::OpenError;
 
 /// The size of the parts in which unsynced frames are written again.
-const REWRITE_BYTES: u64 = 1 << 20;
+const REWRITE_BYTES: Limit<u64> = Limit::new(1 << 20, "rewrite-bytes", &[4_096, 16_384]);
 
 /// A store after recovery. Everything in it is durable.
 pub(super) struct Recovered {
@@ -113,7 +113,7 @@ fn make_durable(file: &dyn File, unsynced_from: Option<u64>, end: u64) -> std::i
         Some(from) if !is_planted("recovered-frames-not-rewritten") => from,
         Some(_) | None => end,
     };
-    let step_bytes = Limit::RewriteBytes.get(REWRITE_BYTES);
+    let step_bytes = REWRITE_BYTES.get();
     for position in (from..end).step_by(step_bytes as usize) {
         let content = file.read_at(position, step_bytes.min(end - position) as usize)?;
         file.write_at(position, &content)?;

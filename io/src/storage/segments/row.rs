@@ -20,11 +20,11 @@ use super::files::{Appender, FileId};
 use super::table::{TableError, decode, encode};
 
 /// The size up to which entries share an extent. A read fetches whole extents.
-const EXTENT_BYTES_MAX: usize = 64 << 10;
+const EXTENT_BYTES_MAX: Limit<usize> = Limit::new(64 << 10, "extent-bytes", &[200, 2_000]);
 /// The size of the length that precedes each entry.
 pub(super) const LENGTH_BYTES: usize = 4;
 /// A row is full at this many extents, or this many bytes of entries.
-const ROW_EXTENTS_MAX: usize = 128;
+const ROW_EXTENTS_MAX: Limit<usize> = Limit::new(128, "row-extents", &[2, 8]);
 const ROW_BYTES_MAX: u64 = 4 << 20;
 
 /// Consecutive entries of one partition that are adjacent in a file, each preceded by its length.
@@ -58,7 +58,7 @@ impl Extent {
 
     /// Adds `next` if it directly follows this extent, and both fit into one.
     pub(super) fn absorb(&mut self, next: &Self) -> bool {
-        let bytes_max = Limit::ExtentBytes.get(EXTENT_BYTES_MAX);
+        let bytes_max = EXTENT_BYTES_MAX.get();
         let fits = next.first == self.end()
             && next.position == self.end_position()
             // Reads assume that within an extent the offset grows by at most one per entry.
@@ -141,7 +141,7 @@ impl Row {
         let span = self.extents.first().zip(self.extents.last());
         let span = span.map_or(0, |(first, last)| last.end_position() - first.position);
         (self.indexes.end, self.file) == (first, file)
-            && self.extents.len() < Limit::RowExtents.get(ROW_EXTENTS_MAX)
+            && self.extents.len() < ROW_EXTENTS_MAX.get()
             && (span < ROW_BYTES_MAX || self.bytes() < ROW_BYTES_MAX)
     }
 

@@ -5,7 +5,6 @@
 //! cleaner survey each complete log file once, and copy only its scattered rows.
 
 use sprawl_core::ids::PartitionId;
-use sprawl_core::small_limits::Limit;
 
 use super::cleaner::{CleanerObserver, CleanerProgress, ROUND_ROWS_MAX};
 use super::files::{FileId, failure};
@@ -81,7 +80,7 @@ impl SegmentStore {
         let mut survey = lock(&self.survey);
         survey.last_file = Some(file);
         if survey.bytes < self.options.file_bytes / ROUND_SHARE
-            && survey.rows.len() < Limit::CleanerRows.get(ROUND_ROWS_MAX)
+            && survey.rows.len() < ROUND_ROWS_MAX.get()
         {
             return Ok(None);
         }

@@ -13,7 +13,6 @@ use sprawl_core::broker::origin_headers::is_for_other;
 use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::ids::{NUMBER_MAX, Offset, TopicName};
 use sprawl_core::key_order::KeyOrder;
-use sprawl_core::small_limits::Limit;
 use sprawl_core::streams::{Document, Value};
 use sprawl_core::tasks::connectors::{Deferral, Release};
 use sprawl_core::zoo::is_planted;
@@ -106,7 +105,7 @@ impl Connectors {
         count: u32,
     ) -> Result<Vec<Page>, ServiceError> {
         let read = |number| self.sink_page(topic, number, Offset(NUMBER_MAX), 1, Duration::ZERO);
-        let commands_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
+        let commands_max = CONCURRENT_COMMANDS_MAX.get();
         stream::iter(0..count).map(read).buffered(commands_max).try_collect().await
     }
 

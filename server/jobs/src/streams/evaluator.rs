@@ -20,7 +20,7 @@ use super::slots::{QuerySlot, interrupted, run_blocking};
 use crate::Jobs;
 
 /// The fuel after which a slice takes no further row.
-const SLICE_FUEL_MAX: u64 = 4_000_000;
+const SLICE_FUEL_MAX: Limit<u64> = Limit::new(4_000_000, "query-slice-fuel", &[1, 100]);
 
 /// A row for a query.
 pub(super) enum QueryInput {
@@ -105,7 +105,7 @@ fn push_some(
     mut rows: VecDeque<QueryInput>,
     env: &Environment<'_>,
 ) -> Result<VecDeque<QueryInput>, StateTooLarge> {
-    while !Limit::QuerySliceFuel.is_reached(env.fuel(), SLICE_FUEL_MAX)
+    while !SLICE_FUEL_MAX.is_reached(env.fuel())
         && let Some(row) = rows.pop_front()
     {
         match row {

@@ -11,7 +11,6 @@ use sprawl_core::broker::tombstone_copies::may_need_copies;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{NUMBER_MAX, Offset, PartitionId, TopicName};
 use sprawl_core::key_order::KeyOrder;
-use sprawl_core::small_limits::Limit;
 use sprawl_server_service::groups::commands::{CHANGE_WAIT, CONCURRENT_COMMANDS_MAX};
 use sprawl_server_service::messages::fetch::{FetchRequest, MESSAGES_MAX};
 use sprawl_server_service::{Caller, ErrorKind, Page, ServiceError, response};
@@ -158,7 +157,7 @@ impl Jobs {
     ) -> Result<Vec<PartitionCursor>, ServiceError> {
         let cursors = stream::iter(0..self.service.partition_count(topic));
         let cursors = cursors.map(|partition| self.open_cursor(topic, partition));
-        let commands_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
+        let commands_max = CONCURRENT_COMMANDS_MAX.get();
         cursors.buffered(commands_max).try_collect().await
     }
 

@@ -9,7 +9,7 @@ use sprawl_core::small_limits::Limit;
 use sprawl_server_service::messages::fetch::MESSAGES_MAX;
 
 /// The bytes that the pages of all partitions aim at together.
-const PAGES_BYTES: usize = 16 << 20;
+const PAGES_BYTES: Limit<usize> = Limit::new(16 << 20, "live-query-page-bytes", &[200, 2_000]);
 
 /// One page for each partition, by the partition's number.
 pub(super) struct MergedPages(Vec<BufferedPage>);
@@ -38,7 +38,7 @@ impl MergedPages {
     /// Stores the next page of a partition that has no buffered message.
     pub(super) fn fill(&mut self, partition: usize, records: Vec<Record>) {
         let bytes: usize = records.iter().map(Record::len).sum();
-        let share = Limit::LiveQueryPageBytes.applied_to(bytes, PAGES_BYTES / self.0.len());
+        let share = PAGES_BYTES.resized(PAGES_BYTES.normal() / self.0.len()).applied_to(bytes);
         let page = &mut self.0[partition];
         if let Some(count) = (share * records.len()).checked_div(bytes) {
             page.count_max = count.clamp(1, MESSAGES_MAX);

@@ -183,7 +183,7 @@ impl Jobs {
                 is_newer_than_job,
             })
         });
-        inputs.buffered(CONCURRENT_COMMANDS_MAX).try_collect().await
+        inputs.buffered(CONCURRENT_COMMANDS_MAX.normal()).try_collect().await
     }
 
     /// Returns the offset and the time of the first message that a new cursor reads. Without one,

@@ -219,7 +219,8 @@ impl Jobs {
         partitions.dedup();
         // Out of order, so that a task that does not respond delays no other job.
         let reports = stream::iter(jobs).map(|(job, tasks)| self.ask_tasks(job, tasks, deadline));
-        let reports = reports.buffer_unordered(CONCURRENT_COMMANDS_MAX).collect::<Vec<_>>();
+        let reports =
+            reports.buffer_unordered(CONCURRENT_COMMANDS_MAX.normal()).collect::<Vec<_>>();
         let stats = timeout(wait, self.service.partition_stats(partitions));
         let (stats, mut reports) = future::join(stats, reports).await;
         reports.sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));

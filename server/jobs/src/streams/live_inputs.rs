@@ -28,7 +28,7 @@ pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time by which a message's timestamp may precede its arrival in an idle partition.
 const ARRIVAL_DELAY_MAX: Duration = Duration::from_secs(2);
 /// The bytes that a fetch aims at, judging by the sizes of the partition's previous messages.
-const PAGE_BYTES: usize = 256 << 10;
+const PAGE_BYTES: Limit<usize> = Limit::new(256 << 10, "live-query-page-bytes", &[200, 2_000]);
 /// The number of messages of a partition's first fetch.
 const FIRST_PAGE_MESSAGES: usize = 16;
 /// The pause before the writer of a topic is asked for its progress again.
@@ -228,7 +228,7 @@ impl Input {
 
     fn accept(&mut self, page: Page) {
         let bytes: usize = page.records.iter().map(Record::len).sum();
-        let page_bytes = Limit::LiveQueryPageBytes.applied_to(bytes, PAGE_BYTES);
+        let page_bytes = PAGE_BYTES.applied_to(bytes);
         if let Some(count) = (page_bytes * page.records.len()).checked_div(bytes) {
             self.count_max = count.clamp(1, MESSAGES_MAX);
             self.last_message = Instant::now();

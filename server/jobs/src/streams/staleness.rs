@@ -77,7 +77,7 @@ impl Jobs {
                 })
             });
         }
-        let mut reasons = stream::iter(checks).buffered(CONCURRENT_COMMANDS_MAX);
+        let mut reasons = stream::iter(checks).buffered(CONCURRENT_COMMANDS_MAX.normal());
         while let Some(reason) = reasons.next().await {
             if reason.is_some() {
                 return reason;

@@ -13,7 +13,7 @@ use super::batch::BATCH_HEADER_BYTES;
 /// The maximum size of a request without its records, which is enough for 14,000 batches.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 /// The number of bytes that are read and discarded at once.
-const DISCARD_BYTES: usize = 64 << 10;
+const DISCARD_BYTES: Limit<usize> = Limit::new(64 << 10, "kafka-discard-bytes", &[100, 1_000]);
 /// The first version with compact lengths and tagged fields, and the first with topic ids.
 const FLEXIBLE_VERSION: i16 = 9;
 const TOPIC_ID_VERSION: i16 = 13;
@@ -73,7 +73,7 @@ impl<R: AsyncRead + Unpin> Copier<R> {
         }
         self.copy(header).await?;
         let end = self.kept.len();
-        let step_bytes = Limit::KafkaDiscardBytes.applied_to(length, DISCARD_BYTES);
+        let step_bytes = DISCARD_BYTES.applied_to(length);
         for position in (header..length).step_by(step_bytes) {
             self.copy(step_bytes.min(length - position)).await?;
             self.kept.truncate(end);

@@ -14,7 +14,7 @@ use super::response::splice;
 /// The largest distance between two offsets of one batch.
 const OFFSET_DELTA_MAX: u64 = i32::MAX as u64;
 /// The size from which stored records are sent from where they are, and not copied.
-const SHARED_BYTES_MIN: usize = 2 << 10;
+const SHARED_BYTES_MIN: Limit<usize> = Limit::new(2 << 10, "kafka-shared-bytes", &[1, 200]);
 const LOG_APPEND_TIME_FLAG: i16 = 0x08;
 /// Version 0 of a commit marker. For an abort marker, clients would look for its transaction.
 const MARKER_KEY: [u8; 4] = [0, 0, 0, 1];
@@ -121,7 +121,7 @@ impl BatchWriter {
         let checksum = |head: &[u8]| entry.batch_checksum(of, head, &stored);
         self.write_header(&batch, flag | compression as i16, stored.records.len(), checksum);
         let records = stored.records;
-        if Limit::KafkaSharedBytes.is_reached(records.len(), SHARED_BYTES_MIN) {
+        if SHARED_BYTES_MIN.is_reached(records.len()) {
             self.shared.push((self.buffer.len(), records));
         } else {
             self.buffer.extend_from_slice(&records);

@@ -11,7 +11,6 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{NAME_BYTES_MAX, SubscriptionId, TopicName};
-use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::groups::{
     ClassicAction, ClassicDescription, ClassicError, ClassicJoin, ClassicMember, ClassicReply,
     ClassicState, Committer, ConsumerDescription, ConsumerError, GroupAction, GroupReply,
@@ -335,7 +334,7 @@ impl Kafka {
             .cloned()
             .collect();
         let listed = stream::iter(groups).map(|id| self.listed_group(caller, id));
-        let commands_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
+        let commands_max = CONCURRENT_COMMANDS_MAX.get();
         let listed: Vec<_> = listed.buffered(commands_max).try_collect().await?;
         Ok(listed.into_iter().flatten().collect())
     }

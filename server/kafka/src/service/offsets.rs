@@ -28,7 +28,7 @@ use tokio::time::Instant;
 use crate::Kafka;
 
 /// The maximum number of cursors that one request reads at once.
-const CONCURRENT_READS_MAX: usize = 64;
+const CONCURRENT_READS_MAX: Limit<usize> = Limit::new(64, "kafka-offset-reads", &[1, 2]);
 
 /// A topic, and the number of one of its partitions.
 pub(crate) type TopicPartition = (TopicName, u32);
@@ -242,7 +242,7 @@ impl Kafka {
             Ok(_) | Err(_) => return Err(bad_reply()),
         };
         let keys: Vec<_> = partitions.iter().map(|(key, _)| key.clone()).zip(pending).collect();
-        let reads_max = Limit::KafkaOffsetReads.applied_to(keys.len(), CONCURRENT_READS_MAX);
+        let reads_max = CONCURRENT_READS_MAX.applied_to(keys.len());
         let reads = stream::iter(keys)
             .map(|(key, pending)| self.resolve_offset(group, key, pending, requires_stable));
         let results: Vec<_> = reads.buffer_unordered(reads_max).collect().await;

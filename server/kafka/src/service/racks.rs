@@ -17,7 +17,7 @@ use crate::Kafka;
 /// A consumer that returns from a follower is served by the leader for one to two such periods.
 const REDIRECT_PERIOD: Duration = Duration::from_secs(30);
 /// The maximum redirects per period. The leader serves further consumers until the next one.
-const REDIRECTS_MAX: usize = 65_536;
+const REDIRECTS_MAX: Limit<usize> = Limit::new(65_536, "kafka-redirects", &[2, 8]);
 
 /// The connections and partitions that this node recently redirected. It keeps a consumer from
 /// alternating between the leader and a follower that cannot serve it.
@@ -42,7 +42,7 @@ impl Redirects {
             recent.previous = if age < 2 * REDIRECT_PERIOD { ended } else { BTreeSet::new() };
             recent.period_start = Some(Instant::now());
         }
-        !Limit::KafkaRedirects.is_reached(recent.current.len(), REDIRECTS_MAX)
+        !REDIRECTS_MAX.is_reached(recent.current.len())
             && !recent.previous.contains(&key)
             && recent.current.insert(key)
     }

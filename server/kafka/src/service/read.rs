@@ -208,6 +208,18 @@ impl Kafka {
         }
     }
 
+    /// Returns the first retained offset of a partition that this node leads. Unlike the end, it is
+    /// also available from a leader in doubt, whose messages can still be read (rule R11).
+    pub(crate) async fn log_start(
+        &self,
+        caller: &Caller,
+        topic: &TopicName,
+        number: u32,
+    ) -> Result<Offset, ServiceError> {
+        self.service.access().authorize(caller, Need::DescribeTopic(topic.as_str()))?;
+        Ok(self.bounds_at(topic, number, Offset(0)).await?.start)
+    }
+
     /// Returns the bounds of a partition that this node leads.
     pub(crate) async fn log_bounds(
         &self,
@@ -224,13 +236,23 @@ impl Kafka {
         topic: &TopicName,
         number: u32,
     ) -> Result<LogBounds, ServiceError> {
+        self.bounds_at(topic, number, Offset(NUMBER_MAX)).await
+    }
+
+    /// Returns the bounds that a reader at `offset` gets.
+    async fn bounds_at(
+        &self,
+        topic: &TopicName,
+        number: u32,
+        offset: Offset,
+    ) -> Result<LogBounds, ServiceError> {
         let id = self.led_partition(&self.service.view(), topic, number)?.id;
         let watcher = Watcher {
             reader: self.new_reader(),
             isolation: Isolation::ReadUncommitted,
             accepts_follower: false,
         };
-        let found = self.watch(vec![(0, (id, Offset(0)))], watcher, Duration::ZERO);
+        let found = self.watch(vec![(0, (id, offset))], watcher, Duration::ZERO);
         found.await.pop().map_or(Err(Refused::NotReady.into()), |(_, bounds)| bounds)
     }
 

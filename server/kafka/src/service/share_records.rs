@@ -79,7 +79,7 @@ impl Kafka {
         let mut ends: BTreeMap<_, _> = partitions.iter().map(|one| (one.id, Offset(0))).collect();
         let topics = partitions.iter().map(|partition| &partition.topic);
         let allowed = self.service.quotas().fetch_bytes_max(caller, topics);
-        let bytes_max = limits.bytes_max.min(allowed).clamp(1, FETCH_BYTES_MAX);
+        let bytes_max = limits.bytes_max.min(allowed).clamp(1, FETCH_BYTES_MAX.normal());
         let mut share = self.service.read_budget().share(caller.share_key());
         let mut queued: Option<QueuedFetch<'_>> = None;
         let mut next_poll = Instant::now();

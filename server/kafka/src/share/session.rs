@@ -29,7 +29,7 @@ use crate::service::share_records::SharePartition;
 pub(super) const INITIAL_EPOCH: i32 = 0;
 pub(super) const FINAL_EPOCH: i32 = -1;
 /// The maximum number of records that a session holds. It then acquires no more.
-const HELD_MAX: usize = 10_000;
+const HELD_MAX: Limit<usize> = Limit::new(10_000, "kafka-held-records", &[16, 64]);
 
 /// A release counts as an attempt, and a rejected record becomes a dead letter.
 const RELEASE: Settlement = Settlement::Nack { delay: None, dead_letter: false };
@@ -93,7 +93,7 @@ impl ShareSession {
     /// Returns the number of further records that the session may hold.
     pub(super) fn room(&self) -> usize {
         let held = self.held.len();
-        Limit::KafkaHeldRecords.applied_to(held, HELD_MAX).saturating_sub(held)
+        HELD_MAX.applied_to(held).saturating_sub(held)
     }
 
     pub(super) fn hold(

@@ -102,13 +102,13 @@ async fn build_client(connection: &Connection) -> Result<Client, LinkError> {
 
 /// Decompresses a zstd frame of at most [`FRAME_BYTES_MAX`].
 fn decompress(compressed: &[u8]) -> Option<Vec<u8>> {
-    const STEP_BYTES: usize = 1 << 20;
+    const STEP_BYTES: Limit<usize> = Limit::new(1 << 20, "mirror-decompress-bytes", &[100, 1_000]);
     let mut context = zstd_safe::DCtx::create();
     let mut input = zstd_safe::InBuffer::around(compressed);
     let mut plain = Vec::new();
     let mut filled = 0;
     while filled < FRAME_BYTES_MAX {
-        plain.resize(filled + Limit::MirrorDecompressBytes.get(STEP_BYTES), 0);
+        plain.resize(filled + STEP_BYTES.get(), 0);
         let mut output = zstd_safe::OutBuffer::around(&mut plain[filled..]);
         let remaining = context.decompress_stream(&mut output, &mut input).ok()?;
         let written = output.pos();

@@ -17,7 +17,8 @@ use crate::Mqtt;
 const ROW_EXTRA_BYTES: u64 = 1_536;
 /// The part of the free space that one node may fill without asking again, and its maximum.
 const ALLOWANCE_DIVISOR: u64 = 16;
-const ALLOWANCE_BYTES_MAX: u64 = 32 << 20;
+const ALLOWANCE_BYTES_MAX: Limit<u64> =
+    Limit::new(32 << 20, "retained-allowance-bytes", &[2_000, 8_000]);
 
 impl Mqtt {
     /// Returns for each message whether it may be published.
@@ -51,7 +52,7 @@ impl Mqtt {
         let request = SessionRequest::AdmitRetained(self.settings().retained_bytes_max, writes);
         let reply = retry(|| self.service.mqtt().call_session_task(&request)).await?;
         let SessionReply::RetainedRoom(room) = reply else { return Err(unexpected_reply()) };
-        let allowance_max = Limit::RetainedAllowanceBytes.get(ALLOWANCE_BYTES_MAX);
+        let allowance_max = ALLOWANCE_BYTES_MAX.get();
         allowance.store((room.free / ALLOWANCE_DIVISOR).min(allowance_max), Ordering::Relaxed);
         for (at, _) in places.into_iter().zip(room.fits).filter(|(_, fits)| !fits) {
             admissions[at] = Err(SessionError::Full);

@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use sprawl_core::ids::TopicName;
+use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{MqttTopic, TopicFilter};
 use sprawl_server_service::messages::publish;
 use sprawl_server_service::mqtt::TopicMapping;
@@ -74,7 +75,7 @@ impl MqttSettings {
     pub const RULES_MAX: usize = 16;
     /// The maximum number of unacknowledged deliveries, whatever a client accepts. A persistent
     /// session stores all of them with each batch.
-    pub const WINDOW_MAX: u32 = 4_096;
+    pub const WINDOW_MAX: Limit<u32> = Limit::new(4_096, "mqtt-in-flight", &[2, 4]);
     /// The allowed values of [`packet_bytes_max`](Self::packet_bytes_max).
     pub const PACKET_BYTES_RANGE: RangeInclusive<usize> = (1 << 10)..=(4 << 20);
 

@@ -27,7 +27,7 @@ const EVENT_RETENTION: Duration = Duration::from_secs(24 * 3_600);
 /// The maximum number of events that wait to be stored. Further ones are only logged.
 const WAITING_EVENTS_MAX: usize = 100_000;
 /// The maximum number of events that are stored at once.
-const BATCH_EVENTS_MAX: usize = 256;
+const BATCH_EVENTS_MAX: Limit<usize> = Limit::new(256, "mqtt-event-batch", &[1, 4]);
 
 /// The state behind the topics.
 #[derive(Debug)]
@@ -119,7 +119,7 @@ impl Mqtt {
     }
 
     async fn store_events(self, mut events: mpsc::Receiver<MqttMessage>) {
-        let events_max = Limit::MqttEventBatch.get(BATCH_EVENTS_MAX);
+        let events_max = BATCH_EVENTS_MAX.get();
         loop {
             let mut batch = Vec::new();
             tokio::select! {

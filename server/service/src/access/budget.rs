@@ -15,7 +15,7 @@ use crate::quotas::lock;
 
 /// The size of a read that is allowed however full the budget is. Readers never wait for room,
 /// because one that is slow, or that waits for an object store, would then stop the others.
-const GRANT_BYTES_MIN: usize = 256 << 10;
+const GRANT_BYTES_MIN: Limit<usize> = Limit::new(256 << 10, "read-grant-bytes", &[1_000, 4_000]);
 /// One read gets at most this fraction of its client's room, so that reads shrink gradually.
 const GRANT_DIVISOR: usize = 8;
 
@@ -85,7 +85,7 @@ impl BudgetShare {
 
     /// Adds as much of `wanted` as one read may have, and returns that amount.
     pub fn grow_up_to(&mut self, wanted: usize) -> usize {
-        let grant_min = Limit::ReadGrantBytes.get(GRANT_BYTES_MIN);
+        let grant_min = GRANT_BYTES_MIN.get();
         self.grow_by(|room| wanted.min(grant_min.max(room / GRANT_DIVISOR)))
     }
 
@@ -152,8 +152,8 @@ mod tests {
         let mut shares: Vec<_> = (0..100).map(|_| budget.share(Source(1))).collect();
         let grants: Vec<_> = shares.iter_mut().map(|share| share.grow_up_to(50 * MIB)).collect();
         assert_eq!(grants[0], 16 * MIB);
-        assert_eq!(grants[99], GRANT_BYTES_MIN);
-        assert!(grants.iter().sum::<usize>() <= 64 * MIB + 100 * GRANT_BYTES_MIN);
+        assert_eq!(grants[99], GRANT_BYTES_MIN.normal());
+        assert!(grants.iter().sum::<usize>() <= 64 * MIB + 100 * GRANT_BYTES_MIN.normal());
         assert_eq!(budget.share(Source(2)).grow_up_to(4 * MIB), 4 * MIB);
         drop(shares);
         assert!(lock(&budget.0).held.is_empty());

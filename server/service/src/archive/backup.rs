@@ -10,7 +10,6 @@ use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::metadata::{CatalogChange, SettingKey, SettingScope, SettingValue, View};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::TopicName;
-use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use tokio::time::{Instant, sleep};
 
@@ -76,7 +75,7 @@ impl Archives<'_> {
             .flat_map(|topic| (0..topic.partitions.len() as u32).map(|at| (topic.name.clone(), at)))
             .collect();
         let uploads = stream::iter(partitions).map(|(topic, at)| self.back_up_partition(topic, at));
-        let commands_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
+        let commands_max = CONCURRENT_COMMANDS_MAX.get();
         uploads.buffered(commands_max).try_collect::<()>().await?;
         let view = self.service.view();
         let cluster = view.cluster.ok_or_else(ServiceError::timed_out)?;

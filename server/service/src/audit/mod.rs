@@ -35,7 +35,7 @@ const QUEUE_MAX: usize = 10_000;
 /// The slots of each queue that routine events cannot take, so that they displace no others.
 const QUEUE_RESERVED: usize = 2_000;
 /// The maximum number of events in one write.
-const BATCH_MAX: usize = 256;
+const BATCH_MAX: Limit<usize> = Limit::new(256, "audit-batch", &[1, 4]);
 /// The backoff after a failed write.
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 /// The length of the windows in which failures and denials are limited.
@@ -217,7 +217,7 @@ impl Destination {
     /// Waits for events, and returns those that are queued. Returns `None` if no more can come.
     async fn next_batch(&mut self) -> Option<Vec<Bytes>> {
         let mut batch = Vec::new();
-        let events_max = Limit::AuditBatch.get(BATCH_MAX);
+        let events_max = BATCH_MAX.get();
         (self.events.recv_many(&mut batch, events_max).await > 0).then_some(batch)
     }
 

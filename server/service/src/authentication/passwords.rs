@@ -31,7 +31,7 @@ const USER_BYTES_MAX: usize = 512;
 /// The time for which a verified password is accepted without hashing it or asking LDAP again.
 const CACHE_TTL: Duration = Duration::from_secs(30);
 /// The maximum number of verifications in progress.
-const VERIFICATIONS_MAX: usize = 256;
+const VERIFICATIONS_MAX: Limit<usize> = Limit::new(256, "password-verifications", &[2, 4]);
 /// The maximum wait of an attempt for the ones before it.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(15);
 
@@ -74,9 +74,7 @@ impl PasswordState {
             hasher: PasswordHasher::default(),
             user_guesses: Throttle::new(USER_GUESSES_MAX, USER_GUESS_INTERVAL),
             address_guesses: Throttle::new(ADDRESS_GUESSES_MAX, ADDRESS_GUESS_INTERVAL),
-            turns: (0..Limit::PasswordVerifications.get(VERIFICATIONS_MAX))
-                .map(|_| Mutex::new(()))
-                .collect(),
+            turns: (0..VERIFICATIONS_MAX.get()).map(|_| Mutex::new(())).collect(),
             cache: RecentTable::default(),
             key,
         }

@@ -63,7 +63,7 @@ impl Consequences<'_> {
                 cuts.push(self.cut_partition(topic, partition, removal));
             }
         }
-        let mut pending = pin!(stream::iter(cuts).buffered(CONCURRENT_COMMANDS_MAX));
+        let mut pending = pin!(stream::iter(cuts).buffered(CONCURRENT_COMMANDS_MAX.normal()));
         let all = async {
             let mut cuts = Vec::new();
             while let Some(cut) = pending.next().await {

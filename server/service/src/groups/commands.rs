@@ -11,6 +11,7 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::subscription::Subscription;
 use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{DiskId, SubscriptionId};
+use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::groups::{GroupAction, GroupDescription, GroupReply, GroupRequest};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -22,7 +23,7 @@ pub const CHANGE_WAIT: Duration = Duration::from_secs(10);
 /// The time after which a report omits the coordinators and partitions that have not responded.
 pub const REPORT_WAIT: Duration = Duration::from_secs(3);
 /// The maximum number of commands that one request has in flight.
-pub const CONCURRENT_COMMANDS_MAX: usize = 64;
+pub const CONCURRENT_COMMANDS_MAX: Limit<usize> = Limit::new(64, "concurrent-commands", &[2, 4]);
 /// The delays between attempts.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
 

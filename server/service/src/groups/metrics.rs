@@ -77,7 +77,7 @@ impl Groups<'_> {
         let ids: Vec<SubscriptionId> = ids.take(GROUPS_MAX).cloned().collect();
         let deadline = Instant::now() + SCRAPE_WAIT;
         let groups = stream::iter(ids).map(|id| self.coordinated_group(id, deadline));
-        let groups = groups.buffered(CONCURRENT_COMMANDS_MAX).collect::<Vec<_>>();
+        let groups = groups.buffered(CONCURRENT_COMMANDS_MAX.normal()).collect::<Vec<_>>();
         let (lags, groups) = future::join(self.group_lags(&view, cursors), groups).await;
         Ok(GroupMetrics { lags, subscriptions, groups: groups.into_iter().flatten().collect() })
     }

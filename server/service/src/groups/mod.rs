@@ -203,7 +203,7 @@ impl<'a> Groups<'a> {
         let deadline = Instant::now() + REPORT_WAIT;
         let infos =
             stream::iter(backlogs).map(|backlog| self.group_info(backlog, &visible, deadline));
-        let infos: Vec<_> = infos.buffered(CONCURRENT_COMMANDS_MAX).collect().await;
+        let infos: Vec<_> = infos.buffered(CONCURRENT_COMMANDS_MAX.normal()).collect().await;
         let mut infos: Vec<GroupInfo> = infos.into_iter().flatten().collect();
         self.add_lags(&mut infos).await;
         Ok(infos)

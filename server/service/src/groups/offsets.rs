@@ -14,7 +14,6 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::subscription::{StartFrom, Subscription};
 use sprawl_core::error::{GroupError, Refused};
 use sprawl_core::ids::{Generation, MemberId, Offset, SubscriptionId, TopicName};
-use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::groups::{GroupAction, OffsetsAction, OffsetsRequest};
 use tokio::time::Instant;
 
@@ -216,7 +215,8 @@ impl Groups<'_> {
         let resets = stream::iter(plan).map(|PlannedReset { key, target, .. }| {
             self.report_cursor(key, CursorAction::Reset(target), deadline)
         });
-        let reports: Vec<CursorReport> = resets.buffered(CONCURRENT_COMMANDS_MAX).collect().await;
+        let reports: Vec<CursorReport> =
+            resets.buffered(CONCURRENT_COMMANDS_MAX.normal()).collect().await;
         let failed = reports.iter().find_map(|one| Some((&one.key, one.position.as_ref().err()?)));
         let Some((key, error)) = failed else { return Ok(reports) };
         if reports.iter().all(|one| matches!(one.position, Err(ServiceError::Refused(_)))) {
@@ -241,7 +241,7 @@ impl Groups<'_> {
         // Unordered, so that a partition without a leader does not hold up those after it.
         let reads = stream::iter(keys).map(|key| self.report_cursor(key, read.clone(), deadline));
         let mut reports: Vec<CursorReport> =
-            reads.buffer_unordered(CONCURRENT_COMMANDS_MAX).collect().await;
+            reads.buffer_unordered(CONCURRENT_COMMANDS_MAX.normal()).collect().await;
         reports.sort_by(|one, other| one.key.order().cmp(&other.key.order()));
         reports
     }
@@ -275,7 +275,7 @@ impl Groups<'_> {
         }
         let targets =
             stream::iter(keys_read).map(|(key, current)| self.resolve_target(key, current, to));
-        let commands_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
+        let commands_max = CONCURRENT_COMMANDS_MAX.get();
         targets.buffered(commands_max).try_collect().await
     }
 

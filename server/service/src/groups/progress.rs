@@ -56,7 +56,7 @@ impl Groups<'_> {
             });
         }
         let groups: Vec<_> =
-            stream::iter(calls).buffer_unordered(CONCURRENT_COMMANDS_MAX).collect().await;
+            stream::iter(calls).buffer_unordered(CONCURRENT_COMMANDS_MAX.normal()).collect().await;
         for (id, group) in &groups {
             for member in &group.members {
                 for (topic, number) in &member.partitions {

@@ -198,7 +198,7 @@ impl Prefetcher {
             self.drained_pulls = 0;
             return;
         };
-        self.window = (self.window + self.window / 4 + 1).min(PULL_MAX);
+        self.window = (self.window + self.window / 4 + 1).min(PULL_MAX.normal());
         self.drained_pulls = self.drained_pulls.saturating_sub(1);
         if first.is_suspect() {
             self.has_overrun = self.recent.contains(&(first.partition, first.offset));

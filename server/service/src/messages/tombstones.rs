@@ -18,7 +18,6 @@ use sprawl_core::cluster::metadata::View;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, PartitionId, Source, TopicName};
 use sprawl_core::key_order::KeyOrder;
-use sprawl_core::small_limits::Limit;
 use sprawl_core::stray_keys::{self, StrayKeys};
 use tokio::time::timeout;
 
@@ -148,7 +147,7 @@ impl<'a> Tombstones<'a> {
         for partition in 0..self.service.partition_count(topic) {
             searches.push(self.find_stray_values(topic, partition, tombstones));
         }
-        let searches_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
+        let searches_max = CONCURRENT_COMMANDS_MAX.get();
         let results: Vec<SearchResult> =
             stream::iter(searches).buffered(searches_max).try_collect().await?;
         if results.iter().all(|result| result.values.is_empty()) {

@@ -37,9 +37,9 @@ const FIRST_SAMPLE_TIMEOUT: Duration = Duration::from_millis(1_800);
 /// The age at which a sample no longer counts, as when a shard hangs.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of series in one request, so that the response fits in a peer frame.
-const KEYS_MAX: usize = 100;
+const KEYS_MAX: Limit<usize> = Limit::new(100, "monitor-keys", &[2, 8]);
 /// Maximum number of nodes that one query asks at a time, and of requests that a node serves.
-const CONCURRENT_CALLS_MAX: usize = 64;
+const CONCURRENT_CALLS_MAX: Limit<usize> = Limit::new(64, "monitor-calls", &[2, 3]);
 /// The size in bytes below which a replica is not reported, and so counts as empty.
 const REPLICA_BYTES_MIN: u64 = 64 << 10;
 /// Maximum number of replica sizes in a response, so that it fits in a peer frame.
@@ -178,14 +178,14 @@ impl<'a> Monitoring<'a> {
             }
         };
         let requests = stream::poll_fn(|ctx| requests.poll_recv(ctx));
-        requests.for_each_concurrent(CONCURRENT_CALLS_MAX, respond).await;
+        requests.for_each_concurrent(CONCURRENT_CALLS_MAX.normal(), respond).await;
     }
 
     async fn on_peer_query(self, body: &[u8]) -> Option<Bytes> {
         match wire::decode(body).ok()? {
             PeerQuery::Sample => Some(wire::encode(&self.own_sample().await?).into()),
             PeerQuery::History { keys, .. } | PeerQuery::CopiedHistory { keys, .. }
-                if keys.len() > KEYS_MAX =>
+                if keys.len() > KEYS_MAX.normal() =>
             {
                 None
             }
@@ -232,7 +232,7 @@ impl<'a> Monitoring<'a> {
             let response = ask(disk);
             calls.push(async move { response.await.map(|response| (disk, response)) });
         }
-        let calls_max = Limit::MonitorCalls.get(CONCURRENT_CALLS_MAX);
+        let calls_max = CONCURRENT_CALLS_MAX.get();
         let responses: Vec<_> = stream::iter(calls).buffer_unordered(calls_max).collect().await;
         let responses: BTreeMap<DiskId, T> = responses.into_iter().flatten().collect();
         disks.retain(|disk| !responses.contains_key(disk));
@@ -328,7 +328,7 @@ impl<'a> Monitoring<'a> {
         let resolution = query.resolution;
         let since = query.since;
         let mut all: Option<NodeHistory> = None;
-        let keys_max = Limit::MonitorKeys.applied_to(query.keys.len(), KEYS_MAX);
+        let keys_max = KEYS_MAX.applied_to(query.keys.len());
         for keys in query.keys.chunks(keys_max) {
             let keys = keys.to_vec();
             let mut part: NodeHistory = if holder == self.service.identity().disk {

@@ -23,7 +23,7 @@ use crate::text_filter::TextFilter;
 use crate::{Caller, ErrorKind, ServiceError};
 
 /// The number of subscriptions after which a page takes no further sessions.
-const PAGE_SUBSCRIPTIONS_MAX: u32 = 10_000;
+const PAGE_SUBSCRIPTIONS_MAX: Limit<u32> = Limit::new(10_000, "mqtt-listed-subscriptions", &[1, 4]);
 /// The pause before a rejected request is repeated.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The time after which a scrape omits a partition that has not responded.
@@ -104,7 +104,7 @@ impl MqttStore<'_> {
         let found = self.matching_sessions(text, after, limit).await?;
         let MqttPage { items, next } = first_sessions(found, limit);
         let sessions = stream::iter(items).map(|summary| self.with_subscriptions(summary));
-        let commands_max = Limit::ConcurrentCommands.get(CONCURRENT_COMMANDS_MAX);
+        let commands_max = CONCURRENT_COMMANDS_MAX.get();
         let sessions: Vec<_> = sessions.buffered(commands_max).try_collect().await?;
         Ok(MqttPage { items: sessions.into_iter().flatten().collect(), next })
     }
@@ -361,8 +361,7 @@ fn first_sessions(found: MqttPage<SessionSummary>, limit: usize) -> MqttPage<Ses
     items.sort_unstable_by(|one, other| one.client.cmp(&other.client));
     let mut subscriptions = 0;
     let fitting = items.iter().take(limit).take_while(|one| {
-        let has_room =
-            !Limit::MqttListedSubscriptions.is_reached(subscriptions, PAGE_SUBSCRIPTIONS_MAX);
+        let has_room = !PAGE_SUBSCRIPTIONS_MAX.is_reached(subscriptions);
         subscriptions += one.subscriptions;
         has_room
     });

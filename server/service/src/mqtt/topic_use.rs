@@ -91,7 +91,8 @@ impl MqttStore<'_> {
                         checks.push(self.session_reads(summary.client, topic));
                     }
                 }
-                let mut checks = pin!(stream::iter(checks).buffered(CONCURRENT_COMMANDS_MAX));
+                let mut checks =
+                    pin!(stream::iter(checks).buffered(CONCURRENT_COMMANDS_MAX.normal()));
                 while let Some(reads) = checks.next().await {
                     *count += u64::from(reads?);
                 }

@@ -11,7 +11,7 @@ use crate::access::quota::Reservation;
 
 /// The size up to which a frame is not charged, so that acks get through even when the quota is
 /// exhausted.
-const SMALL_FRAME_BYTES: usize = 16 << 10;
+const SMALL_FRAME_BYTES: Limit<usize> = Limit::new(16 << 10, "unmetered-frame-bytes", &[20, 200]);
 
 /// A stream whose reads fail with `OutOfMemory` once the current frame exceeds the quota.
 pub struct MeteredStream<S> {
@@ -29,7 +29,7 @@ impl<S> MeteredStream<S> {
 
     /// Releases the bytes of a frame that is complete.
     pub fn end_frame(&mut self) {
-        let free_bytes = Limit::UnmeteredFrameBytes.get(SMALL_FRAME_BYTES);
+        let free_bytes = SMALL_FRAME_BYTES.get();
         if std::mem::take(&mut self.partial_bytes) > free_bytes {
             self.reservation.clear();
         }
@@ -46,8 +46,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for MeteredStream<S> {
         std::task::ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
         let more = buffer.filled().len() - before;
         self.partial_bytes += more;
-        let free_bytes =
-            Limit::UnmeteredFrameBytes.applied_to(self.partial_bytes, SMALL_FRAME_BYTES);
+        let free_bytes = SMALL_FRAME_BYTES.applied_to(self.partial_bytes);
         let within_quota = self.partial_bytes <= free_bytes || self.reservation.grow(more);
         Poll::Ready(if within_quota { Ok(()) } else { Err(io::ErrorKind::OutOfMemory.into()) })
     }

@@ -58,7 +58,7 @@ impl Pools<'_> {
         let subscription = view.subscriptions.get(&id.without_member());
         let first = subscription.and_then(|one| view.partitions_of(one).next());
         let shard = first.map_or(0, |partition| self.service.node().shard_of(partition.id).0);
-        self.claim(caller, Pool::CONSUMERS, shard, FairShare::within(PULLS_MAX))
+        self.claim(caller, Pool::CONSUMERS, shard, FairShare::within(PULLS_MAX.normal()))
     }
 
     /// Returns whether `wanted` new topics could reach the reserve, or lack memory. This is cheap.

@@ -17,7 +17,8 @@ use crate::topics::topic_settings::is_dead_letter_topic;
 use crate::{Caller, ServiceError};
 
 /// The maximum number of topics that are reserved at a time.
-const RESERVATIONS_MAX: usize = 10_000;
+const RESERVATIONS_MAX: small_limits::Limit<usize> =
+    small_limits::Limit::new(10_000, "topic-reservations", &[4, 8]);
 /// The time for which a topic stays reserved if the outcome of its creation is unknown.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -148,7 +149,7 @@ impl Usage {
                 return Err(self.ledger.reject(budget, Limit::Topics, &advice, retry_after));
             }
         }
-        if small_limits::Limit::TopicReservations.is_reached(pending.len(), RESERVATIONS_MAX) {
+        if RESERVATIONS_MAX.is_reached(pending.len()) {
             return Err(Refused::Overloaded("too many topics are being created").into());
         }
         pending.insert(name.clone(), now + RESERVATION_TIMEOUT);

@@ -15,7 +15,8 @@ use super::creation::TopicCounts;
 /// The interval at which the shards get new allowances.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of dead letters in one allowance. Like a batch, they can leave a debt.
-const ALLOWANCE_MAX: u64 = 256;
+const ALLOWANCE_MAX: small_limits::Limit<u64> =
+    small_limits::Limit::new(256, "dead-letter-allowance", &[4, 32]);
 
 impl Quotas<'_> {
     /// Charges dead letters to the owners of their routes, and lets further ones start.
@@ -49,7 +50,7 @@ impl Quotas<'_> {
                 && let Ok(Allowance { read, write, .. }) = self.actor_allowance(&actor)
                 && self.reserve_target(&route)
             {
-                let messages_max = small_limits::Limit::DeadLetterAllowance.get(ALLOWANCE_MAX);
+                let messages_max = ALLOWANCE_MAX.get();
                 let messages = messages_max.min(read.messages).min(write.messages);
                 allowances.insert(topic, Traffic::new(messages, read.bytes.min(write.bytes)));
             }

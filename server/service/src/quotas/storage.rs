@@ -17,7 +17,8 @@ use crate::{Caller, ServiceError};
 /// The pause between measurements.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of totals that are cached between measurements.
-const TOTALS_MAX: usize = 100_000;
+const TOTALS_MAX: small_limits::Limit<usize> =
+    small_limits::Limit::new(100_000, "quota-totals", &[1, 2]);
 
 /// The bytes on the disk of each partition's leader.
 pub(super) type PartitionSizes = BTreeMap<PartitionId, u64>;
@@ -40,7 +41,7 @@ type MeasuredQuotas = BTreeMap<AccessName, Vec<GrantPattern>>;
 impl StoredBytes {
     /// Returns the measured size of a budget's topics.
     pub(super) fn total(&mut self, view: &View, budget: &Budget) -> u64 {
-        if small_limits::Limit::QuotaTotals.is_reached(self.totals.len(), TOTALS_MAX) {
+        if TOTALS_MAX.is_reached(self.totals.len()) {
             self.totals.clear();
         }
         let total = self.totals.entry(budget.key());
@@ -49,7 +50,7 @@ impl StoredBytes {
 
     /// Returns the measured size of the default dead-letter topics of a budget's topics.
     fn dead_letter_total(&mut self, view: &View, budget: &Budget) -> u64 {
-        if small_limits::Limit::QuotaTotals.is_reached(self.dead_letter_totals.len(), TOTALS_MAX) {
+        if TOTALS_MAX.is_reached(self.dead_letter_totals.len()) {
             self.dead_letter_totals.clear();
         }
         let total = self.dead_letter_totals.entry(budget.key());

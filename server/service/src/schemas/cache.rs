@@ -17,7 +17,7 @@ use super::store::{Registry, SchemaReference};
 use crate::ServiceError;
 
 /// The maximum number of cached schemas.
-const ENTRIES_MAX: usize = 1_000;
+const ENTRIES_MAX: Limit<usize> = Limit::new(1_000, "cached-schemas", &[1, 2]);
 /// The maximum size of the texts from which the cached schemas were parsed, in bytes.
 const CACHED_BYTES_MAX: usize = 8 << 20;
 /// The maximum size of a schema with all that it refers to, directly or not, in bytes.
@@ -150,7 +150,7 @@ impl SchemaCache {
         if let Some(replaced) = entries.by_id.put(id, entry) {
             entries.bytes -= replaced.bytes;
         }
-        let entries_max = Limit::CachedSchemas.applied_to(entries.by_id.len(), ENTRIES_MAX);
+        let entries_max = ENTRIES_MAX.applied_to(entries.by_id.len());
         while (entries.by_id.len() > entries_max || entries.bytes > CACHED_BYTES_MAX)
             && let Some((_, evicted)) = entries.by_id.pop_lru()
         {

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use sprawl_core::ids::IdHash;
-use sprawl_core::small_limits::CHOICES;
-use sprawl_core::small_limits::Limit::{self, *};
+use sprawl_core::small_limits::shrink;
 
 use super::plan::ClusterPlan;
+use crate::limits::CHOICES;
+use crate::limits::Limit::{self, *};
 use crate::plan::SimRng;
 
 /// RNG stream that selects the share of limits to shrink.
@@ -187,7 +188,7 @@ impl SmallLimits {
         let percent = SimRng::new(seed, STREAM).pick(&[15, 30, 60]);
         let choose = |&(limit, values): &(Limit, &[u64])| {
             // The stream follows from the name, so a new limit changes no other limit of a seed.
-            let stream = IdHash::of(name_of(limit).as_bytes()).slot();
+            let stream = IdHash::of(limit.name().as_bytes()).slot();
             let mut rng = SimRng::new(seed, stream);
             let grows = HOLD_LONG_POLLS.contains(&limit) || HOLD_PEERS.contains(&limit);
             let scale = if grows { nodes.div_ceil(3) } else { 1 };
@@ -238,12 +239,13 @@ impl SmallLimits {
 
     /// Applies the values to all nodes that run on this thread.
     pub(super) fn install(&self) {
-        Limit::shrink(self.0.clone());
+        shrink(self.0.iter().map(|(limit, value)| (limit.name(), *value)));
     }
 
     /// Returns the names of the limits that a node has reached since [`Self::install`].
     pub(super) fn reached(&self) -> Vec<String> {
-        self.0.keys().copied().filter(|limit| limit.was_reached()).map(name_of).collect()
+        let reached = self.0.keys().filter(|limit| limit.was_reached());
+        reached.map(|limit| limit.name().to_owned()).collect()
     }
 }
 
@@ -252,9 +254,9 @@ impl TryFrom<BTreeMap<String, u64>> for SmallLimits {
 
     fn try_from(named: BTreeMap<String, u64>) -> Result<Self, String> {
         let resolve = |(name, value): (String, u64)| {
-            let Some((limit, values)) = CHOICES.iter().find(|(limit, _)| name_of(*limit) == name)
+            let Some((limit, values)) = CHOICES.iter().find(|(limit, _)| limit.name() == name)
             else {
-                let known: Vec<_> = CHOICES.iter().map(|(limit, _)| name_of(*limit)).collect();
+                let known: Vec<_> = CHOICES.iter().map(|(limit, _)| limit.name()).collect();
                 return Err(format!("unknown limit \"{name}\"; expected {}", known.join(", ")));
             };
             if value < values[0] {
@@ -271,20 +273,8 @@ impl TryFrom<BTreeMap<String, u64>> for SmallLimits {
 
 impl From<SmallLimits> for BTreeMap<String, u64> {
     fn from(limits: SmallLimits) -> Self {
-        limits.0.into_iter().map(|(limit, value)| (name_of(limit), value)).collect()
+        limits.0.into_iter().map(|(limit, value)| (limit.name().to_owned(), value)).collect()
     }
-}
-
-/// Returns the name of a limit in a plan, such as `task-load-page`.
-fn name_of(limit: Limit) -> String {
-    let mut name = String::new();
-    for letter in format!("{limit:?}").chars() {
-        if letter.is_ascii_uppercase() && !name.is_empty() {
-            name.push('-');
-        }
-        name.push(letter.to_ascii_lowercase());
-    }
-    name
 }
 
 #[cfg(test)]
@@ -325,12 +315,13 @@ mod tests {
     fn installed_values_lower_only_their_own_limits() {
         let limits = parse(r#"{"shard-reads": 4, "compaction-delay-ms": 500}"#).expect("valid");
         limits.install();
-        assert_eq!((ShardReads.get(256), ShardReads.get(3), PullReads.get(16)), (4, 3, 16));
-        assert_eq!(CompactionDelayMs.interval(Duration::MAX), Duration::from_millis(500));
-        assert!(!ShardReads.is_reached(3, 256) && limits.reached().is_empty());
-        assert!(ShardReads.is_reached(4, 256));
+        let reads = sprawl_core::small_limits::Limit::new(256_usize, "shard-reads", &[]);
+        assert_eq!([reads.get(), reads.resized(3).get(), PullReads.get(16)], [4, 3, 16]);
+        assert_eq!(CompactionDelayMs.get(Duration::MAX), Duration::from_millis(500));
+        assert!(!reads.is_reached(3) && limits.reached().is_empty());
+        assert!(reads.is_reached(4));
         assert_eq!(limits.reached(), ["shard-reads"]);
         SmallLimits::default().install();
-        assert_eq!(ShardReads.get(256), 256);
+        assert_eq!(reads.get(), 256);
     }
 }

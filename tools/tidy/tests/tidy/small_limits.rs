@@ -51,7 +51,6 @@ type Place = (String, String);
 struct Constant<'a> {
     name: &'a str,
     value: &'a str,
-    is_private: bool,
 }
 
 impl Constant<'_> {
@@ -76,46 +75,17 @@ fn integer_constants(code: &str) -> Vec<Constant<'_>> {
         let (name, rest) = declaration.split_once(": ")?;
         let (kind, value) = rest.split_once(" =")?;
         let is_integer = ["usize", "u64", "u32", "u16"].contains(&kind) && !name.contains(' ');
-        let is_private = !code[..at].ends_with("pub ") && !code[..at].ends_with(") ");
-        is_integer.then_some(Constant { name, value: value.trim(), is_private })
+        is_integer.then_some(Constant { name, value: value.trim() })
     };
     words(code, "const").filter_map(parse).collect()
 }
 
-/// Returns the names in the arguments of calls such as `Limit::PullReads.get(PULL_READS_MAX)`.
-fn shrunk_names(code: &str) -> BTreeSet<&str> {
-    let mut names = BTreeSet::new();
-    for at in words(code, "Limit").filter(|at| code[*at..].starts_with("Limit::")) {
-        let Some((_, rest)) = code[at..].split_once('(') else { continue };
-        let mut depth = 1;
-        let end = rest.find(|letter: char| {
-            depth += i32::from(letter == '(') - i32::from(letter == ')');
-            depth == 0
-        });
-        let arguments = &rest[..end.unwrap_or(0)];
-        names.extend(arguments.split(|letter: char| !letter.is_alphanumeric() && letter != '_'));
-    }
-    names
-}
-
-/// Returns the size constants that no file passes through a `Limit`.
+/// Returns the size constants that are plain integers instead of a `Limit`.
 fn fixed_sizes(sources: &[Source]) -> BTreeSet<Place> {
-    let mut shrunk_imports = BTreeSet::new();
-    for code in sources.iter().map(simulated_code) {
-        let mut names = shrunk_names(code);
-        for constant in integer_constants(code) {
-            names.remove(constant.name);
-        }
-        shrunk_imports.append(&mut names);
-    }
     let mut fixed = BTreeSet::new();
     for source in sources {
-        let code = simulated_code(source);
-        let shrunk = shrunk_names(code);
-        for constant in integer_constants(code) {
-            let is_shrunk = shrunk.contains(constant.name)
-                || (!constant.is_private && shrunk_imports.contains(constant.name));
-            if constant.is_large_size() && !is_shrunk {
+        for constant in integer_constants(simulated_code(source)) {
+            if constant.is_large_size() {
                 fixed.insert((source.path.clone(), constant.name.to_owned()));
             }
         }
@@ -140,7 +110,7 @@ fn exemptions(text: &str) -> BTreeSet<Place> {
 fn violations(sources: &[Source], exempt: &BTreeSet<Place>) -> Vec<String> {
     let fixed = fixed_sizes(sources);
     let unlisted = fixed.difference(exempt).map(|(path, name)| {
-        format!("{path}: pass {name} through a small_limits::Limit, or list it in {EXEMPTIONS}")
+        format!("{path}: make {name} a small_limits::Limit, or list it in {EXEMPTIONS}")
     });
     let stale = exempt
         .difference(&fixed)
@@ -159,10 +129,9 @@ fn detects_fixed_size_and_stale_exemption() {
         violations(&[Source::new("io/src/a.rs", text)], &exemptions(exempt)).len()
     };
     let fixed = "const PAGE_MAX: usize = 1 << 10;";
-    let shrunk = format!("{fixed} Limit::Page.is_reached(page.len(), PAGE_MAX)");
+    let shrunk = r#"const PAGE_MAX: Limit<usize> = Limit::new(1 << 10, "page", &[2]);"#;
     let listed = "format.'io/src/a.rs' = ['PAGE_MAX']";
     assert_eq!([count(fixed, ""), count(fixed, listed)], [1, 0]);
-    assert_eq!([count(&shrunk, ""), count(&shrunk, listed)], [0, 1]);
-    assert_eq!(count(&format!("{fixed} Limit::Page.get(1) < PAGE_MAX"), ""), 1);
+    assert_eq!([count(shrunk, ""), count(shrunk, listed)], [0, 1]);
     assert_eq!(count("const TRIES_MAX: u32 = 3; const WAIT_MS: u64 = 500;", ""), 0);
 }

@@ -27,20 +27,20 @@ use crate::zoo::is_planted;
 
 /// The maximum unacknowledged messages of a subscription in one partition. Retries that wait out a
 /// delay do not count.
-pub const WINDOW_MESSAGES_MAX: usize = 1_000;
+pub const WINDOW_MESSAGES_MAX: Limit<usize> = Limit::new(1_000, "window-messages", &[8, 32]);
 /// The maximum unacknowledged bytes of a subscription in one partition. The last message may exceed
 /// the limit.
 const WINDOW_BYTES_MAX: usize = 16 << 20;
 /// The maximum waiting retries of a subscription in one partition. At this limit the subscription
 /// receives no new messages until a retry is due.
-pub const RETRIES_MAX: usize = 1_000_000;
+pub const RETRIES_MAX: Limit<usize> = Limit::new(1_000_000, "waiting-retries", &[2, 8]);
 /// The maximum messages queued ahead of the backlog. Beyond it, a delayed message that becomes due
 /// is delivered in log order.
-pub const READY_MAX: usize = 10_000;
+pub const READY_MAX: Limit<usize> = Limit::new(10_000, "ready-messages", &[1, 3]);
 /// The maximum consecutive high-priority messages that overtake other messages.
 pub const URGENT_RUN_MAX: u32 = 8;
 /// The maximum consecutive messages that overtake low-priority messages.
-pub const NORMAL_RUN_MAX: u32 = 64;
+pub const NORMAL_RUN_MAX: Limit<u32> = Limit::new(64, "normal-run", &[1, 4]);
 /// The limit of a subscription that may receive every message.
 const NO_LIMIT: Offset = Offset(u64::MAX);
 
@@ -259,7 +259,7 @@ impl Subscriber {
             return 0;
         }
         let tracked = self.leases.len() + self.retrying.len() + self.dead_lettering.len();
-        Limit::WindowMessages.applied_to(tracked, WINDOW_MESSAGES_MAX).saturating_sub(tracked)
+        WINDOW_MESSAGES_MAX.applied_to(tracked).saturating_sub(tracked)
     }
 
     /// Whether the message is leased but has not been sent yet.
@@ -544,7 +544,7 @@ impl Subscriber {
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {
-        if self.leases.len() > WINDOW_MESSAGES_MAX {
+        if self.leases.len() > WINDOW_MESSAGES_MAX.normal() {
             return Err(format!(
                 "{} leases, the limit is {WINDOW_MESSAGES_MAX}",
                 self.leases.len()

@@ -10,7 +10,6 @@ use crate::broker::delivery::key_order::KEY_HELD_MAX;
 use crate::broker::delivery::priorities::{PRIORITIES, PriorityIndex};
 use crate::broker::log::CURSOR_RUNS_MAX;
 use crate::ids::{Offset, Priority};
-use crate::small_limits::Limit;
 use crate::zoo::is_planted;
 
 /// The part of a partition's state that decides which message is next.
@@ -88,7 +87,7 @@ impl Subscriber {
         self.scans.urgent_run = 0;
         if low.is_some() {
             self.scans.normal_run += u32::from(normal.is_some());
-            if normal.is_none() || self.scans.normal_run > Limit::NormalRun.get(NORMAL_RUN_MAX) {
+            if normal.is_none() || self.scans.normal_run > NORMAL_RUN_MAX.get() {
                 self.scans.normal_run = 0;
                 return low;
             }
@@ -115,8 +114,7 @@ impl Subscriber {
     /// Whether the cursor has too many ranges. Gaps left by delayed messages and waiting retries
     /// do not count: they have limits of their own.
     pub(in crate::broker::delivery) fn is_fragmented(&self, log: LogIndex<'_>) -> bool {
-        self.cursor.range_count()
-            >= Limit::CursorRuns.get(CURSOR_RUNS_MAX) + log.delayed.len() + self.parked.len()
+        self.cursor.range_count() >= CURSOR_RUNS_MAX.get() + log.delayed.len() + self.parked.len()
     }
 
     /// Whether a group replays messages whose priorities were dropped. They count as normal, so a
@@ -128,11 +126,8 @@ impl Subscriber {
     /// Whether the waiting retries have reached `RETRIES_MAX` or the held messages `KEY_HELD_MAX`,
     /// which stops new deliveries.
     pub(super) fn has_too_many_waiting(&self) -> bool {
-        Limit::WaitingRetries.is_reached(self.parked.len(), RETRIES_MAX)
-            || self
-                .keys
-                .as_ref()
-                .is_some_and(|keys| Limit::HeldMessages.is_reached(keys.held().len(), KEY_HELD_MAX))
+        RETRIES_MAX.is_reached(self.parked.len())
+            || self.keys.as_ref().is_some_and(|keys| KEY_HELD_MAX.is_reached(keys.held().len()))
     }
 
     fn is_deliverable(&self, offset: Offset, log: LogIndex<'_>) -> bool {
@@ -215,8 +210,7 @@ impl Subscriber {
         } else {
             self.scans.by_priority[usize::from(priority.number())]
         };
-        let is_left_to_scan =
-            offset >= scan && Limit::ReadyMessages.is_reached(self.ready.len(), READY_MAX);
+        let is_left_to_scan = offset >= scan && READY_MAX.is_reached(self.ready.len());
         if !is_left_to_scan && !self.cursor.contains(offset) && !self.is_tracked(offset) {
             self.ready.insert(offset, priority, self.cursor.attempts(offset));
         }
@@ -252,7 +246,7 @@ mod tests {
     #[test]
     fn fragmented_cursor_is_served_in_log_order_unless_the_gaps_are_delayed_messages() {
         let mut cursor = Cursor::at(ChangeIndex(1), Offset(0));
-        let last = Offset(2 * CURSOR_RUNS_MAX as u64);
+        let last = Offset(2 * CURSOR_RUNS_MAX.normal() as u64);
         (1..last.0).step_by(2).for_each(|done| cursor.acknowledge(Offset(done)));
         let mut priorities = PriorityIndex::default();
         priorities.insert(last, Priority::MAX);

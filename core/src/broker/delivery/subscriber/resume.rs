@@ -7,7 +7,6 @@ use crate::broker::delivery::InputTime;
 use crate::broker::delivery::priorities::PriorityIndex;
 use crate::broker::log::{Attempt, LeaseChange, LeaseState};
 use crate::ids::Offset;
-use crate::small_limits::Limit;
 use crate::time::WallTime;
 
 impl Subscriber {
@@ -24,8 +23,7 @@ impl Subscriber {
         for LeaseChange { offset, attempt, state } in self.cursor.take_leases() {
             match state {
                 LeaseState::Held(until) | LeaseState::Prefetched { until, .. }
-                    if !Limit::WindowMessages
-                        .is_reached(self.leases.len(), WINDOW_MESSAGES_MAX) =>
+                    if !WINDOW_MESSAGES_MAX.is_reached(self.leases.len()) =>
                 {
                     let left = lease_left(until, now.cluster, log_time, self.ack_wait());
                     let deadline = now.time + left;

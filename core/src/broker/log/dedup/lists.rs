@@ -27,14 +27,14 @@ use crate::small_limits::Limit;
 use crate::zoo::is_planted;
 
 /// The unlisted entries that make a list due: their size, or the number of their ids.
-const DUE_BYTES: u64 = 16 << 20;
-const DUE_IDS: u64 = 16_384;
+const DUE_BYTES: Limit<u64> = Limit::new(16 << 20, "checkpoint-bytes", &[300, 5_000]);
+const DUE_IDS: Limit<u64> = Limit::new(16_384, "id-list-ids", &[4, 32]);
 /// The size of unlisted entries from which a shard's round of checkpoints writes a list.
 const ROUND_BYTES_MIN: u64 = 64 << 10;
 /// The least size of entries per id that is worth a list. An id takes 22 bytes there.
 const BYTES_PER_ID_MIN: u64 = 256;
 /// The most ids in a list. Recovery replays the entries of older unlisted ones.
-const IDS_MAX: usize = 65_536;
+const IDS_MAX: Limit<usize> = Limit::new(65_536, "listed-ids", &[8, 48]);
 
 /// The lists that cover parts of a window.
 #[derive(Clone, Debug, Default)]
@@ -62,23 +62,16 @@ impl DedupWindow {
     /// Whether a list would save a recovery much more than it costs.
     pub(crate) fn is_list_due(&self, is_round: bool) -> bool {
         let (bytes, ids) = self.lists.unlisted;
-        let due = Limit::CheckpointBytes.get(DUE_BYTES);
+        let due = DUE_BYTES.get();
         // Simulated messages are small, so the price of an id shrinks with the limit.
-        let is_cheap = bytes >= ids * (BYTES_PER_ID_MIN * due / DUE_BYTES);
-        is_cheap
-            && (bytes >= due
-                || ids >= Limit::IdListIds.get(DUE_IDS)
-                || is_round && bytes >= ROUND_BYTES_MIN)
+        let is_cheap = bytes >= ids * (BYTES_PER_ID_MIN * due / DUE_BYTES.normal());
+        is_cheap && (bytes >= due || ids >= DUE_IDS.get() || is_round && bytes >= ROUND_BYTES_MIN)
     }
 
     /// Lists the ids that follow the previous list. `last` is the last applied entry.
     pub(crate) fn list(&self, last: EntryIndex) -> Option<IdList> {
         let listed = self.lists.places.back().map(|place| place.last);
-        let excess = self
-            .ids
-            .len()
-            .checked_sub(Limit::ListedIds.get(IDS_MAX) + 1)
-            .and_then(|at| self.ids.get(at));
+        let excess = self.ids.len().checked_sub(IDS_MAX.get() + 1).and_then(|at| self.ids.get(at));
         let skipped = listed.max(excess.map(|entry| entry.at)).unwrap_or_default();
         let first = self.first()?.max(skipped.next());
         let start = self.ids.count_before(|entry| entry.at < first);
@@ -119,7 +112,7 @@ impl DedupWindow {
         let (bytes, ids) = self.lists.unlisted;
         self.lists.unlisted = match &delta.kind {
             // Starting again keeps old small messages from deciding for new large ones.
-            _ if self.ids.len() == 0 || ids > Limit::ListedIds.get(IDS_MAX) as u64 => (0, 0),
+            _ if self.ids.len() == 0 || ids > IDS_MAX.get() as u64 => (0, 0),
             DeltaKind::Control(ControlRecord::Dedup(_)) => (bytes, ids),
             DeltaKind::Control(_) | DeltaKind::Message(..) => {
                 (bytes + u64::from(delta.bytes), ids + delta.identified().count() as u64)

@@ -18,11 +18,11 @@ use crate::time::WallTime;
 use crate::zoo::is_planted;
 
 /// The number of messages from which an uncompressed pack saves more than its expansion costs.
-const MESSAGES_MIN: usize = 8;
+const MESSAGES_MIN: Limit<usize> = Limit::new(8, "pack-messages", &[1, 2]);
 /// The size from which fewer messages are packed, to compress them.
-const COMPRESSED_BYTES_MIN: usize = 512;
+const COMPRESSED_BYTES_MIN: Limit<usize> = Limit::new(512, "compressed-pack-bytes", &[1, 100]);
 /// The size at which a run ends. A reader of one message reads its whole pack.
-const RUN_BYTES_MAX: usize = 64 << 10;
+const RUN_BYTES_MAX: Limit<usize> = Limit::new(64 << 10, "pack-run-bytes", &[500, 2_000]);
 /// The maximum size of a buffer shared by entries that are encoded together. The whole buffer stays
 /// allocated while a reader or the cache holds one of them.
 const SHARED_BUFFER_BYTES_MAX: usize = 16 << 10;
@@ -63,10 +63,8 @@ impl Packing {
     /// The compression of a pack of these messages, if they are worth one.
     fn choose(self, count: usize, bytes: usize) -> Option<Compression> {
         self.0.filter(|compression| {
-            let shrinks = *compression != Compression::None
-                && bytes >= Limit::CompressedPackBytes.get(COMPRESSED_BYTES_MIN);
-            (shrinks || Limit::PackMessages.is_reached(count, MESSAGES_MIN))
-                && bytes <= PACK_BYTES_MAX * 3 / 4
+            let shrinks = *compression != Compression::None && bytes >= COMPRESSED_BYTES_MIN.get();
+            (shrinks || MESSAGES_MIN.is_reached(count)) && bytes <= PACK_BYTES_MAX * 3 / 4
         })
     }
 
@@ -85,7 +83,7 @@ impl Packing {
 impl Run {
     /// Whether the run must be appended before a message of this timing and size is staged.
     pub(crate) fn ends_before(&self, timing: Timing, bytes: usize) -> bool {
-        self.timing != timing || self.bytes + bytes > Limit::PackRunBytes.get(RUN_BYTES_MAX)
+        self.timing != timing || self.bytes + bytes > RUN_BYTES_MAX.get()
     }
 }
 

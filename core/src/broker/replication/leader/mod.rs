@@ -15,6 +15,7 @@
 
 mod delegation;
 mod isr;
+mod probe;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,7 +34,6 @@ use crate::cluster::topic::Durability;
 use crate::error::ReadFailure;
 use crate::ids::{Boot, DiskId, EntryIndex, Epoch, PartitionId};
 use crate::marks::rare_branch;
-use crate::small_limits::Limit;
 use crate::time::Time;
 use crate::zoo::{Tally, is_planted, shuffle_if_planted};
 
@@ -546,13 +546,13 @@ impl Leader {
                 return;
             }
 
-            match ctx.replica.cache.entries(next, Limit::AppendBytes.get(APPEND_BYTES_MAX)) {
+            match ctx.replica.cache.entries(next, APPEND_BYTES_MAX.get()) {
                 Some(records) if !records.is_empty() => self.send_entries(to, records, ctx),
                 Some(_) | None => {
                     // This ends the loop. `on_read_done` sends the entries and continues.
                     progress.reading = Some(next);
                     let partition = self.id;
-                    let bytes_max = Limit::AppendBytes.get(APPEND_BYTES_MAX);
+                    let bytes_max = APPEND_BYTES_MAX.get();
                     let from = next;
                     ctx.duties.push(Action::Read {
                         partition,

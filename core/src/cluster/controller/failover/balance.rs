@@ -27,7 +27,6 @@ use crate::cluster::metadata::{IsrMember, Partition, REPLICATION_LEVEL, View};
 use crate::cluster::placement;
 use crate::cluster::placement::{Candidate, Candidates, Move, moves};
 use crate::ids::{ChangeIndex, DiskId, PartitionId};
-use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};
 
 /// The time for which the set of nodes must be stable before rebalancing starts.
@@ -262,8 +261,7 @@ impl Balancer {
         let is_incoming = |one: &&Arc<Partition>| elector.incoming_replicas(one).next().is_some();
         let moving = view.partitions.values().filter(is_incoming).take(MOVES_MAX).count();
         let sizes = self.stored.sizes(now);
-        let limit =
-            if sizes.is_some() { Limit::StepMoves.get(STEP_MOVES_MAX) } else { MOVES_MAX - moving };
+        let limit = if sizes.is_some() { STEP_MOVES_MAX.get() } else { MOVES_MAX - moving };
         if limit == 0 {
             return BTreeMap::new();
         }

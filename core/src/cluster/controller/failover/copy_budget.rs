@@ -11,9 +11,11 @@ use crate::ids::{DiskId, PartitionId};
 use crate::small_limits::Limit;
 
 /// The maximum number of moves that one step plans, which bounds the controller's pause.
-pub(super) const STEP_MOVES_MAX: usize = 512;
+// For the small values: an exchange takes two moves.
+pub(super) const STEP_MOVES_MAX: Limit<usize> = Limit::new(512, "step-moves", &[2, 4]);
 /// The total cost, in bytes, of the copies that a node receives, and of those that it sends.
-const NODE_COST_MAX: u64 = 1 << 30;
+// For the small values: a quarter of it must cover the cost of an empty partition.
+const NODE_COST_MAX: Limit<u64> = Limit::new(1 << 30, "node-copy-bytes", &[8 << 20, 32 << 20]);
 /// The cost of an empty partition, whose move still takes metadata changes and syncs.
 const COST_MIN: u64 = 2 << 20;
 /// The copies that always fit, so that a large or stalled one does not hold up all others.
@@ -50,9 +52,7 @@ impl<'a> CopyBudget<'a> {
 
     /// Charges all of these moves, or none and returns `false` if one of their nodes is too busy.
     pub(super) fn try_start(&mut self, moves: &[Move]) -> bool {
-        let has_room = |cost: Option<&u64>| {
-            cost.is_none_or(|cost| *cost < Limit::NodeCopyBytes.get(NODE_COST_MAX))
-        };
+        let has_room = |cost: Option<&u64>| cost.is_none_or(|cost| *cost < NODE_COST_MAX.get());
         let fits = moves.iter().all(|step| {
             let leader = self.view.partitions[&step.partition].leader;
             has_room(self.receiving.get(&step.to)) && has_room(self.sending.get(&leader))
@@ -65,7 +65,7 @@ impl<'a> CopyBudget<'a> {
 
     fn charge(&mut self, id: PartitionId, to: DiskId) {
         let rate = self.rates.and_then(|rates| rates.get(&id)).copied().unwrap_or_default();
-        let cost_max = Limit::NodeCopyBytes.get(NODE_COST_MAX) / NODE_COPIES_MIN;
+        let cost_max = NODE_COST_MAX.get() / NODE_COPIES_MIN;
         let cost = (self.sizes.of(id) + rate * TRAFFIC_SECONDS).clamp(COST_MIN, cost_max);
         *self.receiving.entry(to).or_default() += cost;
         *self.sending.entry(self.view.partitions[&id].leader).or_default() += cost;

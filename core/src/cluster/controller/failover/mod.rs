@@ -60,7 +60,7 @@ pub const LOG_ENDS_WAIT: Duration = Duration::from_millis(100);
 /// The maximum timeout for log end responses. Each full request to one node adds the initial one.
 pub const LOG_ENDS_WAIT_MAX: Duration = Duration::from_millis(400);
 /// The maximum number of partitions in one log end request.
-pub const LOG_ENDS_PARTITIONS_MAX: usize = 1_000;
+pub const LOG_ENDS_PARTITIONS_MAX: Limit<usize> = Limit::new(1_000, "log-ends-query", &[1, 3]);
 /// The minimum interval between elections that a slow ISR member causes in one partition.
 pub const SLOW_ELECTION_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum number of stored reports about slow or corrupt ISR members.
@@ -115,7 +115,7 @@ struct QueryRound {
 impl QueryRound {
     /// The nodes that have answered part of a large round. They are still working on the rest.
     fn busy_nodes(&self) -> BTreeSet<DiskId> {
-        if self.versions.len() < LOG_ENDS_PARTITIONS_MAX {
+        if self.versions.len() < LOG_ENDS_PARTITIONS_MAX.normal() {
             return BTreeSet::new();
         }
         self.ends.values().flat_map(|ends| ends.keys().copied()).collect()
@@ -464,13 +464,11 @@ impl Failover {
 
         // A node answers its requests in turn, so each full one needs time of its own.
         let most_partitions = by_node.values().map(Vec::len).max().unwrap_or_default();
-        let full_requests = (most_partitions / LOG_ENDS_PARTITIONS_MAX) as u32;
+        let full_requests = (most_partitions / LOG_ENDS_PARTITIONS_MAX.normal()) as u32;
         let wait = LOG_ENDS_WAIT * 2_u32.pow(self.timeouts.min(4));
         let deadline = now + wait.min(LOG_ENDS_WAIT_MAX) + LOG_ENDS_WAIT * full_requests;
         for (to, partitions) in by_node {
-            for part in partitions
-                .chunks(Limit::LogEndsQuery.applied_to(partitions.len(), LOG_ENDS_PARTITIONS_MAX))
-            {
+            for part in partitions.chunks(LOG_ENDS_PARTITIONS_MAX.applied_to(partitions.len())) {
                 let request = LogEndsQuery { number, partitions: part.to_vec(), is_drain: false };
                 out.push(FailoverAction::Ask { to, ask: request });
             }
@@ -678,7 +676,7 @@ impl Failover {
     ) {
         let nodes: Vec<(DiskId, Boot)> = std::mem::take(&mut self.failing).into_iter().collect();
         let mut parts = changes
-            .chunks(Limit::PartitionChanges.applied_to(changes.len(), PARTITION_CHANGES_MAX))
+            .chunks(PARTITION_CHANGES_MAX.applied_to(changes.len()))
             .map(<[PartitionChange]>::to_vec);
         if !nodes.is_empty() {
             let changes = parts.next().unwrap_or_default();

@@ -11,7 +11,6 @@ use crate::cluster::load::SizeReport;
 use crate::cluster::metadata::{Node, Partition, Pins, View};
 use crate::cluster::placement::{Candidates, Move, WeightedLoad};
 use crate::ids::{DiskId, PartitionId};
-use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The percentages of its share above which a node sheds bytes, and below which it takes them.
@@ -68,8 +67,7 @@ impl StoredBytes {
         let Some(sizes) = self.sizes(now).filter(|sizes| sizes.evens_out) else {
             return Vec::new();
         };
-        let mut exchanges =
-            Planner::new(elector, sizes, was_full).plan(Limit::StepMoves.get(STEP_MOVES_MAX) / 2);
+        let mut exchanges = Planner::new(elector, sizes, was_full).plan(STEP_MOVES_MAX.get() / 2);
         if exchanges.is_empty() {
             // Partitions that are moving may yet become free for an exchange.
             if elector.moves.is_empty() {

@@ -28,7 +28,7 @@ use crate::wire;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// The maximum number of attempts in flight, and of those that one step starts.
-const ATTEMPTS_MAX: usize = 512;
+const ATTEMPTS_MAX: Limit<usize> = Limit::new(512, "offset-writes", &[1, 2]);
 
 /// A group, and one of its partitions.
 pub(super) type Key = (GroupId, PartitionId);
@@ -110,7 +110,7 @@ impl Commits {
     /// Starts the attempts that are due, and drops the commits that no longer have a cursor.
     pub(super) fn send_due(&mut self, ctx: &mut TaskContext<'_>) {
         let now = ctx.now.since_start;
-        for _ in 0..Limit::OffsetWrites.get(ATTEMPTS_MAX) {
+        for _ in 0..ATTEMPTS_MAX.get() {
             if self.wakeup().is_none_or(|at| at > now) {
                 return;
             }
@@ -162,7 +162,7 @@ impl Commits {
 
     pub(super) fn wakeup(&self) -> Option<Time> {
         let (at, _) = self.queue.first()?;
-        if Limit::OffsetWrites.is_reached(self.in_flight.len(), ATTEMPTS_MAX) {
+        if ATTEMPTS_MAX.is_reached(self.in_flight.len()) {
             return None;
         }
         Some(*at)

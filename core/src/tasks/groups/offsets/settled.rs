@@ -37,12 +37,12 @@ use crate::wire;
 use crate::zoo::is_planted;
 
 /// The size of the rows from which none is added. Further offsets are read from their cursors.
-const BYTES_MAX: usize = 2 << 30;
+const BYTES_MAX: Limit<usize> = Limit::new(2 << 30, "settled-offset-bytes", &[1, 200]);
 /// The maximum numbers of imports that wait, and that are in flight.
-const QUEUED_MAX: usize = 65_536;
-const IN_FLIGHT_MAX: usize = 64;
+const QUEUED_MAX: Limit<usize> = Limit::new(65_536, "queued-imports", &[1, 2]);
+const IN_FLIGHT_MAX: Limit<usize> = Limit::new(64, "offset-imports", &[1, 2]);
 /// The most rows that one step deletes.
-const SWEPT_MAX: usize = 512;
+const SWEPT_MAX: Limit<usize> = Limit::new(512, "sweep-rows", &[2, 8]);
 
 /// The generation of a group's HTTP members, while it has none. Such members move cursors without
 /// the coordinator, so a row counts only in the generation in which it was written.
@@ -93,7 +93,7 @@ impl Settled {
         if old_bytes.is_some() && is_planted("settled-offset-kept") {
             return true;
         }
-        let has_room = ctx.paged(SETTLED_PREFIX).bytes < Limit::SettledOffsetBytes.get(BYTES_MAX);
+        let has_room = ctx.paged(SETTLED_PREFIX).bytes < BYTES_MAX.get();
         let value = vacancy.map(|generation| wire::encode(&(generation, row)));
         match value.filter(|value| has_room || Some(value.len()) <= old_bytes) {
             Some(value) => ctx.put(&name, value).is_ok(),
@@ -112,7 +112,7 @@ impl Settled {
     /// Schedules a read of a cursor. If it fails, the next request for the offset repeats it.
     pub(super) fn import(&mut self, key: Key, vacancy: Vacancy) {
         if let Some(generation) = vacancy
-            && !Limit::QueuedImports.is_reached(self.queued.len(), QUEUED_MAX)
+            && !QUEUED_MAX.is_reached(self.queued.len())
         {
             self.queued.insert(key, generation);
         }
@@ -142,7 +142,7 @@ impl Settled {
     }
 
     pub(super) fn on_timer(&mut self, ctx: &mut TaskContext<'_>) {
-        while self.in_flight.len() < Limit::OffsetImports.get(IN_FLIGHT_MAX)
+        while self.in_flight.len() < IN_FLIGHT_MAX.get()
             && let Some((key, generation)) = self.queued.pop_first()
         {
             let request = request_for(&key, CursorAction::ReadOffset, ctx.view);
@@ -156,17 +156,14 @@ impl Settled {
             row.is_none_or(|(key, (_, row))| is_obsolete(&key, &row, ctx.view))
         });
         let keys: Vec<Vec<u8>> =
-            obsolete.take(Limit::SweepRows.get(SWEPT_MAX)).map(|(key, _)| key.to_vec()).collect();
-        if !keys.iter().all(|key| ctx.delete(key).is_ok())
-            || keys.len() == Limit::SweepRows.get(SWEPT_MAX)
-        {
+            obsolete.take(SWEPT_MAX.get()).map(|(key, _)| key.to_vec()).collect();
+        if !keys.iter().all(|key| ctx.delete(key).is_ok()) || keys.len() == SWEPT_MAX.get() {
             self.unswept.insert(id);
         }
     }
 
     pub(super) fn wakeup(&self) -> Option<Time> {
-        let imports = !self.queued.is_empty()
-            && self.in_flight.len() < Limit::OffsetImports.get(IN_FLIGHT_MAX);
+        let imports = !self.queued.is_empty() && self.in_flight.len() < IN_FLIGHT_MAX.get();
         (imports || !self.unswept.is_empty()).then_some(Time(0))
     }
 }

@@ -19,15 +19,16 @@ const OFFSETS_MAX: usize = 32_768;
 /// The maximum encoded size of those offsets in bytes.
 const OFFSETS_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of offsets that one step turns into commits.
-const STEP_OFFSETS_MAX: usize = 2_048;
+const STEP_OFFSETS_MAX: Limit<usize> = Limit::new(2_048, "transaction-offsets", &[1, 2]);
 /// The maximum size of the other transactions' rows that a commit's step rewrites, in bytes.
-const REWRITTEN_BYTES_MAX: usize = 1 << 20;
+const REWRITTEN_BYTES_MAX: Limit<usize> = Limit::new(1 << 20, "rewritten-offset-bytes", &[1]);
 
 /// The least bytes that a rewritten row counts as, which limits their number in a step.
 const ROW_COST_MIN: usize = 2 << 10;
 
 /// The interval at which a row is checked, and deleted if its transaction has ended.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(3_600);
+const SWEEP_INTERVAL: Limit<Duration> =
+    Limit::new(Duration::from_secs(3_600), "offset-sweep-ms", &[500, 3_000]);
 
 /// A group, and a producer id.
 type Key = (GroupId, u64);
@@ -85,7 +86,7 @@ impl TransactionalOffsets {
         if !row.latest.is_committed_by(marker) {
             return None;
         }
-        let step = Limit::TransactionOffsets.applied_to(row.offsets.len(), STEP_OFFSETS_MAX);
+        let step = STEP_OFFSETS_MAX.applied_to(row.offsets.len());
         if row.offsets.len() <= step {
             return None;
         }
@@ -135,7 +136,7 @@ impl TransactionalOffsets {
             // The commit itself must fit the step, so a row beyond the budget is rewritten later.
             let value = row.encode(ctx.view);
             let total = spent + value.len().max(ROW_COST_MIN);
-            let budget = Limit::RewrittenOffsetBytes.applied_to(total, REWRITTEN_BYTES_MAX);
+            let budget = REWRITTEN_BYTES_MAX.applied_to(total);
             if total <= budget {
                 spent = total;
                 let name = rows::key(TRANSACTION_PREFIX, &key.0, key.1);
@@ -248,7 +249,7 @@ impl TransactionalOffsets {
     }
 
     fn remember(&mut self, key: Key, row: TransactionRow, now: Time) {
-        let at = now + Limit::OffsetSweepMs.interval(SWEEP_INTERVAL);
+        let at = now + SWEEP_INTERVAL.get();
         if let Some((_, before)) = self.rows.insert(key.clone(), (row, at)) {
             self.sweeps.remove(&(before, key.clone()));
         }

@@ -31,7 +31,7 @@ use crate::problem::{Kind, Problem};
 /// The size that the read budget assumes for a message that has not been read yet.
 const MESSAGE_BYTES_ESTIMATE: usize = 1 << 10;
 /// The maximum number of messages of a read for which the budget has no room.
-const REDUCED_COUNT_MAX: usize = 64;
+const REDUCED_COUNT_MAX: Limit<usize> = Limit::new(64, "reduced-read-messages", &[2, 8]);
 
 /// Messages of one partition, in offset order.
 #[derive(Serialize, ToSchema)]
@@ -146,7 +146,7 @@ pub(crate) async fn fetch(
 /// that start together would otherwise all hold a full page before the first one is counted.
 fn reserve_read(share: &mut BudgetShare, count_max: usize) -> usize {
     let wanted = count_max * MESSAGE_BYTES_ESTIMATE;
-    let reduced_max = Limit::ReducedReadMessages.get(REDUCED_COUNT_MAX);
+    let reduced_max = REDUCED_COUNT_MAX.get();
     if share.grow_up_to(wanted) < wanted { count_max.min(reduced_max) } else { count_max }
 }
 

@@ -47,7 +47,7 @@ use transport::{Outgoing, TransportEvent, WsTransport};
 /// Maximum number of in-flight publishes and settlements per socket. At the limit, reading pauses.
 const IN_FLIGHT_MAX: usize = 64;
 /// Send queue length at which the server stops reading frames from a slow client.
-const SEND_QUEUE_MAX: usize = IN_FLIGHT_MAX + PULL_MAX;
+const SEND_QUEUE_MAX: usize = IN_FLIGHT_MAX + PULL_MAX.normal();
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// Time without any frame from the client after which the socket is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -10,7 +10,7 @@ use super::context::{ReceiveWindow, SessionContext};
 use super::protocol::{ClientRequest, PacketId, Publication, SessionEvent, SessionFailure};
 
 /// The number of waiting requests from which a connection is not read.
-const REQUESTS_MAX: usize = 256;
+const REQUESTS_MAX: Limit<usize> = Limit::new(256, "mqtt-requests", &[1, 2]);
 /// The size of the waiting requests from which a connection is not read, and that of a batch.
 const REQUEST_BYTES_MAX: usize = 512 << 10;
 /// The packet id for a message that passes through the outbox only to keep its order. No client
@@ -61,8 +61,7 @@ impl Inbound {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        Limit::MqttRequests.is_reached(self.waiting.len(), REQUESTS_MAX)
-            || self.bytes >= REQUEST_BYTES_MAX
+        REQUESTS_MAX.is_reached(self.waiting.len()) || self.bytes >= REQUEST_BYTES_MAX
     }
 
     pub(super) fn push(&mut self, request: ClientRequest, bytes: usize) {
@@ -103,7 +102,7 @@ impl Inbound {
     /// Removes the leading requests with this route, leaving room for `reserved` operations.
     pub(super) fn take(&mut self, route: Route, reserved: usize) -> Vec<QueuedRequest> {
         let count_max = match route {
-            Route::Topics => REQUESTS_MAX,
+            Route::Topics => REQUESTS_MAX.normal(),
             // A request becomes up to two operations.
             Route::Session => (OPERATIONS_MAX - reserved) / 2,
             Route::Alone => 1,

@@ -11,7 +11,6 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use sprawl_core::cluster::access::Action;
 use sprawl_core::ids::TopicName;
-use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::mqtt::{
     CURSOR_PACKET_IDS, Copies, DeliveryOptions, DiscardReason, Operation, Qos, QueuedDelivery,
     TopicFilter, Updated,
@@ -95,7 +94,7 @@ impl Outbound {
     pub(super) fn new(context: Arc<SessionContext>, receive_max: Option<NonZeroU16>) -> Self {
         let default = context.mqtt.settings().in_flight_max;
         let wanted = receive_max.map_or(default, |count| count.get().into());
-        let window = wanted.min(Limit::MqttInFlight.get(MqttSettings::WINDOW_MAX));
+        let window = wanted.min(MqttSettings::WINDOW_MAX.get());
         Self {
             shares: Shares::new(context.clone(), receive_max.is_some()),
             context,
@@ -184,7 +183,7 @@ impl Outbound {
         subscriptions: &Subscriptions,
     ) -> Result<Option<SessionEvent>, SessionFailure> {
         // A large window must not fill with payloads that a slow socket has yet to take.
-        let free = self.free_slots().min((2 * PULL_MAX).saturating_sub(self.ready.len()));
+        let free = self.free_slots().min((2 * PULL_MAX.normal()).saturating_sub(self.ready.len()));
         self.ready.extend(self.shares.poll_pulls(task, free)?);
         self.poll_figures(task, subscriptions);
         while self.fill_ready(task, subscriptions)? && self.may_send_next(task)? {

@@ -18,7 +18,7 @@ use crate::service::calls::{Retries, retry};
 use crate::service::message::StoredMessage;
 
 /// The number of retained messages that one call asks for.
-const RETAINED_PAGE_MESSAGES: u32 = 256;
+const RETAINED_PAGE_MESSAGES: Limit<u32> = Limit::new(256, "retained-page", &[1, 2]);
 
 /// A step of a delivery that waits for space in the client's window.
 pub(super) struct Outgoing {
@@ -79,12 +79,7 @@ impl SessionContext {
         let filter = Some(filter.clone());
         let after = cursor.after.clone();
         let ends = from.clone();
-        let read = ReadRetained {
-            filter,
-            after,
-            ends,
-            count_max: Limit::RetainedPage.get(RETAINED_PAGE_MESSAGES),
-        };
+        let read = ReadRetained { filter, after, ends, count_max: RETAINED_PAGE_MESSAGES.get() };
         let mut retries = Retries::new();
         let page = loop {
             let reply = self.call(SessionRequest::ReadRetained(read.clone())).await?;

@@ -45,7 +45,7 @@ use crate::service::message::StoredMessage;
 const STALL_TIME_MAX: Duration = Duration::from_secs(60);
 /// The most subscriptions that a connection summarizes itself. With more, it takes the node's
 /// summary, which is wider but exists already.
-const OWN_FILTERS_MAX: usize = 64;
+const OWN_FILTERS_MAX: Limit<usize> = Limit::new(64, "mqtt-own-filters", &[1, 2]);
 
 /// The source of new messages for a connection without cursors.
 #[derive(Default)]
@@ -179,7 +179,7 @@ impl Backlog {
     ) -> Self {
         let plain: Vec<_> =
             subscriptions.iter().filter(|one| one.filter.share_name().is_none()).collect();
-        if plain.len() <= Limit::MqttOwnFilters.applied_to(plain.len(), OWN_FILTERS_MAX) {
+        if plain.len() <= OWN_FILTERS_MAX.applied_to(plain.len()) {
             let mut interest = Interest::default();
             plain.iter().for_each(|one| interest.add(&one.filter));
             filters = interest.filters().clone();

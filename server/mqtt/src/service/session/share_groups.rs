@@ -99,7 +99,7 @@ impl SessionContext {
         count_max: usize,
     ) -> Result<Vec<Outgoing>, ServiceError> {
         let service = &self.mqtt.service;
-        let mut count_max = count_max.min(PULL_MAX);
+        let mut count_max = count_max.min(PULL_MAX.normal());
         loop {
             // The client's receive window is a buffer (rule S10).
             let caller = self.acting(Action::Consume, subscription.filter.pattern())?;

@@ -195,7 +195,8 @@ impl Member {
     fn on_pulled(&mut self, pulled: &[Outgoing]) {
         let keeps_up = self.finished >= self.leased.len().max(1);
         let grows = pulled.len() >= self.batch && (keeps_up || self.fills_window);
-        self.batch = if grows { (2 * self.batch).min(PULL_MAX) } else { pulled.len().max(1) };
+        self.batch =
+            if grows { (2 * self.batch).min(PULL_MAX.normal()) } else { pulled.len().max(1) };
         self.finished = 0;
         self.leased.extend(pulled.iter().filter_map(|one| match one.origin {
             Origin::Share(_, token) => Some(token),

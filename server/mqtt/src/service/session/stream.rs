@@ -28,9 +28,9 @@ use crate::service::calls::retry;
 use crate::service::message::StoredMessage;
 
 /// The messages that a batch may have beyond the client's free slots. They share one save.
-const AHEAD_MESSAGES: usize = 64;
+const AHEAD_MESSAGES: Limit<usize> = Limit::new(64, "mqtt-ahead-messages", &[1, 4]);
 /// The size from which a batch takes no further messages.
-const BATCH_BYTES_MAX: usize = 1 << 20;
+const BATCH_BYTES_MAX: Limit<usize> = Limit::new(1 << 20, "mqtt-batch-bytes", &[1, 1_000]);
 /// The bounds of the pause before a request that made no progress is repeated.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -117,10 +117,10 @@ impl Stream {
             return Ok(is_due.then(|| Batch::Resends(std::mem::take(&mut self.resends))));
         }
         let mut bytes = 0;
-        let ahead = Limit::MqttAheadMessages.get(AHEAD_MESSAGES);
+        let ahead = AHEAD_MESSAGES.get();
         let count_max = if self.held.is_empty() { free + ahead } else { 0 };
         while self.held.len() < count_max
-            && !Limit::MqttBatchBytes.is_reached(bytes, BATCH_BYTES_MAX)
+            && !BATCH_BYTES_MAX.is_reached(bytes)
             && let Some(candidate) = self.poll_next(task, subscriptions, is_backlog_only)?
         {
             let (position, stored, copies) = candidate;

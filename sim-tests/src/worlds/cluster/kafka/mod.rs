@@ -8,6 +8,7 @@ mod assignments;
 mod batches;
 mod client;
 mod cluster_access;
+mod confirmations;
 mod connection;
 mod consumers;
 mod defaults;
@@ -27,12 +28,13 @@ mod share_session;
 mod shared_topics;
 mod stray_keys;
 mod transactions;
+mod waits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use kafka_protocol::messages::EndTxnRequest;
 use madsim::runtime::{Handle, NodeHandle};
-use sprawl_core::small_limits::Limit;
 
 use client::Client;
 pub(super) use mqtt_subscriber::mqtt_rule;
@@ -48,6 +50,7 @@ use crate::invariants::kafka::{
     EVENTS, GenerationHistory, OUTPUTS, RECENT, RESULTS, Reader, RecordHistory, SPLIT,
     ShareHistory, TABLE, TopicPartition, TopicState,
 };
+use crate::limits::Limit;
 
 /// RNG stream of the reader at the end of the run. The other clients follow.
 const FIRST_STREAM: u64 = 71_000;
@@ -109,6 +112,9 @@ struct WorkloadState {
     /// The furthest position of everything that the read-back has waited for.
     furthest: BTreeMap<String, i64>,
     records: RecordHistory,
+    /// The requests that would commit each transaction, by the number of its transactional id, its
+    /// producer id and its epoch.
+    commits: BTreeMap<(u64, i64, i16), EndTxnRequest>,
     generations: GenerationHistory,
     processors: ProcessorsState,
     claims: consumers::Claims,
@@ -132,7 +138,7 @@ impl KafkaWorkload {
         findings: Findings,
         observer: ClusterObserver,
     ) -> Self {
-        let events: [(bool, &[&str]); 10] = [
+        let events: [(bool, &[&str]); 11] = [
             (true, &COUNTED),
             (plan.broken_percent > 0, &["broken requests"]),
             (plan.processors > 0, &processors::COUNTED),
@@ -146,6 +152,7 @@ impl KafkaWorkload {
             (plan.shares_topics, &shared_topics::COUNTED),
             (plan.shares_topics, &stray_keys::COUNTED),
             (plan.renews_locks, &["renewed locks"]),
+            (plan.has_weak_topic, &confirmations::COUNTED),
         ];
         let events = events.into_iter().filter(|(is_on, _)| *is_on).flat_map(|(_, events)| events);
         let counts = events.map(|event| (*event, 0)).collect();
@@ -212,6 +219,9 @@ impl KafkaWorkload {
         }
         if self.plan.shares_topics {
             self.spawn(client().delete_stray_keys());
+        }
+        if self.plan.has_weak_topic {
+            self.spawn(client().produce_to_weak_topic());
         }
     }
 

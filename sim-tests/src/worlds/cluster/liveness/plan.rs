@@ -1,8 +1,8 @@
 //! The lasting faults of a `--liveness` plan.
 
 use serde::{Deserialize, Serialize};
-use sprawl_core::small_limits::Limit;
 
+use crate::limits::Limit;
 use crate::plan::SimRng;
 use crate::worlds::cluster::plan::ClusterPlan;
 use crate::worlds::cluster::small_limits::LOSSY_LINK_PERMILLE;

@@ -3,10 +3,10 @@
 use anyhow::bail;
 use serde::{Deserialize, Serialize};
 use sprawl_core::ids::TopicName;
-use sprawl_core::small_limits::Limit;
 
 use super::tasks::TaskPlan;
 use crate::coverage::marks::PARTITION_MARKS;
+use crate::limits::Limit;
 use crate::plan::{ShrinkableParts, SimRng, check_version};
 use crate::worlds::cluster::aimed::AimedFault;
 use crate::worlds::cluster::small_limits::SmallLimits;

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use serde_json::Value;
 use sprawl_core::ids::{Offset, PartitionId};
-use sprawl_core::small_limits::Limit;
 use tokio::time::sleep;
 
 use super::CHANGES;
@@ -18,6 +17,7 @@ use crate::invariants::streams::{
     CUSTOMERS, ERROR_REASONS, ORDERS, PAYMENTS, Query, Topics, check_error_rows, check_lookup,
     check_lookup_positions, check_results, check_source_positions, count_errors,
 };
+use crate::limits::Limit;
 use crate::plan::SimRng;
 use crate::time::elapsed;
 

@@ -4,13 +4,13 @@ use std::sync::{Arc, LazyLock};
 
 use anyhow::bail;
 use serde::{Deserialize, Serialize};
-use sprawl_core::small_limits::Limit;
 use sprawl_core::streams::Extensions;
 
 use super::coordinator::CoordinatorPlan;
 use super::job::{FAVOURED_LIMITS, JobPlan};
 use super::sessions::SessionsPlan;
 use super::{Cluster, Workload};
+use crate::limits::Limit;
 use crate::plan::{ShrinkableParts, SimRng};
 use crate::worlds::cluster::aimed::AimedFault;
 use crate::worlds::cluster::partitions::plan::{Fault, FaultKind, PartitionsPlan};

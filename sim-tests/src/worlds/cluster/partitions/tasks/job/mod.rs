@@ -19,7 +19,6 @@ use std::sync::Arc;
 use anyhow::bail;
 use serde::{Deserialize, Serialize};
 use sprawl_core::ids::TopicName;
-use sprawl_core::small_limits::Limit;
 use sprawl_core::streams::{Extensions, NoExtensions};
 use sprawl_core::tasks::jobs::JOB_PREFIX;
 
@@ -30,6 +29,7 @@ use self::run::Run;
 use self::trim::Trim;
 use super::{Cluster, Workload};
 use crate::coverage::marks::JOB_MARKS;
+use crate::limits::Limit;
 use crate::plan::{ShrinkableParts, SimRng};
 
 /// The limits that this world shrinks more often than other worlds do.

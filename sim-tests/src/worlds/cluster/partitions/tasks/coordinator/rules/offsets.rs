@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use sprawl_core::broker::log::{CommittedOffset, MarkerKind, TransactionMarker};
 use sprawl_core::ids::{KafkaProducer, Offset, PartitionId};
-use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::groups::{
     GroupAction, GroupReply, OffsetsAction, OffsetsError, OffsetsReply, PendingOffset,
 };
 
 use super::calls::GroupCall;
 use super::{Cluster, Verdict, blame};
+use crate::limits::Limit;
 
 pub(crate) struct OffsetsModel(BTreeSet<Offsets>);
 
@@ -168,7 +168,7 @@ impl Offsets {
             return vec![next];
         }
         // The marker is late. With a small limit, the coordinator may have forgotten the producer.
-        let may_forget = Limit::OffsetSweepMs.interval(Duration::MAX) < Duration::MAX;
+        let may_forget = Limit::OffsetSweepMs.get(Duration::MAX) < Duration::MAX;
         if may_forget && !is_open { vec![self.clone(), next] } else { vec![self.clone()] }
     }
 

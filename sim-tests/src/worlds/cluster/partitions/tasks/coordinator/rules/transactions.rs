@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use sprawl_core::ids::KafkaProducer;
-use sprawl_core::small_limits::Limit;
 use sprawl_core::tasks::transactions::TransactionError::{
     Busy, Fenced, InvalidState, InvalidTimeout, UnknownProducer,
 };
@@ -15,6 +14,7 @@ use sprawl_core::tasks::transactions::{
 
 use super::calls::TransactionCall;
 use super::{Cluster, Verdict, blame, check_each, ensure, ensure_equal};
+use crate::limits::Limit;
 
 /// Room for the difference between true time and a node's estimate of cluster time.
 const CLOCK_TOLERANCE_MS: u64 = 250;
