@@ -9,6 +9,8 @@ use sprawl_core::ids::ShardId;
 use tokio::sync::mpsc;
 use tokio::sync::oneshot;
 
+use crate::halt::HaltCause;
+
 /// A request with the channel for its response.
 #[derive(Debug)]
 pub(crate) struct Call<Q, A> {
@@ -29,7 +31,7 @@ pub enum ExitReason {
     DiskFailed(String),
     /// The node hit a fatal error or was rejected by the cluster. Everything that it acknowledged
     /// is on its disk.
-    Halted(String),
+    Halted(HaltCause),
 }
 
 /// Enqueues a request immediately. The returned future waits for the response.

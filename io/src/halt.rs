@@ -1,14 +1,13 @@
-//! The typed cause of a halt, for callers that act on it. [`ExitReason`] holds only its text.
-
-use std::sync::{Arc, OnceLock};
+//! The causes for which a node halts itself.
 
 use sprawl_core::cluster::event::Halt;
 use sprawl_core::cluster::message::JoinError;
 
 use crate::call::ExitReason;
+use crate::peer::Refusal;
 use crate::sync::watch::WatchSender;
 
-/// The reason why the control loop or the metadata Raft group halted a node.
+/// The reason why a node halted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HaltCause {
     /// The cluster does not accept the node.
@@ -20,6 +19,18 @@ pub enum HaltCause {
     /// Raft could not start or shut down.
     #[error("{0}")]
     RaftLifecycle(String),
+    /// A peer reported that the data directory is a copy, or is stale.
+    #[error("{0}")]
+    Fenced(Refusal),
+    /// A page of task state could not be read back.
+    #[error("the disk has lost a page of task state; a restart rebuilds it")]
+    TaskPageLost,
+    /// The thread for tasks could not be started.
+    #[error("cannot start the thread for tasks: {0}")]
+    NoTaskThread(String),
+    /// One of the node's loops panicked.
+    #[error("a task panicked: {0}")]
+    Panicked(String),
 }
 
 impl From<JoinError> for HaltCause {
@@ -28,21 +39,9 @@ impl From<JoinError> for HaltCause {
     }
 }
 
-/// The cause that halted a node, shared by its loops and handles.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct HaltRecord(Arc<OnceLock<HaltCause>>);
-
-impl HaltRecord {
-    /// Halts the node, unless it is already stopping. Returns whether it did.
-    pub(crate) fn halt(&self, stop: &WatchSender<Option<ExitReason>>, cause: HaltCause) -> bool {
-        let reason = ExitReason::Halted(cause.to_string());
-        // Recorded under the channel's lock, so that a reader of the reason also sees the cause.
-        stop.set_if(|earlier| earlier.is_none() && self.0.set(cause).is_ok(), Some(reason))
-    }
-
-    pub(crate) fn cause(&self) -> Option<&HaltCause> {
-        self.0.get()
-    }
+/// Halts the node, unless it is already stopping. Returns whether it did.
+pub(crate) fn halt(stop: &WatchSender<Option<ExitReason>>, cause: HaltCause) -> bool {
+    stop.set_if(Option::is_none, Some(ExitReason::Halted(cause)))
 }
 
 #[cfg(test)]
@@ -50,17 +49,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cause_is_recorded_only_if_it_stops_the_node() {
-        let record = HaltRecord::default();
+    fn first_reason_to_stop_is_kept() {
         let cause = HaltCause::from(JoinError::Retired);
-        assert!(!record.halt(&WatchSender::new(Some(ExitReason::Shutdown)), cause.clone()));
-        assert_eq!(record.cause(), None);
         let stop = WatchSender::new(None);
-        assert!(record.halt(&stop, cause.clone()));
-        assert_eq!(record.cause(), Some(&cause));
-        assert_eq!(
-            stop.subscribe().get(),
-            Some(ExitReason::Halted(JoinError::Retired.to_string()))
-        );
+        assert!(halt(&stop, cause.clone()));
+        assert!(!halt(&stop, HaltCause::TaskPageLost));
+        assert_eq!(stop.subscribe().get(), Some(ExitReason::Halted(cause)));
     }
 }

@@ -70,13 +70,14 @@ async fn halt_on_panic(stop: WatchSender<Option<ExitReason>>, task: impl Future<
 
     use futures_util::FutureExt as _;
 
+    use crate::halt::{HaltCause, halt};
+
     // The process exits after a panic, so half-updated state is never observed.
     if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let why = text.or_else(|| panic.downcast_ref().copied()).unwrap_or("no panic message");
         tracing::error!(why, "task panicked; stopping the node");
-        let why = format!("a task panicked: {why}");
-        stop.set_if(Option::is_none, Some(ExitReason::Halted(why)));
+        halt(&stop, HaltCause::Panicked(why.to_owned()));
     }
 }
 
@@ -90,7 +91,7 @@ mod tests {
         halt_on_panic(stop.clone(), async {}).await;
         assert_eq!(stop.subscribe().get(), None);
         halt_on_panic(stop.clone(), async { panic!("{} is no number", "x") }).await;
-        let why = "a task panicked: x is no number".to_owned();
+        let why = crate::halt::HaltCause::Panicked("x is no number".to_owned());
         assert_eq!(stop.subscribe().get(), Some(ExitReason::Halted(why)));
     }
 }

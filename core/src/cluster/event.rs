@@ -118,6 +118,9 @@ pub enum ControlEffect {
     /// Publish only the nodes and addresses in this metadata view. The shards do not get the view
     /// yet, because the node does not know cluster time, or the feature level is too low (rule U3).
     PublishNodes(Arc<View>),
+    /// Tell the shards that the controller has not been heard since this time, or with `None` that
+    /// it has been heard again (rule R11).
+    ControllerLost(Option<Time>),
     /// Respond to a client request.
     Reply {
         /// The request's id.

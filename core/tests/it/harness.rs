@@ -259,7 +259,9 @@ impl Node {
                 ControlEffect::Reply { id, response } => {
                     self.control_responses.insert(id, response);
                 }
-                ControlEffect::Joined(_) | ControlEffect::PublishClock(_) => {}
+                ControlEffect::Joined(_)
+                | ControlEffect::PublishClock(_)
+                | ControlEffect::ControllerLost(_) => {}
                 ControlEffect::AskShards { asker: by, ask } => {
                     for shard in 0..SHARDS {
                         self.shard(

@@ -7,6 +7,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::call::ExitReason;
 use crate::contacts;
 use crate::data_dir::Directory;
+use crate::halt::{HaltCause, halt};
 use crate::membership::Membership;
 use crate::peer::Refusal;
 use crate::storage::Disk;
@@ -62,9 +63,9 @@ impl<D: Disk, F: FnOnce()> Supervisor<D, F> {
                 self.stop.set_if(Option::is_none, Some(ExitReason::Shutdown));
             }
             refusal = fenced.wait_for(Option::is_some) => {
-                let why = refusal.map_or_else(String::new, |refusal| refusal.to_string());
-                self.fence.set(Some(why.clone()));
-                self.stop.set_if(Option::is_none, Some(ExitReason::Halted(why)));
+                let refusal = refusal.expect("wait_for returns only once a refusal is set");
+                self.fence.set(Some(refusal.to_string()));
+                halt(&self.stop, HaltCause::Fenced(refusal));
             }
             never = contacts::save_on_change(self.directory.disk.files(), membership) => {
                 match never {}

@@ -375,6 +375,9 @@ impl<D: Disk> Writer<D> {
                 }
                 Ok(())
             }
+            Err(CommitError::NoSpace) if is_planted("full-disk-counts-as-failed") => {
+                Err(DiskFailure::NoSpaceToSync)
+            }
             Err(CommitError::NoSpace) => {
                 self.queue.requeue(job);
                 self.retry_at.get_or_insert(Instant::now() + FULL_RETRY);

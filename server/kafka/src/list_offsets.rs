@@ -112,12 +112,15 @@ async fn find(
         let found = found.map_err(classify)?;
         return Ok(found.map_or((-1, -1), |(offset, time)| (signed(offset.0), signed(time.0))));
     }
+    if matches!(request.timestamp, EARLIEST | EARLIEST_LOCAL) {
+        let start = ctx.kafka.log_start(ctx.caller, &topic, number).await.map_err(classify)?;
+        return Ok((signed(start.0), -1));
+    }
     let bounds = ctx.kafka.log_bounds(ctx.caller, &topic, number).await.map_err(classify)?;
     match request.timestamp {
         LATEST if is_planted("latest-offset-ignores-isolation") => Ok((signed(bounds.end.0), -1)),
         LATEST => Ok((signed(bounds.readable_end(isolation).0), -1)),
         LATEST_TIERED => Ok((-1, -1)),
-        EARLIEST | EARLIEST_LOCAL => Ok((signed(bounds.start.0), -1)),
         _ => Err(ResponseError::UnsupportedVersion),
     }
 }

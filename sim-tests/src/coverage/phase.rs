@@ -238,6 +238,7 @@ impl Phase {
             | ShardInput::DiskSpace(_)
             | ShardInput::NewView(_)
             | ShardInput::Timed(_)
+            | ShardInput::ControllerLost(_)
             | ShardInput::Latencies(_)
             | ShardInput::TaskDone { .. }
             | ShardInput::Received { .. }

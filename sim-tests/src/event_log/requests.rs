@@ -110,6 +110,7 @@ impl PendingRequests {
             ShardInput::TaskDone { id, .. } => self.end(Channel::ToTask(shard), *id),
             ShardInput::Received { .. }
             | ShardInput::Timed(_)
+            | ShardInput::ControllerLost(_)
             | ShardInput::Replicated { .. }
             | ShardInput::LogEndsAsked { .. }
             | ShardInput::Stored(_)

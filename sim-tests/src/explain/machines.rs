@@ -101,6 +101,7 @@ fn record_input(
         ShardInput::ReadDone { result: Ok(_), .. }
         | ShardInput::NewView(_)
         | ShardInput::Timed(_)
+        | ShardInput::ControllerLost(_)
         | ShardInput::Latencies(_)
         | ShardInput::TaskDone { .. }
         | ShardInput::Received { .. }

@@ -46,6 +46,7 @@ impl FeatureLevels {
                 | ControlEffect::Reconfigure(_)
                 | ControlEffect::Joined(_)
                 | ControlEffect::PublishClock(_)
+                | ControlEffect::ControllerLost(_)
                 | ControlEffect::Halt(_)
                 | ControlEffect::Reply { .. } => {}
             }

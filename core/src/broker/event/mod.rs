@@ -29,7 +29,7 @@ use crate::ids::{
     SubscriptionId,
 };
 use crate::state_machine::DiskSpace;
-use crate::time::WallTime;
+use crate::time::{Time, WallTime};
 pub use archive::{ArchiveDone, ArchiveWork, RemoteRead};
 pub use task::{Freshness, TaskMessage, TaskOutcome};
 
@@ -125,6 +125,8 @@ pub enum ShardInput {
         /// The result.
         outcome: TaskOutcome,
     },
+    /// The node has not heard from the controller since this time; `None` once it has again.
+    ControllerLost(Option<Time>),
 }
 
 /// An action that a shard asks its driver to perform.

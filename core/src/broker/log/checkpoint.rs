@@ -87,6 +87,10 @@ const ADDRESSED_PART: u32 = 33;
 /// create it.
 const TRANSACTION_PEERS_PART: u32 = 35;
 
+/// The tag of the part that says which ids the dedup window lacks. It is optional, and written from
+/// feature level 11 on.
+const LOST_IDS_PART: u32 = 37;
+
 /// The tag of the part that holds the transactions.
 const TRANSACTIONS_PART: u32 = 21;
 
@@ -299,8 +303,11 @@ impl State {
         if let Some(horizon) = &self.archive_horizon {
             parts.insert(ARCHIVE_HORIZON_PART, wire::encode_state(horizon).into());
         }
-        if !self.addressed.is_empty() && self.may_write_addressed {
+        if !self.addressed.is_empty() && self.may_write_optional_parts {
             parts.insert(ADDRESSED_PART, wire::encode_state(&self.addressed).into());
+        }
+        if let Some(lost) = self.lost_ids.filter(|_| self.may_write_optional_parts) {
+            parts.insert(LOST_IDS_PART, wire::encode_state(&lost).into());
         }
         parts
     }
@@ -353,6 +360,7 @@ impl State {
             cursors: stored.cursors,
             dedup: DedupWindow::restore(take(&mut parts, SAVED_IDS_PART)?, stored.time)
                 .with_lists(take(&mut parts, ID_LISTS_PART)?),
+            lost_ids: take(&mut parts, LOST_IDS_PART)?,
             producers: Producers::from_stored(stored.producers),
             writers,
             ranges: take_ranges(&mut parts, stored.end)?,
@@ -369,7 +377,7 @@ impl State {
             survivors,
             priorities: stored.ranked,
             time_index: stored.blocks.with_exempt_bytes(take(&mut parts, CONSUMER_BYTES_PART)?),
-            may_write_addressed: false,
+            may_write_optional_parts: false,
             addressed: take(&mut parts, ADDRESSED_PART)?.unwrap_or_default(),
             archive: if is_planted("manifest-not-rebuilt") {
                 RemoteLog::default()

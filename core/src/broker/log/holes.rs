@@ -92,7 +92,7 @@ impl Replica {
     }
 
     /// A hole whose id the dedup window may lack, because the recovery has passed it (rule P8a).
-    pub(crate) fn hole_in_dedup_window(&self) -> Option<ReadFailure> {
+    pub(super) fn hole_in_dedup_window(&self) -> Option<ReadFailure> {
         let window = &self.state.dedup;
         let from = if window.is_complete() { window.first()? } else { EntryIndex(0) };
         let index = self.holes.next_from(from)?;

@@ -327,6 +327,9 @@ impl Partition {
             self.retention.next_trim_by_age(*age, &self.log, ctx) <= ctx.now.since_start
         });
         let oldest = age.and_then(|age| {
+            let is_cut_short =
+                is_planted("replicated-log-trimmed-early") && self.log.view.replicas.len() > 1;
+            let age = if is_cut_short { age / 8 } else { age };
             let millis = time.0.checked_sub(age.as_millis() as u64)?;
             Some(WallTime(millis))
         });

@@ -233,6 +233,25 @@ impl Replication {
         }
     }
 
+    /// The latest time at which this replica is known to have led; `None` if it does not lead.
+    pub(crate) fn confirmed_at(&self, now: Time) -> Option<Time> {
+        let ReplicationRole::Leader(leader) = &self.role else { return None };
+        Some(leader.confirmed_at(now))
+    }
+
+    /// Whether [`Self::probe`] would send anything.
+    pub(crate) fn needs_probe(&self, now: Time) -> bool {
+        let ReplicationRole::Leader(leader) = &self.role else { return false };
+        leader.unprobed(now).next().is_some()
+    }
+
+    /// Asks the silent followers to confirm that this replica still leads.
+    pub(crate) fn probe(&mut self, ctx: &mut ReplicationContext<'_>) {
+        if let ReplicationRole::Leader(leader) = &mut self.role {
+            leader.probe(ctx);
+        }
+    }
+
     /// Applies a new metadata view, changing role if necessary. `time` is cluster time.
     pub fn adopt(&mut self, time: WallTime, ctx: &mut ReplicationContext<'_>) {
         let view = ctx.view;

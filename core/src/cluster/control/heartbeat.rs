@@ -142,6 +142,19 @@ impl Control {
         self.controller.is_active(&self.view, now) || self.controller_seen_at.is_some_and(is_fresh)
     }
 
+    /// Tells the shards when this node loses the controller, and when it finds one again.
+    pub(super) fn report_controller_loss(&mut self, now: Now, effects: &mut Vec<ControlEffect>) {
+        if self.controller.is_active(&self.view, now) {
+            self.controlled_at = now.since_start;
+        }
+        let contact = self.controller_seen_at.unwrap_or(Time(0)).max(self.controlled_at);
+        let is_lost = now.since_start.since(contact) > CONTROLLER_SEEN_AGE_MAX;
+        if is_lost != self.is_controller_lost {
+            self.is_controller_lost = is_lost;
+            effects.push(ControlEffect::ControllerLost(is_lost.then_some(contact)));
+        }
+    }
+
     /// Returns cluster time in microseconds, if this boot knows it.
     pub(super) fn known_time(&self, now: Now) -> Option<u64> {
         self.registered().then(|| self.clock.micros_at(now.since_start))

@@ -18,6 +18,7 @@ use crate::ids::{SettingName, SubscriptionId, TopicName};
 use crate::level::{GROUPS_LEVEL, SAFE_DEFAULTS_LEVEL, SETTINGS_LEVEL, Versioned};
 use crate::limits::{CHANGE_SETTINGS_BYTES_MAX, SETTING_BYTES_MAX, SETTINGS_BYTES_MAX};
 use crate::wire;
+use crate::zoo::is_planted;
 
 /// The owner of a setting. Deleting a topic or a subscription deletes its settings.
 ///
@@ -174,7 +175,9 @@ impl View {
         if next.validate_settings(&updates).is_ok() {
             next.apply_settings(&updates);
             next.start_inheriting(name);
-            if let Some(patch) = planned_from.and_then(|basis| next.missed_defaults(name, basis)) {
+            if let Some(patch) = planned_from.and_then(|basis| next.missed_defaults(name, basis))
+                && !is_planted("creation-keeps-old-defaults")
+            {
                 next.configure_topic(name, &patch, false);
             }
             *self = next;

@@ -187,7 +187,7 @@ async fn run_node(
     }
     let ended = node.shutdown().await;
     drop(memory);
-    exit_result(ended, &node)
+    exit_result(ended)
 }
 
 /// Starts the tasks that follow the cluster's changes and the latency of its links.
@@ -215,16 +215,14 @@ async fn wait_for_stop(mut signals: StopSignals, node: NodeHandle, tmpfs_dir: Op
     });
 }
 
-fn exit_result(reason: ExitReason, node: &NodeHandle) -> anyhow::Result<()> {
+fn exit_result(reason: ExitReason) -> anyhow::Result<()> {
     match reason {
         ExitReason::Shutdown => Ok(()),
         ExitReason::DiskFailed(why) => Err(anyhow!(
             "the disk failed: {why}; nothing was acknowledged after the failure; check the disk, \
              then restart the node"
         )),
-        ExitReason::Halted(why) => {
-            Err(node.halt_cause().cloned().map_or_else(|| anyhow!("{why}"), anyhow::Error::new))
-        }
+        ExitReason::Halted(cause) => Err(cause.into()),
     }
 }
 

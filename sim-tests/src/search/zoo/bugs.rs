@@ -14,6 +14,18 @@ use super::entry::{cluster, node, third, twice};
 pub(super) const BUGS: &[PlantedBug] = &[
     // The writer reports entries as durable before syncing them.
     node("no-sync", "P4", "AckMeansDurable", &[]),
+    // A purge is confirmed before its commit.
+    node("trim-answered-early", "S8", "ReplyFollowsCommit", &["purges"]),
+    // A segment counts as uploaded although its upload has failed.
+    node("failed-upload-reported", "O1", "UploadedMeansStored", &["object-store"]),
+    // A backup is reported as complete while its summary is still being uploaded.
+    cluster("backup-completes-before-summary", "BK4", "CompleteBackupIsStored", &["backups"]),
+    // A Kafka producer's `acks=all` counts as `acks=1`.
+    cluster("acks-all-ignores-replicas", "Q1", "AckMeansDurable", &["kafka"]),
+    // PUBACK is sent when the message arrives.
+    cluster("mqtt-puback-on-arrival", "H15", "AckMeansDurable", &["mqtt"]),
+    // PUBREC is sent when the message arrives.
+    cluster("mqtt-pubrec-on-arrival", "H5", "AckMeansDurable", &["mqtt"]),
     // An entry's checksum is not verified on read.
     node("checksum-unverified", "P7", "NoCorruptByteServed", &["bit-flip"]),
     // An entry's checksum covers neither its partition nor its index.
@@ -118,6 +130,8 @@ pub(super) const BUGS: &[PlantedBug] = &[
     ),
     // A leader that is not serving yet responds that a message id does not exist.
     node("unserved-knows-none", "P3", "NoSkip", &[]),
+    // A lookup by id calls a message absent once the damaged entry that hid its id is gone.
+    node("lost-ids-forgotten", "P8a", "NoSkip", &[]),
     // A fetch returns its last message's offset as the next offset.
     node("last-read-again", "–", "MonotonicPoll", &[]),
     // A purge removes only whole blocks of messages, without reporting that.
@@ -285,6 +299,14 @@ pub(super) const BUGS: &[PlantedBug] = &[
     cluster("last-entry-dropped", "M3", "LogDurable", &["few-nodes"]),
     // A node keeps dialing a peer over a broken link, although another node reaches both.
     cluster("broken-link-not-bypassed", "C11", "MajorityMakesProgress", &["liveness"]),
+    // A leader that is cut off answers reads at its old end as if nothing were new.
+    cluster("isolated-leader-reports-its-end", "R11", "MajorityMakesProgress", &["liveness"]),
+    // Retention by age keeps the messages of a replicated topic for an eighth of their time.
+    cluster("replicated-log-trimmed-early", "T3", "NothingUnexpiredDeleted", &[]),
+    // A write that finds no space stops the node, as a failed disk does.
+    cluster("full-disk-counts-as-failed", "X2", "NodesGoOn", &[]),
+    // A creation that was planned before a change of the defaults keeps the old ones.
+    cluster("creation-keeps-old-defaults", "–", "AdminChangeIsKept", &["kafka"]),
     // A node keeps using a relay after the direct link has returned.
     cluster("relay-kept-after-repair", "C11", "DirectLinksReturn", &["liveness"]),
     // A node keeps using a congested link although a relay is faster.
@@ -634,9 +656,9 @@ pub(super) const BUGS: &[PlantedBug] = &[
     // A redrive overlooks the messages that arrive after its search.
     cluster("redrive-misses-late-message", "F7c", "RedriveIsNewest", &["few-nodes", "connectors"]),
     // A redrive stores the copies that an unfinished one has stored already.
-    cluster("redrive-ignores-copies", "S7a", "RedrivenOnce", &["few-nodes", "connectors"]),
+    cluster("redrive-ignores-copies", "S7a", "RedrivenOnce", &["lean", "redrives"]),
     // A redrive that has failed halfway leaves no claim.
-    cluster("failed-redrive-drops-claim", "S7a", "RedrivenOnce", &["few-nodes", "connectors"]),
+    cluster("failed-redrive-drops-claim", "S7a", "RedrivenOnce", &["lean", "redrives"]),
     // Every reader takes a copy that was redriven for another consumer.
     cluster("copy-reaches-every-consumer", "S7b", "RedrivenToFailed", &["few-nodes", "connectors"]),
     // A sink writes a delayed message at once.
@@ -824,4 +846,50 @@ pub(super) const BUGS: &[PlantedBug] = &[
     cluster("share-renewal-keeps-expiry", "Q13", "RenewedLockHolds", &["few-nodes", "kafka-4"]),
     // A restored cursor is not cut to the restored end.
     cluster("restored-cursor-beyond-end", "O6", "RecoveryMatchesArchive", &["lean", "recovery"]),
+    // A waiting read is woken only by the message after the one that it waits for.
+    cluster("read-wakes-one-message-late", "R1", "DeliveredWithin", &["lean"]),
+    // A waiting pull does not watch other nodes, and so finds their messages only when repeated.
+    cluster("pull-watches-no-node", "S12", "DeliveredWithin", &["lean"]),
+    // The timer of a redelivery fires two seconds late.
+    cluster("retry-timer-fires-late", "S4", "DeliveredWithin", &["lean"]),
+    // A new record does not end the wait of a Kafka fetch.
+    cluster("kafka-fetch-not-woken", "Y5", "DeliveredWithin", &["lean", "kafka"]),
+    // The end of a transaction does not wake the pulls that wait for its messages.
+    cluster("marker-wakes-no-pull", "Y5", "DeliveredWithin", &["lean", "kafka"]),
+    // A SyncGroup is answered only when the coordinator would hold it no longer.
+    cluster("sync-held-to-the-end", "Q2", "AnsweredWithin", &["lean", "kafka"]),
+    // A notice for an MQTT connection waits for the end of its node's long poll.
+    cluster("mqtt-notice-not-urgent", "H3", "DeliveredWithin", &["lean", "mqtt"]),
+    // A request for something that does not exist always waits for the timeout of a lagging view.
+    cluster("absence-awaits-timeout", "R1", "AnsweredWithin", &["lean", "schemas"]),
+    // A node accepts publishes although its memory is exhausted.
+    node("exhausted-node-accepts-publishes", "L6", "MemoryLimitHolds", &["memory"]),
+    // A node accepts new topics, subscriptions and queries under high memory pressure.
+    node("high-pressure-admits-state", "L6", "MemoryLimitHolds", &["memory"]),
+    // A publish is stored first, and then refused for lack of memory.
+    node("memory-refusal-follows-the-write", "L6", "RefusedMeansAbsent", &["memory"]),
+    // A node that has once lacked memory refuses new state for ever.
+    node("memory-refusal-outlasts-pressure", "L6", "RefusalNeedsPressure", &["memory"]),
+    // A node whose memory is exhausted refuses acknowledgements.
+    node("exhausted-node-refuses-acks", "L6", "ReliefIsNeverRefused", &["memory"]),
+    // Messages that a node has no memory to send stay leased, and lose an attempt.
+    node("withheld-pull-keeps-leases", "L6", "WithheldMeansReturned", &["memory"]),
+    // A Kafka fetch whose records a node has no memory to send still moves the consumer past them.
+    cluster("withheld-fetch-skips-records", "L6", "NoSkip", &["few-nodes", "kafka", "memory"]),
+    // An MQTT publish that the session task stores is accepted although the memory is exhausted.
+    cluster(
+        "mqtt-outbox-ignores-memory",
+        "L6",
+        "MemoryLimitHolds",
+        &["few-nodes", "mqtt", "memory"],
+    ),
+    // A message that does not fit in the reduced queue of an MQTT connection is forgotten.
+    cluster(
+        "reduced-mqtt-queue-drops-silently",
+        "L6",
+        "MqttAtLeastOnce",
+        &["few-nodes", "mqtt", "memory"],
+    ),
+    // A job's fetch that waits for memory is never sent.
+    cluster("delayed-job-fetch-is-dropped", "L6", "JobsDrain", &["few-nodes", "streams", "memory"]),
 ];

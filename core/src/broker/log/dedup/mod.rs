@@ -306,7 +306,7 @@ impl DedupWindow {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use crate::broker::log::entry::Timing;
     use crate::broker::log::ranges::Inheritance;
@@ -317,7 +317,11 @@ mod tests {
     }
 
     /// The delta of a message with this id, or of a `Start` entry for `None`.
-    pub(super) fn entry_delta(index: u64, time: u64, message: Option<u64>) -> StateDelta {
+    pub(in crate::broker::log) fn entry_delta(
+        index: u64,
+        time: u64,
+        message: Option<u64>,
+    ) -> StateDelta {
         let kind = match message {
             Some(number) => DeltaKind::Message(Some(id(number)), Timing::default(), None),
             None => DeltaKind::Control(ControlRecord::Start { leader: DiskId(1), boot: Boot(1) }),

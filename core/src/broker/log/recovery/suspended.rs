@@ -113,6 +113,8 @@ impl Recovery {
         while self.is_resumable && self.next < end {
             let next = self.later.keys().next().map_or(end, |&index| index.min(end));
             self.passed.insert(self.next, next);
+            let after = self.later.get(&next).map_or(self.state.end, |entry| entry.delta.offset);
+            self.state.lose_ids(EntryIndex(next.0 - 1), after);
             self.next = next;
             self.supply(&[]);
         }
@@ -137,6 +139,7 @@ impl Recovery {
             let build = |index| gap.substitute(self.partition, index, gap.epoch);
             self.supply(&indexes.map(build).collect::<Vec<_>>());
             self.passed.insert(gap.indexes.start, gap.indexes.end);
+            self.state.lose_ids(EntryIndex(gap.indexes.end.0 - 1), gap.offsets.end);
         }
     }
 

@@ -212,6 +212,7 @@ impl ControlCluster {
     fn perform(&mut self, at: usize, effect: ControlEffect) {
         match effect {
             ControlEffect::PublishClock(clock) => self.nodes[at].clock = clock,
+            ControlEffect::ControllerLost(_) => {}
             ControlEffect::PublishNodes(view) => assert_eq!(view.check(), Ok(())),
             ControlEffect::PublishView(view) => {
                 assert_eq!(view.check(), Ok(()));

@@ -38,6 +38,7 @@ impl Machine {
     }
 
     pub(super) async fn run_process(self) {
+        self.memory.on_start();
         let (cause, reason) = self.serve().await;
         self.observer.log_process(self.number, MachineStatus::Stopped, &reason);
         {
@@ -84,6 +85,7 @@ impl Machine {
         let clock = SimClock::start(self.began, self.wall_error.clone()).with_drift(self.drift());
         let address: SocketAddr = (self.address(), PEER_PORT).into();
         let disk = self.disk();
+        self.observer.claims(|claims| claims.on_start(self.number, disk.probe()));
         let mut options = self.options(address);
         self.deployment.iter().for_each(|deployment| deployment.configure(&mut options));
         let overrides = self.lock().overrides.clone();
@@ -137,7 +139,7 @@ impl Machine {
                 (ExitCause::Other, format!("the disk failed: {reason}"))
             }
             ExitReason::Halted(reason) => {
-                (ExitCause::of_halt(node.halt_cause()), format!("halted: {reason}"))
+                (ExitCause::of_halt(Some(&reason)), format!("halted: {reason}"))
             }
         }
     }

@@ -138,6 +138,7 @@ impl Trace<Control> for NodeTrace {
                 ControlEffect::Propose(_)
                 | ControlEffect::AskShards { .. }
                 | ControlEffect::PublishClock(_)
+                | ControlEffect::ControllerLost(_)
                 | ControlEffect::Reply { .. } => {}
             }
         }
@@ -183,6 +184,7 @@ impl Trace<Shard> for NodeTrace {
             state.cut_steps.notify_waiters();
         }
         explain::record_shard_input(&state.timeline, self.lane(), shard.id(), input);
+        state.findings.on_shard_input(self.machine, shard, input);
     }
 
     fn handled(&self, shard: &Shard, effects: &[ShardEffect]) {
@@ -206,7 +208,7 @@ impl Trace<Shard> for NodeTrace {
         }
         explain::record_shard_effects(&state.timeline, self.lane(), shard.id(), effects);
         FeatureLevels::on_shard_effects(effects, &state.findings);
-        state.findings.on_shard_step(shard);
+        state.findings.on_shard_step(self.machine, shard, effects);
         if let Some(groups) = &state.groups {
             groups.lock().on_shard_step(shard, effects, &state.findings);
         }
@@ -214,10 +216,11 @@ impl Trace<Shard> for NodeTrace {
 }
 
 impl Trace<TaskHost> for NodeTrace {
-    fn input(&self, _: &TaskHost, now: Now, input: &TaskInput) {
+    fn input(&self, host: &TaskHost, now: Now, input: &TaskInput) {
         let mut state = self.observer.lock();
         state.event_log.record((self.machine, now, input));
         state.event_log.print_task_input(self.machine, input);
+        state.findings.lock().claims.on_task_input(self.machine, host, input);
     }
 
     fn handled(&self, host: &TaskHost, effects: &[TaskEffect]) {
@@ -225,6 +228,7 @@ impl Trace<TaskHost> for NodeTrace {
         state.marks.on_step(self.machine);
         state.event_log.record(effects);
         state.event_log.print_task_effects(self.machine, effects);
+        state.findings.lock().claims.on_task_effects(self.machine, effects);
         BoundsHold::on_step(host, &state.findings);
         if let Some(groups) = &state.groups {
             groups.lock().on_task_step(host, &state.findings);

@@ -196,6 +196,7 @@ impl World {
         self.observer.log_process(machine, MachineStatus::Starting, "starts");
         self.nodes[machine].starts += 1;
         let node = &self.nodes[machine];
+        self.observer.claims(|claims| claims.on_start(machine, node.disk.probe()));
         let storage = succeed(node.disk.open());
         let partitions = succeed(storage.partitions());
         let recover = |id| succeed(sprawl_io::recover_replica(storage.clone(), id));
@@ -370,6 +371,7 @@ impl World {
         match effect {
             ControlEffect::PublishView(view) => tell_shard(ShardInput::NewView(view)),
             ControlEffect::PublishClock(clock) => tell_shard(ShardInput::Timed(clock)),
+            ControlEffect::ControllerLost(since) => tell_shard(ShardInput::ControllerLost(since)),
             ControlEffect::AskShards { asker, ask } => {
                 tell_shard(ShardInput::LogEndsAsked { by: asker, ask });
             }

@@ -67,6 +67,9 @@ impl World {
                 ControlEffect::PublishClock(clock) => {
                     self.tell_shard(machine, ShardInput::Timed(clock))
                 }
+                ControlEffect::ControllerLost(since) => {
+                    self.tell_shard(machine, ShardInput::ControllerLost(since));
+                }
                 ControlEffect::AskShards { asker, ask } => {
                     self.tell_shard(machine, ShardInput::LogEndsAsked { by: asker, ask });
                 }
