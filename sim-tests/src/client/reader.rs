@@ -104,9 +104,7 @@ async fn look_up(
     timeout: Duration,
 ) -> bool {
     let (response, window) = fetch(ctx, http, topic, &format!("id={id}"), timeout).await;
-    let is_missing = matches!(response, HttpResult::Response(404, _));
-    // A lookup searches only the dedup window, which lacks the ids that recovery could not read.
-    if is_missing && !ctx.findings.lock().log.is_destroyed_and_deleted(id) {
+    if matches!(response, HttpResult::Response(404, _)) {
         ctx.history().failed_id_lookups.push((id.to_owned(), window.to_ms));
     }
     let messages = response.ok().and_then(|body| body["messages"].as_array());

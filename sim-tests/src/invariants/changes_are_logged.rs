@@ -13,7 +13,6 @@ use super::Findings;
 
 /// The most changes that a line names.
 const NAMES_MAX: usize = 10;
-const DELETED_TOPICS: &str = "deleted topics";
 
 /// A partition's id, topic and number. The id is not enough, because a restore may reuse it.
 type Identity = (PartitionId, TopicName, u32);
@@ -22,8 +21,6 @@ type Identity = (PartitionId, TopicName, u32);
 #[derive(Debug, Default)]
 pub(crate) struct ChangesAreLogged {
     summarizer: ChangeSummarizer,
-    /// Whether partitions may be replaced, which looks like the re-creation of their topic.
-    may_replace_partitions: bool,
 }
 
 /// A line that the log must have, unless `names` is empty.
@@ -37,15 +34,11 @@ impl ChangesAreLogged {
     /// Checks the lines about a view. `before` is the view of the previous call.
     pub(crate) fn on_view(&mut self, before: &View, after: &Arc<View>, findings: &Findings) {
         self.summarizer.observe(after);
-        let mut logged = self.summarizer.take();
+        let logged = self.summarizer.take();
         let mut expected = Vec::from(condition_lines(before, after));
         expected.extend(leader_lines(before, after));
         expected.extend(removal_lines(before, after));
-        if self.may_replace_partitions {
-            logged.retain(|summary| summary.message() != DELETED_TOPICS);
-        } else {
-            expected.push(deleted_topics(before, after));
-        }
+        expected.push(deleted_topics(before, after));
         if let Some(difference) = difference(&expected, &logged) {
             let detail = format!("at version {}, the log {difference}", after.version);
             findings.violated("ChangesAreLogged", detail);
@@ -54,7 +47,7 @@ impl ChangesAreLogged {
 
     /// Starts again from an empty view.
     pub(crate) fn on_unsafe_recovery(&mut self) {
-        *self = Self { summarizer: ChangeSummarizer::default(), may_replace_partitions: true };
+        *self = Self::default();
     }
 }
 
@@ -149,12 +142,14 @@ fn removal_lines(before: &View, after: &View) -> [Line; 3] {
 fn deleted_topics(before: &View, after: &View) -> Line {
     let mut names = Vec::new();
     for (name, old) in &before.topics {
-        if after.topics.get(name).is_none_or(|new| new.partitions.first() != old.partitions.first())
-        {
+        let first = old.partitions.first();
+        let is_gone = after.topics.get(name).is_none_or(|new| new.partitions.first() != first);
+        // An unsafe recovery replaces lost partitions within their topics.
+        if is_gone && first.and_then(|range| after.partitions.heir(range.partition)).is_none() {
             names.push(name.to_string());
         }
     }
-    event_line(DELETED_TOPICS, names)
+    event_line("deleted topics", names)
 }
 
 fn event_line(message: &'static str, names: Vec<String>) -> Line {
@@ -183,8 +178,8 @@ mod tests {
 
     #[test]
     fn change_without_a_line_is_reported() {
-        assert_eq!(difference(&[event_line(DELETED_TOPICS, Vec::new())], &[]), None);
-        let deleted = event_line(DELETED_TOPICS, vec!["orders".to_owned()]);
+        assert_eq!(difference(&[event_line("deleted topics", Vec::new())], &[]), None);
+        let deleted = event_line("deleted topics", vec!["orders".to_owned()]);
         let found = difference(&[deleted], &[]);
         assert_eq!(found.as_deref(), Some("lacks 'deleted topics' for orders"));
     }

@@ -143,11 +143,17 @@ impl SubscriptionHistory {
     }
 
     /// Returns the invariant that would be violated if this stored message stayed unacknowledged,
-    /// or `None` if the subscription need not receive it or may have acknowledged it.
-    pub(crate) fn outstanding(&self, place: &MessagePosition, id: &str) -> Option<&'static str> {
+    /// or `None` if the subscription need not receive it or has acknowledged it. `is_logged` tells
+    /// whether an acknowledgement with an unknown outcome has reached the log.
+    pub(crate) fn outstanding(
+        &self,
+        place: &MessagePosition,
+        id: &str,
+        is_logged: impl Fn() -> bool,
+    ) -> Option<&'static str> {
         let before = self.attempted_before.as_ref()?;
         match self.deliveries.get(&(place.clone(), id.to_owned())) {
-            Some(state) if state.confirmed.is_some() || state.maybe_acked => None,
+            Some(state) if state.confirmed.is_some() || state.maybe_acked && is_logged() => None,
             Some(_) => Some("AtLeastOnce"),
             None if !self.latest => Some("AtLeastOnce"),
             None if before.contains(id) => None,
@@ -216,6 +222,14 @@ mod tests {
     }
 
     #[test]
+    fn acknowledgement_with_an_unknown_outcome_counts_only_if_it_is_logged() {
+        let mut one = subscribed(false, &[]);
+        one.on_acknowledged(position(), "a", None);
+        assert_eq!(one.outstanding(&position(), "a", || false), Some("AtLeastOnce"));
+        assert_eq!(one.outstanding(&position(), "a", || true), None);
+    }
+
+    #[test]
     fn stored_message_is_outstanding_until_acknowledged() {
         for (latest, before, expected) in [
             (false, &["a"][..], Some("AtLeastOnce")),
@@ -224,12 +238,12 @@ mod tests {
             (true, &[], Some("SubscribedMeansFromHere")),
         ] {
             let mut one = subscribed(latest, before);
-            assert_eq!(one.outstanding(&position(), "a"), expected);
+            assert_eq!(one.outstanding(&position(), "a", || false), expected);
             assert_eq!(receive(&mut one, at(0, 1, None)), "");
-            assert_eq!(one.outstanding(&position(), "a"), Some("AtLeastOnce"));
+            assert_eq!(one.outstanding(&position(), "a", || false), Some("AtLeastOnce"));
             one.on_acknowledged(position(), "a", Some(Confirmation { at_ms: 1, leader: None }));
-            assert_eq!(one.outstanding(&position(), "a"), None);
+            assert_eq!(one.outstanding(&position(), "a", || false), None);
         }
-        assert_eq!(SubscriptionHistory::default().outstanding(&position(), "a"), None);
+        assert_eq!(SubscriptionHistory::default().outstanding(&position(), "a", || false), None);
     }
 }

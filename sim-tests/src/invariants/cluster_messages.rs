@@ -9,6 +9,7 @@ use sprawl_core::broker::log::{Body, Draft, ExtendedMessage, Record};
 use sprawl_core::ids::{Offset, TopicName};
 
 use super::Findings;
+use crate::time::elapsed;
 
 /// The topic, partition and offset of a message.
 pub(crate) type MessagePosition = (TopicName, u32, Offset);
@@ -36,8 +37,10 @@ pub(crate) struct PublishHistory {
     pub(crate) aged: BTreeSet<TopicName>,
     /// Topics that acknowledge messages before they are synced.
     pub(crate) early: BTreeSet<TopicName>,
-    /// Messages whose TTL ends during the run, with their topics. They need not be read back.
-    pub(crate) expiring: BTreeMap<String, TopicName>,
+    /// Messages whose TTL ends during the run.
+    pub(crate) expiring: BTreeSet<String>,
+    /// Those of the expiring messages that a read-back has still found.
+    pub(crate) unexpired: OffsetsById,
     /// The messages of the pipelined publisher, in submission order.
     pub(crate) pipelined: Vec<String>,
     /// The final read-back of each partition, and the time of its last election on trust (of a
@@ -83,13 +86,13 @@ impl PublishHistory {
 
     /// Checks that two successive reads through different nodes agree, apart from retention.
     pub(crate) fn check_reads_agree(
-        &self,
         topic: &TopicName,
+        number: u32,
         before: &OffsetsById,
         after: &OffsetsById,
         findings: &Findings,
     ) {
-        let first = self.first_kept(topic, after);
+        let first = first_kept(topic, number, after, findings);
         if !before.iter().filter(|(_, at)| **at >= first).eq(after) {
             let detail = format!("'{topic}' has different contents when read through another node");
             findings.violated("NothingAckedIsLost", detail);
@@ -107,14 +110,16 @@ impl PublishHistory {
         findings: &Findings,
     ) -> MessageOutcomes {
         let mut outcomes = MessageOutcomes::default();
-        for (id, ((topic, number, offset), sent_at)) in &self.stored {
+        for (id, (place @ (topic, number, offset), sent_at)) in &self.stored {
             let position = (topic.clone(), *number);
             let is_trusted = || trusted.get(&position).is_some_and(|at| sent_at < at);
             match found.get(&position) {
                 None if gone.contains(topic) => outcomes.lost += 1,
                 Some(messages) if messages.get(id) == Some(offset) => outcomes.read += 1,
-                Some(_) if self.expiring.contains_key(id) => outcomes.expired += 1,
-                Some(messages) if *offset < self.first_kept(topic, messages) => {
+                Some(messages) if self.has_lasted(id, place, messages, findings) => {
+                    outcomes.expired += 1;
+                }
+                Some(messages) if *offset < first_kept(topic, *number, messages, findings) => {
                     outcomes.removed += 1
                 }
                 Some(_) if self.early.contains(topic) && is_trusted() => {
@@ -131,11 +136,11 @@ impl PublishHistory {
                 }
             }
         }
-        for ((topic, number, offset), id) in &self.seen {
+        for (place @ (topic, number, offset), id) in &self.seen {
             let is_there = |all: &OffsetsById| {
                 all.get(id) == Some(offset)
-                    || *offset < self.first_kept(topic, all)
-                    || self.expiring.contains_key(id)
+                    || *offset < first_kept(topic, *number, all, findings)
+                    || self.has_lasted(id, place, all, findings)
             };
             if !found.get(&(topic.clone(), *number)).map_or(gone.contains(topic), is_there) {
                 let detail = format!(
@@ -155,29 +160,46 @@ impl PublishHistory {
         outcomes
     }
 
-    /// Checks that a partition's offset gaps do not exceed the number of messages that may have
-    /// expired. Then drops the expiring messages from the read, so that reads at different times
-    /// can be compared.
+    /// Checks that a partition's read lacks only the offsets of expired messages. Then sets the
+    /// expiring messages aside, so that reads at different times can be compared.
     pub(crate) fn finish_read(
-        &self,
+        &mut self,
         topic: &TopicName,
+        number: u32,
         all: &mut OffsetsById,
         findings: &Findings,
     ) {
-        let may_be_gap = |(id, to): &(&String, &TopicName)| {
-            *to == topic && !all.contains_key(*id) && !self.rejected.contains(*id)
-        };
-        let expired = self.expiring.iter().filter(may_be_gap).count() as u64;
-        check_dense(topic, all, expired, findings);
-        all.retain(|id, _| !self.expiring.contains_key(id));
+        let is_expired = |offset| has_expired(&(topic.clone(), number, offset), findings);
+        check_dense(topic, all, is_expired, findings);
+        self.unexpired.extend(all.extract_if(.., |id, _| self.expiring.contains(id)));
     }
 
-    /// Returns the offset below which retention may have removed messages. Retention never removes
-    /// a partition's newest messages.
-    fn first_kept(&self, topic: &TopicName, found: &OffsetsById) -> Offset {
-        let first = self.trimmed.get(topic).and_then(|_| found.values().min());
-        first.copied().unwrap_or_default()
+    /// Whether a message with a TTL was read back, or has kept its offset until it expired.
+    fn has_lasted(
+        &self,
+        id: &str,
+        position: &MessagePosition,
+        found: &OffsetsById,
+        findings: &Findings,
+    ) -> bool {
+        let (_, _, offset) = position;
+        let is_expired =
+            || has_expired(position, findings) && !found.values().any(|at| at == offset);
+        self.expiring.contains(id) && (self.unexpired.get(id) == Some(offset) || is_expired())
     }
+}
+
+/// Returns the offset below which a read must lack messages, because of the trims that
+/// NothingUnexpiredDeleted has checked. No trim may remove a partition's newest messages.
+fn first_kept(topic: &TopicName, number: u32, found: &OffsetsById, findings: &Findings) -> Offset {
+    let first = found.values().min().copied().unwrap_or_default();
+    first.min(findings.lock().watched.start(topic, number))
+}
+
+/// Whether the TTL of a message that was stored at this position has ended on some node's clock.
+fn has_expired(position: &MessagePosition, findings: &Findings) -> bool {
+    let latest = elapsed() + findings.clock_tolerance();
+    findings.lock().watched.expires_by(position, latest)
 }
 
 /// Adds a record to a partition's read result, and checks that it is a message, has the published
@@ -205,14 +227,17 @@ pub(crate) fn add_record(record: &Record, all: &mut OffsetsById, findings: &Find
     }
 }
 
-/// Checks that the offsets have no gaps, except for up to `expired` messages.
-fn check_dense(topic: &TopicName, all: &OffsetsById, expired: u64, findings: &Findings) {
+/// Checks that the offsets have no gaps, except where a message has expired.
+fn check_dense(
+    topic: &TopicName,
+    all: &OffsetsById,
+    is_expired: impl Fn(Offset) -> bool,
+    findings: &Findings,
+) {
     let mut offsets: Vec<Offset> = all.values().copied().collect();
     offsets.sort();
-    let mut missing = 0;
     let is_wrong = |pair: &&[Offset]| {
-        missing += (pair[1].0 - pair[0].0).saturating_sub(1);
-        pair[0] == pair[1] || missing > expired
+        pair[0] == pair[1] || !(pair[0].0 + 1..pair[1].0).map(Offset).all(&is_expired)
     };
     if let Some(pair) = offsets.windows(2).find(is_wrong) {
         let detail = format!(
@@ -247,6 +272,28 @@ mod tests {
         }
     }
 
+    /// Makes the log start at `start`, and gives its messages these expiry times.
+    fn observe(findings: &Findings, start: u64, expiries: &[(u64, Duration)]) {
+        let watched = &mut findings.lock().watched;
+        watched.watch(topic());
+        let log = watched.get_mut(&topic(), 0).expect("the topic is watched");
+        log.start = Offset(start);
+        log.expiries.extend(expiries.iter().map(|&(offset, at)| (Offset(offset), at)));
+    }
+
+    fn compare_with(
+        sent: &PublishHistory,
+        back: &str,
+        start: u64,
+        expiries: &[(u64, Duration)],
+    ) -> Vec<&'static str> {
+        let found = [((topic(), 0), letters(back))].into();
+        violations_of(|findings| {
+            observe(findings, start, expiries);
+            sent.compare(&found, &BTreeMap::new(), &BTreeSet::new(), findings)
+        })
+    }
+
     fn violations(
         sent: &PublishHistory,
         back: &str,
@@ -273,23 +320,30 @@ mod tests {
     }
 
     #[test]
-    fn retention_removes_the_oldest_messages_but_never_all() {
-        let sent = PublishHistory { trimmed: [topic()].into(), ..sent("abc") };
-        assert_eq!(violations(&sent, "..c", None), HOLDS);
-        for back in ["ab", "a.c", ""] {
-            assert_eq!(violations(&sent, back, None), ["NothingAckedIsLost"], "{back}");
+    fn only_trimmed_messages_may_be_missing_at_the_start_and_never_all() {
+        assert_eq!(compare_with(&sent("abc"), "..c", 2, &[]), HOLDS);
+        for (back, start) in [("..c", 1), ("ab", 2), ("a.c", 2), ("", 3)] {
+            let found = compare_with(&sent("abc"), back, start, &[]);
+            assert_eq!(found, ["NothingAckedIsLost"], "{back}");
         }
     }
 
     #[test]
-    fn only_expiring_messages_may_leave_gaps() {
-        let sent = PublishHistory { expiring: [("b".to_owned(), topic())].into(), ..sent("abc") };
-        assert_eq!(violations(&sent, "a.c", None), HOLDS);
-        assert_eq!(violations(&sent, "a", None), ["NothingAckedIsLost"]);
-        let read =
-            |log| violations_of(|findings| sent.finish_read(&topic(), &mut letters(log), findings));
-        assert_eq!([read("abc"), read("a.c")], [HOLDS; 2]);
-        assert_eq!([read("a.c.d"), read("ab.c")], [["OffsetsDense"]; 2]);
+    fn only_expired_messages_may_leave_gaps() {
+        let mut sent = PublishHistory { expiring: ["b".to_owned()].into(), ..sent("abc") };
+        let expired = [(1, Duration::ZERO)];
+        let unexpired = [(1, Duration::from_secs(3_600))];
+        assert_eq!(compare_with(&sent, "a.c", 0, &expired), HOLDS);
+        assert_eq!(compare_with(&sent, "a.c", 0, &unexpired), ["NothingAckedIsLost"]);
+        assert_eq!(compare_with(&sent, "adc", 0, &expired), ["NothingAckedIsLost"]);
+        let mut read = |log, expiries: &[_]| {
+            violations_of(|findings| {
+                observe(findings, 0, expiries);
+                sent.finish_read(&topic(), 0, &mut letters(log), findings);
+            })
+        };
+        assert_eq!([read("abc", &unexpired), read("a.c", &expired)], [HOLDS; 2]);
+        assert_eq!([read("a.c", &unexpired), read("ab.c", &expired)], [["OffsetsDense"]; 2]);
     }
 
     #[test]
@@ -328,17 +382,14 @@ mod tests {
 
     #[test]
     fn reads_through_two_nodes_agree_apart_from_retention() {
-        let trimmed = PublishHistory { trimmed: [topic()].into(), ..PublishHistory::default() };
-        let violations = |sent: &PublishHistory, after| {
+        let violations = |start, after| {
             violations_of(|all| {
-                sent.check_reads_agree(&topic(), &letters("ab"), &letters(after), all)
+                observe(all, start, &[]);
+                PublishHistory::check_reads_agree(&topic(), 0, &letters("ab"), &letters(after), all)
             })
         };
-        assert_eq!([violations(&sent(""), "ab"), violations(&trimmed, ".b")], [HOLDS; 2]);
-        assert_eq!(
-            [violations(&sent(""), ".b"), violations(&trimmed, "a")],
-            [["NothingAckedIsLost"]; 2]
-        );
+        assert_eq!([violations(0, "ab"), violations(1, ".b")], [HOLDS; 2]);
+        assert_eq!([violations(0, ".b"), violations(1, "a")], [["NothingAckedIsLost"]; 2]);
     }
 
     #[test]
@@ -348,7 +399,7 @@ mod tests {
             let mut all = letters("a");
             violations_of(|findings| {
                 add_record(&record, &mut all, findings);
-                check_dense(&topic(), &all, 0, findings);
+                check_dense(&topic(), &all, |_| false, findings);
             })
         };
         assert_eq!(second(1, "b", "b"), HOLDS);

@@ -61,7 +61,7 @@ impl DiskDefect {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::ExitCause::{Other, Retired};
+    use crate::invariants::ExitCause::{Fatal, Retired};
     use crate::invariants::fixtures::{HOLDS, violations_of};
 
     #[test]
@@ -91,7 +91,7 @@ mod tests {
             violations_of(|findings| DiskDefect::ROLLED_BACK.check_exit(&exit, findings))
         };
         assert_eq!(
-            [ended("it was rolled back", Other, false), ended("it is retired", Retired, true)],
+            [ended("it was rolled back", Fatal, false), ended("it is retired", Retired, true)],
             [HOLDS; 2]
         );
         assert_eq!(ended("it is retired", Retired, false), ["CopiesAreRefused"]);

@@ -1,9 +1,9 @@
-//! EpochIndexNamesOneEntry, OffsetsDense, NoDuplicateId, NumberStandsOnce and AckMeansDurable,
-//! checked against the actual disk writes and never against what a node reports.
+//! EpochIndexNamesOneEntry, OffsetsDense, NoDuplicateId and NumberStandsOnce, checked against the
+//! actual disk writes and never against what a node reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sprawl_core::broker::log::{Body, Draft, Record};
+use sprawl_core::broker::log::{Body, Record};
 use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
 
 use super::Violations;
@@ -15,11 +15,9 @@ struct DurableMessages {
     ids: BTreeMap<String, Offset>,
     /// The offset of each producer sequence number.
     numbers: BTreeMap<ProducerSequence, Offset>,
-    messages: Vec<Draft>,
-    /// The messages that a fault has destroyed, and that were not repaired, with their entries.
-    destroyed: BTreeMap<Offset, EntryIndex>,
-    /// The entries below this one were deleted from the disk.
-    deleted_below: EntryIndex,
+    count: u64,
+    /// The messages that a fault has destroyed, and that were not repaired.
+    destroyed: BTreeSet<Offset>,
 }
 
 /// Checks every entry that is written, and every entry that becomes durable.
@@ -82,25 +80,10 @@ impl LogChecker {
             return;
         };
         if is_destroyed {
-            held.destroyed.insert(header.offset, header.index);
+            held.destroyed.insert(header.offset);
         } else {
             held.destroyed.remove(&header.offset);
         }
-    }
-
-    /// Records that a partition's entries below `below` were deleted from the disk.
-    pub(crate) fn on_deleted(&mut self, partition: PartitionId, below: EntryIndex) {
-        if let Some(held) = self.durable.get_mut(&partition) {
-            held.deleted_below = held.deleted_below.max(below);
-        }
-    }
-
-    /// Whether a fault has destroyed a message's entry, and the node has since deleted that entry.
-    pub(crate) fn is_destroyed_and_deleted(&self, id: &str) -> bool {
-        self.durable.values().any(|held| {
-            let entry = held.ids.get(id).and_then(|offset| held.destroyed.get(offset));
-            entry.is_some_and(|entry| *entry < held.deleted_below)
-        })
     }
 
     /// Whether a retry has stored a message again after a fault destroyed its only copy.
@@ -116,11 +99,11 @@ impl LogChecker {
         let id = draft.envelope.id.to_string();
         let offset = record.header().offset;
         let held = self.durable.entry(partition).or_default();
-        if held.ids.get(&id).is_some_and(|first| held.destroyed.contains_key(first)) {
+        if held.ids.get(&id).is_some_and(|first| held.destroyed.contains(first)) {
             held.ids.remove(&id);
             self.replaced.insert(id.clone());
         }
-        let next = held.messages.len() as u64;
+        let next = held.count;
         let before = held.ids.get(&id).copied();
         held.ids.entry(id.clone()).or_insert(offset);
         let number = draft.envelope.sequence.as_ref().and_then(|sequence| {
@@ -130,7 +113,7 @@ impl LogChecker {
             let before = *held.numbers.entry(number.clone()).or_insert(offset);
             (before != offset).then_some((number, before))
         });
-        held.messages.push(draft);
+        held.count += 1;
         if offset.0 != next {
             let detail = format!("partition {partition}: offset {offset} after {next} messages");
             self.violated("OffsetsDense", detail);
@@ -149,43 +132,6 @@ impl LogChecker {
             self.violated("NumberStandsOnce", detail);
         }
     }
-
-    /// Checks an acknowledgement that the node is about to send. The disk must hold the message, or
-    /// one with the same sequence number.
-    pub(crate) fn on_acknowledged(
-        &mut self,
-        partition: PartitionId,
-        offset: Offset,
-        message: &Draft,
-    ) {
-        let held = self.durable.get(&partition);
-        let id = &message.envelope.id;
-        match held.and_then(|held| held.messages.get(offset.0 as usize)) {
-            None => {
-                let detail = format!(
-                    "partition {partition}: {id} was acknowledged at {offset}, but is not durable"
-                );
-                self.violated("AckMeansDurable", detail);
-            }
-            Some(stored) if !is_same(stored, message) => {
-                let stored = &stored.envelope.id;
-                let detail = format!(
-                    "partition {partition}: offset {offset} holds {stored}, not the acknowledged \
-                     {id}"
-                );
-                self.violated("AckBindsContent", detail);
-            }
-            Some(_) => {}
-        }
-    }
-}
-
-/// Whether two attempts carry the same message: the same payload, and the same id or sequence
-/// number.
-fn is_same(one: &Draft, other: &Draft) -> bool {
-    let numbered = one.envelope.sequence.is_some();
-    let same_number = numbered && one.envelope.sequence == other.envelope.sequence;
-    one.payload == other.payload && (one.envelope.id == other.envelope.id || same_number)
 }
 
 #[cfg(test)]
@@ -209,7 +155,6 @@ mod tests {
             log.on_durable(P, &record(1, index + 1, index, id));
         }
         log.on_write(P, &record(2, 3, 2, "d"));
-        log.on_acknowledged(P, Offset(1), &draft("b", None, "b"));
         assert_eq!(violations(&log), [""; 0]);
     }
 
@@ -229,20 +174,6 @@ mod tests {
     }
 
     #[test]
-    fn id_may_be_unknown_only_after_its_destroyed_entry_is_deleted() {
-        let mut log = LogChecker::default();
-        let destroyed = record(1, 2, 1, "b");
-        log.on_durable(P, &record(1, 1, 0, "a"));
-        log.on_durable(P, &destroyed);
-        log.set_destroyed(P, &destroyed, true);
-        log.on_deleted(P, EntryIndex(2));
-        assert!(!log.is_destroyed_and_deleted("a"));
-        assert!(!log.is_destroyed_and_deleted("b"));
-        log.on_deleted(P, EntryIndex(3));
-        assert!(log.is_destroyed_and_deleted("b"));
-    }
-
-    #[test]
     fn each_invalid_log_violates_its_invariant() {
         let mut log = LogChecker::default();
         log.on_write(P, &record(1, 1, 0, "a"));
@@ -258,28 +189,17 @@ mod tests {
         log.on_durable(P, &record(1, 1, 0, "a"));
         log.on_durable(P, &record(1, 2, 1, "a"));
         assert_eq!(violations(&log), ["NoDuplicateId"]);
-
-        let mut log = LogChecker::default();
-        log.on_durable(P, &record(1, 1, 0, "a"));
-        log.on_acknowledged(P, Offset(1), &draft("b", None, "b"));
-        assert_eq!(violations(&log), ["AckMeansDurable"]);
-        log.on_acknowledged(P, Offset(0), &draft("b", None, "b"));
-        assert_eq!(violations(&log), ["AckBindsContent", "AckMeansDurable"]);
     }
 
     #[test]
     fn sequence_number_is_stored_once_regardless_of_id() {
-        let log = |second: Draft, answered: Draft| {
+        let log = |number| {
             let mut log = LogChecker::default();
             log.on_durable(P, &sealed(1, 1, 0, draft("a", Some(7), "x")));
-            log.on_durable(P, &sealed(1, 2, 1, second));
-            log.on_acknowledged(P, Offset(0), &answered);
+            log.on_durable(P, &sealed(1, 2, 1, draft("b", Some(number), "x")));
             violations(&log)
         };
-        let next = || draft("b", Some(8), "y");
-        assert_eq!(log(next(), draft("c", Some(7), "x")), [""; 0]);
-        assert_eq!(log(draft("b", Some(7), "x"), next()), ["AckBindsContent", "NumberStandsOnce"]);
-        assert_eq!(log(next(), draft("c", Some(7), "z")), ["AckBindsContent"]);
-        assert_eq!(log(next(), draft("c", Some(8), "x")), ["AckBindsContent"]);
+        assert_eq!(log(8), [""; 0]);
+        assert_eq!(log(7), ["NumberStandsOnce"]);
     }
 }

@@ -11,6 +11,7 @@ mod batch_keeps_order;
 mod bounds_hold;
 pub(crate) mod catalog;
 mod changes_are_logged;
+pub(crate) mod claims;
 mod clock_skew;
 mod cluster_deliveries;
 mod cluster_messages;
@@ -32,6 +33,7 @@ mod key_order;
 mod light_load;
 mod log;
 mod max_deliveries;
+pub(crate) mod memory;
 mod messages;
 mod metadata_linearizable;
 pub(crate) mod mirrors;
@@ -54,12 +56,16 @@ pub(crate) mod streams;
 mod tiers;
 mod views_are_prefixes;
 mod violations;
+pub(crate) mod waits;
+mod watched_logs;
 pub(crate) mod wording;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use sprawl_core::broker::Shard;
+use sprawl_core::broker::event::{ShardEffect, ShardInput};
 use sprawl_core::state_machine::InvariantViolation;
 
 pub(crate) use at_least_once::check_subscriptions;
@@ -68,6 +74,7 @@ pub(crate) use batch_keeps_order::check_batch;
 pub(crate) use bounds_hold::BoundsHold;
 pub(crate) use catalog::is_liveness;
 pub(crate) use changes_are_logged::ChangesAreLogged;
+use claims::Claims;
 pub(crate) use clock_skew::ClockError;
 pub(crate) use cluster_deliveries::{Confirmation, PullContext, SubscriptionHistory};
 pub(crate) use cluster_messages::{MessagePosition, OffsetsById, PublishHistory, add_record};
@@ -98,9 +105,11 @@ pub(crate) use restore_is_a_prefix::OriginalPartition;
 pub(crate) use tiers::{ObjectState, TierChecker};
 pub(crate) use views_are_prefixes::ViewsArePrefixes;
 use violations::Violations;
+use watched_logs::WatchedLogs;
 
 use crate::event_log::ViolationPrinter;
 use crate::explain::Timeline;
+use crate::time::elapsed;
 
 /// The violations of a run and the state of its checkers. Clones share the state.
 #[derive(Clone, Debug)]
@@ -113,6 +122,8 @@ pub(crate) struct Findings {
 #[derive(Debug, Default)]
 pub(crate) struct FindingsState {
     pub(crate) log: LogChecker,
+    pub(crate) claims: Claims,
+    pub(crate) watched: WatchedLogs,
     /// The tiered storage checker, if the run has an object store.
     pub(crate) tiers: Option<TierChecker>,
     pub(crate) skew: clock_skew::ClockSkew,
@@ -141,8 +152,11 @@ impl Findings {
     }
 
     fn new(violations: Violations) -> Self {
-        let state =
-            FindingsState { log: LogChecker::new(violations.clone()), ..Default::default() };
+        let state = FindingsState {
+            log: LogChecker::new(violations.clone()),
+            claims: Claims::new(violations.clone()),
+            ..Default::default()
+        };
         Self { inner: Arc::new(Mutex::new(state)), violations }
     }
 
@@ -164,12 +178,27 @@ impl Findings {
         }
     }
 
-    /// Checks a shard after it has handled an input. Used by the single-node and cluster worlds.
-    pub(crate) fn on_shard_step(&self, shard: &Shard) {
+    /// Checks an input before a shard handles it. Used by the single-node and cluster worlds.
+    pub(crate) fn on_shard_input(&self, machine: usize, shard: &Shard, input: &ShardInput) {
+        let FindingsState { claims, tiers, watched, .. } = &mut *self.lock();
+        watched.on_input(input);
+        claims.on_shard_input(machine, shard, input, tiers.as_ref());
+    }
+
+    /// Checks a shard after it has handled an input, and before its effects are performed.
+    pub(crate) fn on_shard_step(&self, machine: usize, shard: &Shard, effects: &[ShardEffect]) {
+        self.lock().claims.on_shard_effects(machine, shard, effects);
+        let times = (elapsed(), self.clock_tolerance());
+        self.lock().watched.on_step(shard, effects, times, &self.violations);
         BoundsHold::on_step(shard, self);
         for replica in shard.touched() {
             self.tiers(|tiers| tiers.on_step(replica.manifest(), replica.segments()));
         }
+    }
+
+    /// The most by which the cluster times of two nodes have differed.
+    fn clock_tolerance(&self) -> Duration {
+        Duration::from_millis(self.lock().skew.tolerance_ms())
     }
 
     /// Whether an invariant has been violated.

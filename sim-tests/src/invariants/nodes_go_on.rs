@@ -1,8 +1,9 @@
-//! NodesGoOn: a node exits permanently only if it was decommissioned, its version is too old, or
-//! its disk is defective. A node with a new disk or address may be refused for a while.
+//! NodesGoOn: a node exits only on request, because its version is too old, or because a fault has
+//! struck its disk. A node with a new disk or address may be refused for a while.
 
 use sprawl_core::cluster::event::Halt;
 use sprawl_core::cluster::message::JoinError;
+use sprawl_io::call::ExitReason;
 use sprawl_io::halt::HaltCause;
 
 use super::Findings;
@@ -38,24 +39,36 @@ pub(crate) enum ExitCause {
     NameInUse,
     /// The node's disk id still has a session at another address.
     DiskInUse,
-    /// Raft failed, or the cluster rejected the node for any other reason.
+    /// The node has shut down on request.
+    Shutdown,
+    /// A fault has failed a write or a sync.
+    DiskFault,
+    /// A shutdown or a disk failure that the run did not cause, or a halt for any other reason.
     Fatal,
     StartFailed,
-    /// A shutdown, a disk failure, or a halt without a typed cause.
-    Other,
 }
 
 impl ExitCause {
-    pub(crate) fn of_halt(cause: Option<&HaltCause>) -> Self {
+    /// `is_requested` says whether the run has asked for a shutdown, and `has_disk_fault` whether
+    /// it has failed the disk under this process.
+    pub(crate) fn of_exit(reason: &ExitReason, is_requested: bool, has_disk_fault: bool) -> Self {
+        match reason {
+            ExitReason::Shutdown if is_requested => Self::Shutdown,
+            ExitReason::DiskFailed(_) if has_disk_fault => Self::DiskFault,
+            ExitReason::Shutdown | ExitReason::DiskFailed(_) => Self::Fatal,
+            ExitReason::Halted(cause) => Self::of_halt(cause),
+        }
+    }
+
+    fn of_halt(cause: &HaltCause) -> Self {
         match cause {
-            Some(HaltCause::Rejected(halt)) if RETIRED.contains(halt) => Self::Retired,
-            Some(HaltCause::Rejected(Halt::Refused(JoinError::Level(_)))) => Self::UnsupportedLevel,
-            Some(HaltCause::Rejected(Halt::Refused(JoinError::Copied(_)))) => Self::DiskInUse,
-            Some(HaltCause::Rejected(Halt::Refused(
+            HaltCause::Rejected(halt) if RETIRED.contains(halt) => Self::Retired,
+            HaltCause::Rejected(Halt::Refused(JoinError::Level(_))) => Self::UnsupportedLevel,
+            HaltCause::Rejected(Halt::Refused(JoinError::Copied(_))) => Self::DiskInUse,
+            HaltCause::Rejected(Halt::Refused(
                 JoinError::NameTaken(..) | JoinError::HoldsAlone(..),
-            ))) => Self::NameInUse,
-            Some(_) => Self::Fatal,
-            None => Self::Other,
+            )) => Self::NameInUse,
+            _ => Self::Fatal,
         }
     }
 
@@ -94,7 +107,7 @@ impl ProcessExit {
             // from the longest log, and so forgets no survivor. A disk failure that stops Raft is
             // reported as a disk failure.
             ExitCause::Fatal | ExitCause::StartFailed => false,
-            ExitCause::Other => true,
+            ExitCause::Shutdown | ExitCause::DiskFault => true,
         };
         if !is_allowed {
             findings.violated("NodesGoOn", format!("machine {}: {}", self.machine, self.reason));
@@ -138,11 +151,23 @@ mod tests {
             (JoinError::HoldsAlone("n0".to_owned(), 1).into(), "wiped"),
             (JoinError::Copied(address).into(), "moved"),
         ] {
-            assert_eq!(excuses(ExitCause::of_halt(Some(&cause))), [situation], "{cause}");
+            assert_eq!(excuses(ExitCause::of_halt(&cause)), [situation], "{cause}");
         }
         let fenced = ExitCause::of_failed_start(&JoinError::Retired.to_string());
         assert_eq!(excuses(fenced), ["leaving"]);
-        assert!(excuses(ExitCause::Other).contains(&"ordinary"));
+    }
+
+    #[test]
+    fn shutdown_needs_a_request_and_disk_failure_needs_a_fault() {
+        let failure = ExitReason::DiskFailed(String::new());
+        let is_allowed = |reason, is_requested, has_disk_fault| {
+            !excuses(ExitCause::of_exit(reason, is_requested, has_disk_fault)).is_empty()
+        };
+        assert!(
+            is_allowed(&ExitReason::Shutdown, true, false) && is_allowed(&failure, false, true)
+        );
+        assert!(!is_allowed(&ExitReason::Shutdown, false, true));
+        assert!(!is_allowed(&failure, true, false));
     }
 
     #[test]
@@ -150,6 +175,7 @@ mod tests {
         for cause in [
             HaltCause::ConsensusFailed(String::new()),
             HaltCause::RaftLifecycle(String::new()),
+            HaltCause::TaskPageLost,
             HaltCause::Rejected(Halt::Outdated { mine: Boot(1), known: Boot(2) }),
             HaltCause::Rejected(Halt::Forgotten),
             JoinError::OldBoot { asked: Boot(1), known: Boot(2) }.into(),
@@ -157,7 +183,7 @@ mod tests {
             JoinError::Full.into(),
             JoinError::Range.into(),
         ] {
-            assert!(excuses(ExitCause::of_halt(Some(&cause))).is_empty(), "{cause:?}");
+            assert!(excuses(ExitCause::of_halt(&cause)).is_empty(), "{cause:?}");
         }
         assert!(excuses(ExitCause::of_failed_start("a retired file is damaged")).is_empty());
     }

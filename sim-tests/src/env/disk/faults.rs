@@ -10,7 +10,7 @@ use sprawl_io::storage::segments::Key;
 use sprawl_io::storage::{Batch, Cell, MetadataWrite};
 
 use super::segments::{SegmentDisk, is_frame};
-use super::{CHECKPOINT_INDEX, DiskState, DurableState, SimDisk, WriteStage};
+use super::{CHECKPOINT_INDEX, DiskState, DurableState, SimDisk, SyncedLog, WriteStage};
 use crate::env::volume::EntryDamage;
 
 /// The key of a log entry.
@@ -50,7 +50,6 @@ impl DiskState {
         let removed = (partition, EntryIndex(0))..(partition, below);
         let removed: Vec<_> = self.durable.log.extract_if(removed, |_, _| true).collect();
         self.durable.trimmed.insert(partition);
-        self.findings.lock().log.on_deleted(partition, below);
         let intact = |((_, index), bytes)| {
             Record::open(partition, bytes).ok().filter(|record| record.header().index == index)
         };
@@ -63,6 +62,7 @@ impl DiskState {
     pub(super) fn apply(&mut self, batch: &Batch) {
         self.durable.frames += u64::from(is_frame(batch));
         for store in &batch.stores {
+            self.durable.synced.entry(store.partition).or_default().apply(store);
             if store.cut.is_some() || store.cut_after.is_some() {
                 self.recovered.remove(&store.partition);
             }
@@ -105,6 +105,7 @@ impl DiskState {
         for erased in &batch.erased {
             self.durable.log.retain(|(partition, _), _| partition != erased);
             self.durable.checkpoints.remove(erased);
+            self.durable.synced.insert(*erased, SyncedLog::erased());
             self.recovered.remove(erased);
             self.durable.bad_sectors.retain(|(partition, _)| partition != erased);
             self.durable.lost_writes.retain(|(partition, _)| partition != erased);
@@ -140,6 +141,7 @@ impl SimDisk {
         let mut state = self.lock();
         state.generation += 1;
         state.fail_next_sync = false;
+        state.has_failed = false;
         if let Some(segments) = &mut state.segments {
             return segments.end_process(power_lost);
         }

@@ -15,6 +15,7 @@ mod faults;
 mod recovery;
 mod segments;
 mod storage;
+mod synced;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -35,6 +36,7 @@ use encryption::DiskEncryption;
 pub(crate) use faults::Corruption;
 use segments::SegmentDisk;
 pub(crate) use storage::SimStorage;
+pub(crate) use synced::{DiskProbe, SyncedLog};
 
 use super::volume::{SimVolume, VolumeImage};
 use crate::invariants::{FeatureLevels, Findings, check_directory_format};
@@ -55,6 +57,8 @@ pub(crate) struct DurableState {
     lost_writes: BTreeSet<(PartitionId, EntryIndex)>,
     /// The highest accepted leader epoch of each partition.
     accepted: BTreeMap<PartitionId, Epoch>,
+    /// The writes that were synced, whatever faults have done to them since.
+    synced: BTreeMap<PartitionId, SyncedLog>,
     /// Partitions whose log has been trimmed, and no longer starts at its first entry.
     trimmed: BTreeSet<PartitionId>,
     /// Number of snapshots that have replaced a log.
@@ -103,6 +107,8 @@ pub(crate) struct DiskState {
     /// Capacity in bytes of log entries, or `None` for unlimited.
     pub(crate) capacity: Option<usize>,
     pub(crate) fail_next_sync: bool,
+    /// Whether a fault has struck that can fail a sync of the running process.
+    pub(crate) has_failed: bool,
     pub(crate) stalled_until: Option<tokio::time::Instant>,
 }
 
@@ -140,6 +146,7 @@ impl SimDisk {
             full: false,
             capacity: None,
             fail_next_sync: false,
+            has_failed: false,
             stalled_until: None,
         };
         Self { state: Arc::new(Mutex::new(state)) }

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use sprawl_core::broker::log::Record;
 use sprawl_core::ids::{ChangeIndex, EntryIndex, Epoch, Offset, PartitionId};
 use sprawl_core::tasks::PageStore;
-use sprawl_core::testing::MemoryPages;
 use sprawl_core::time::WallTime;
 use sprawl_io::storage::{
     Batch, Cell, CommitError, Disk, OpenError, Progress, ReadError, ReadRange, Reclaim, Storage,
@@ -15,6 +14,7 @@ use sprawl_io::storage::{
 
 use super::segments::OpenStore;
 use super::{CHECKPOINT_INDEX, SimDisk};
+use crate::env::memory::MeteredPages;
 
 /// The disk as opened by one process.
 #[derive(Clone)]
@@ -39,11 +39,14 @@ impl Disk for SimDisk {
             state.generation += 1;
             state.generation
         };
-        Ok(SimStorage { disk: self.clone(), generation, store: OpenStore::open(self).await? })
+        let store = OpenStore::open(self).await?;
+        // Each process numbers its writes anew.
+        self.lock().durable.synced.values_mut().for_each(|log| log.newest_write = None);
+        Ok(SimStorage { disk: self.clone(), generation, store })
     }
 
     fn page_store(&self) -> Result<Option<Arc<dyn PageStore>>, OpenError> {
-        Ok(Some(Arc::new(MemoryPages::default())))
+        Ok(Some(Arc::new(MeteredPages::new())))
     }
 }
 
@@ -93,6 +96,7 @@ impl Storage for SimStorage {
         self.hang_if_dead().await;
         let mut state = self.disk.lock();
         if std::mem::take(&mut state.fail_next_sync) {
+            state.has_failed = true;
             return Err(CommitError::Failed("input/output error".to_owned()));
         }
         state.on_synced(written);

@@ -116,8 +116,9 @@ pub(super) const KAFKA: &[Invariant] = &[
     // visible on the same connection. Changes of topics are visible at the end, and a re-created
     // topic is empty. Topics follow a change of the cluster's defaults, unless they have their own
     // value. Checked: kafka-admin and kafka-defaults, each change, and at the end.
-    // Exempt: The inherited values of a topic whose creation had an unknown outcome. A node that
-    // lagged behind a change of the defaults corrects them in a second step.
+    // Exempt: In a rolling upgrade, the inherited values of a topic whose creation had an unknown
+    // outcome. Feature level 10 cannot store the defaults of its plan, so the node corrects them in
+    // a second step.
     safety("AdminChangeIsKept"),
     // Within 60 s of the end of the workload, a subscription, a persistent MQTT session and a SQL
     // job have every committed record of a topic that is split and merged. Checked: final check
@@ -140,6 +141,9 @@ pub(super) const KAFKA: &[Invariant] = &[
     // Without an object store or a request, a small compacted topic has one record per key within
     // 18 s of the last write or change of a leader. Checked: final check under `--shared-topics`.
     liveness("SupersededRecordsGo"),
+    // The responses to Kafka requests with drawn versions and options are those that the protocol
+    // and the manual give, after the requests so far. Checked: protocols world, each response.
+    safety("KafkaMatchesModel"),
 ];
 
 pub(super) const MQTT: &[Invariant] = &[
@@ -214,6 +218,9 @@ pub(super) const MQTT: &[Invariant] = &[
     // Exempt: A session whose connect or deletion had an unknown outcome, in all checks of the
     // sessions world. Its client takes a new id.
     safety("SessionMatchesModel"),
+    // MQTT clients that draw their flags and properties get exactly the packets that the
+    // specification and the manual give. Checked: protocols world, each packet and each step.
+    safety("MqttMatchesModel"),
 ];
 
 pub(super) const STREAMS: &[Invariant] = &[
@@ -267,8 +274,9 @@ pub(super) const STREAMS: &[Invariant] = &[
     safety("SinkWritesOnce"),
     // A sink in mode `insert` adds no change twice. Checked: each write under `--connectors`.
     safety("SinkInsertsOnce"),
-    // Simultaneous and interrupted redrives store each dead letter once. Checked: at the end of a
-    // `--connectors` run; under faults with `chosen_redrives`.
+    // Simultaneous and interrupted redrives store each dead letter once, and lose none. A redrive
+    // moves only the letters that it selects, and reports their number. Checked: final check, on
+    // new machines, in one seed of six.
     safety("RedrivenOnce"),
     // In a compacted topic, no redriven copy follows a newer message of its key. Checked: after a
     // redrive under `--connectors`.

@@ -63,29 +63,31 @@ const fn liveness(name: &'static str) -> Invariant {
 }
 
 const MESSAGES: &[Invariant] = &[
-    // Every acknowledged message is read back at its offset. If faults destroyed every in-sync
-    // replica, the read fails instead. Checked: at the end.
+    // Every acknowledged message is read back at its offset, until its TTL ends or a trim removes
+    // it. If faults destroyed every in-sync replica, the read fails instead. Checked: at the end.
     // Exempt: On a single node, an offset whose read reports corruption, in a topic that a fault
     // has corrupted. There is no other copy.
     // Exempt: In a topic that acknowledges before the sync, a message sent before an election on
     // trust. Rule P4e allows that loss.
-    // Exempt: In a cluster, the messages before the first retained one, in topics that age or that
-    // `--overlap` purges. The clients do not know where each trim ended.
-    // Exempt: In a cluster, a message whose TTL ends during the run.
     safety("NothingAckedIsLost"),
-    // When a node acknowledges a publish, the message is synced to its disk. Checked: each
-    // response.
+    // An acknowledged message is committed, received by the ISR or appended by the leader, as its
+    // durability level says. Duplicates, transactions and the batches of tasks are committed.
+    // Checked: each response of a shard or front end, and each proposed ISR.
     safety("AckMeansDurable"),
     // The entry at the acknowledged offset is the acknowledged message, by id or producer sequence.
     // Checked: each response.
     safety("AckBindsContent"),
+    // A node confirms a purge, a marker, a cursor's change, a share group's acceptance or a task's
+    // write only after its commit. A read reports no end beyond the committed one. Checked: each
+    // response of a shard, task or front end.
+    safety("ReplyFollowsCommit"),
+    // The writer reports a write as stored only after the disk has synced it. Checked: each notice.
+    safety("StoredMeansSynced"),
     // An epoch and an index identify one entry across all writes, synced or not. Checked: each
     // write.
     safety("EpochIndexNamesOneEntry"),
     // The messages of a partition have the offsets 0, 1, 2, … without gaps. Checked: each sync; at
     // the end.
-    // Exempt: In a cluster's read-back, one missing offset for each message of the topic that may
-    // have expired.
     safety("OffsetsDense"),
     // A recovery from id lists knows every id that a replay of the whole window finds (D7).
     // Checked: the disk; each start.
@@ -98,8 +100,7 @@ const MESSAGES: &[Invariant] = &[
     // responses for it give the same position. Checked: each sync; at the end.
     safety("NumberStandsOnce"),
     // A message that was read during the run is at the same offset at the end. Checked: at the end.
-    // Exempt: In a cluster, the expiring and trimmed messages that NothingAckedIsLost excuses, and
-    // topics that have lost all their disks.
+    // Exempt: In a cluster, topics that have lost all their disks.
     safety("NothingObservedIsLost"),
     // Every read of an offset returns the same message. Checked: each read.
     safety("CommittedIsImmutable"),
@@ -122,14 +123,12 @@ const MESSAGES: &[Invariant] = &[
     // letter keeps the first three. Checked: each read.
     safety("AttributesPreserved"),
     // Retention removes no message younger than the topic's retention age in true time, and no
-    // delayed message that has just become due. Checked: at the end.
+    // delayed message that has just become due. Checked: at the end; in a cluster, the age at each
+    // trim.
     safety("NothingUnexpiredDeleted"),
     // A read returns ascending offsets, from the requested position on. Checked: each read.
     safety("MonotonicPoll"),
     // A read by offset, time or id skips only expired messages. Checked: at the end.
-    // Exempt: A lookup by id of a message whose only entry on disk a fault has destroyed, once the
-    // node has deleted that entry. The message may be in the object store, but a lookup searches
-    // only the dedup window, which lacks the ids that recovery could not read (P8a).
     safety("NoSkip"),
     // A message that was purged, or deleted with its topic, never reappears. Checked:
     // `client/administrator.rs`.
@@ -143,6 +142,19 @@ const MESSAGES: &[Invariant] = &[
     // While the admission queue has space, a client with nothing queued is not rejected on arrival
     // because of other clients' load. Checked: each response.
     safety("LightLoadIsServed"),
+    // Under high memory pressure a node accepts no new topic, subscription, group or query, and
+    // under exhaustion no publish. It refuses with the documented error, and its health reports the
+    // pressure. Checked: memory, each response.
+    safety("MemoryLimitHolds"),
+    // A node refuses or delays work for lack of memory only under the pressure that the manual
+    // names for that work. Checked: each change of the pressure; each end of a process.
+    safety("RefusalNeedsPressure"),
+    // No acknowledgement, offset commit or deletion is refused for lack of memory. Checked: memory,
+    // each response.
+    safety("ReliefIsNeverRefused"),
+    // On a single node, a pull that is refused for lack of memory costs no message a delivery
+    // attempt. Checked: memory, each delivery.
+    safety("WithheldMeansReturned"),
     // An atomic batch is committed whole, contiguously and once, or not at all. No disk write,
     // commit index or restored log ends inside one. Checked: groups, each write and commit.
     safety("BatchIsAtomic"),
@@ -161,6 +173,9 @@ const MESSAGES: &[Invariant] = &[
 ];
 
 const CONSUMERS: &[Invariant] = &[
+    // Healthy nodes answer each HTTP request for messages, topics, subscriptions and groups as a
+    // model of the manual does. Checked: each response in the HTTP world.
+    safety("HttpMatchesManual"),
     // A subscription receives the messages published after its creation was acknowledged. Checked:
     // at the end.
     // Exempt: In a topic that acknowledges before the sync, an undelivered message sent before an
@@ -172,10 +187,6 @@ const CONSUMERS: &[Invariant] = &[
     // The whole topic if it also has priorities or delays, if the end of its log is unreadable, or
     // if its dead letters are corrupt. A subscription never skips damage (P8c), and a priority or a
     // delay can put it before earlier messages. A suspended replica delivers nothing.
-    // Exempt: In a cluster, the messages before the first retained one, in topics that age or that
-    // `--overlap` purges. The clients do not know where each trim ended. Retention goes on after
-    // the read-back, so the check reads the start of these logs again before it fails.
-    // Exempt: In a cluster, a delivered message whose acknowledgement had an unknown outcome.
     safety("AtLeastOnce"),
     // A leader never redelivers a message in the epoch in which it has confirmed its
     // acknowledgement. Checked: each delivery.
@@ -295,13 +306,17 @@ const REPLICATION: &[Invariant] = &[
     // Every member of the latest committed ISR that has not lost its data holds, synced, all
     // entries that any node has applied. The last of them equals the entry on the disk of the node
     // that applied it first. An ISR change that is based on another version of the partition
-    // changes nothing. Checked: twice a second and after each fault; each ISR change in the
-    // partitions world.
+    // changes nothing. Checked: each commit and proposed ISR, twice a second and after each fault;
+    // each ISR change in the partitions world.
     // Exempt: A partition that is loaded from a backup, until it first serves. Its leader has the
     // checkpoint before the entries (BK6).
     // Exempt: The content of a corrupted replica, and also the end of its log if it holds only the
     // tail. The extent of a corrupted snapshot is unknown.
     safety("InSyncHoldsCommitted"),
+    // A follower has synced the epoch, the entries, the snapshot and the backfill that it reports
+    // as durable, and holds those that it reports as received. Checked: each report to a leader or
+    // to the controller.
+    safety("FollowerHoldsWhatItReports"),
     // Within 60 s of healing, each partition has exactly its target number of in-sync replicas.
     // Checked: final check.
     liveness("CopiesAreMade"),
@@ -382,8 +397,6 @@ const METADATA: &[Invariant] = &[
     liveness("StoredBytesSettle"),
     // The log's lines about leaders, under-replication, deletions and removed nodes name exactly
     // the differences between two views. Checked: each new view.
-    // Exempt: Deleted topics, after an unsafe recovery. To the checker, a replaced partition looks
-    // like a topic that was created again.
     safety("ChangesAreLogged"),
     // After healing, a metadata change commits through every node. Checked: final check.
     liveness("ProposalsAgreed"),
@@ -426,9 +439,6 @@ const AVAILABILITY: &[Invariant] = &[
     // as long as one, instead of 8. A measurement is repeated, at most twice, if the metadata
     // changed or a link was relayed. Such a limit makes publishes take turns, and a leader may move
     // during one measurement.
-    // Exempt: In a saved plan without `is_strict`: goodput under those small limits, any two slow
-    // measurements, and the optional workloads if any partition is unavailable. The plan must
-    // replay as it was recorded.
     liveness("GoodputReturns"),
     // Within 1.2 s of a shutdown request, the process has exited and every partition accepts
     // writes. Failure detection alone would take 1.5 s. Checked: final check.
@@ -461,16 +471,10 @@ const AVAILABILITY: &[Invariant] = &[
     // workloads are then excused too. It cannot commit, and any workload may depend on it.
     // Exempt: No link is broken that only two relays could bypass, nor one of a node that dials
     // plaintext during a TLS rollout. Rule C11 does not relay these.
-    // Exempt: In a saved plan without `is_strict`: goodput under those small limits, any two slow
-    // measurements, and the optional workloads if any partition is unavailable. The plan must
-    // replay as it was recorded.
     // Exempt: No node is lost if the healthy ones would lose a majority of the nodes or voters, or
     // if it is in the ISR of a corrupt partition.
     // Exempt: A Kafka client does not ask a lost node for metadata once a request to that node has
     // timed out. Each such lookup could outlast a transaction.
-    // Exempt: A Kafka client looks up the leader again after an empty fetch from a lost node. An
-    // isolated leader reports its old end without an error (R9), and real clients refresh their
-    // metadata only every five minutes.
     // Exempt: In a topic whose retention keeps only the newest message, a probe may receive another
     // client's new message instead of its own. That message may have displaced the probe's.
     liveness("MajorityMakesProgress"),
@@ -501,6 +505,14 @@ const AVAILABILITY: &[Invariant] = &[
     // After healing, every request gets a response within 15 s, and no pull stays unanswered.
     // Checked: the run itself.
     liveness("EveryRequestResolves"),
+    // In a healthy period, each HTTP, Kafka and MQTT request is answered within a bound that
+    // follows from the plan's latencies, plus the wait that it asked for. Checked: `waits.rs`, each
+    // request.
+    liveness("AnsweredWithin"),
+    // In a healthy period, a waiting client gets a new or due message, a dead letter, a commit, an
+    // assignment, a metadata change or a job's or sink's result within such a bound. Checked:
+    // `waits.rs`, probes after the workloads.
+    liveness("DeliveredWithin"),
 ];
 
 const NODES: &[Invariant] = &[
@@ -523,8 +535,6 @@ const NODES: &[Invariant] = &[
     // Exempt: A join that is refused for the node's name if its disk was replaced, for its disk id
     // if its address has changed, or for the feature level if it runs an old version. The cluster
     // may still count on the earlier disk or process.
-    // Exempt: A reported disk failure, whether or not a fault caused it, and a lost page of task
-    // state. A node that a peer fences is judged at its next start.
     safety("NodesGoOn"),
     // A node with corrupt metadata reports the error and exits. It treats the metadata neither as
     // valid nor as empty. Checked: `damage_stops_the_start.rs`.
@@ -589,6 +599,9 @@ const ARCHIVE: &[Invariant] = &[
     // While a topic exists, no node deletes an object that the committed manifest lists, now or
     // later. Checked: each deletion and manifest change.
     safety("NoReferencedObjectDeleted"),
+    // A segment or checkpoint that is reported as uploaded has reached the cluster's store.
+    // Checked: each result.
+    safety("UploadedMeansStored"),
     // Once an entry of an epoch is committed, no object from an earlier epoch enters the manifest.
     // Checked: each manifest change.
     safety("StaleUploaderRefused"),
@@ -600,9 +613,10 @@ const ARCHIVE: &[Invariant] = &[
     safety("RestoreIsAPrefix"),
     // A partition that replaces a lost one, or is restored to a point in time, has the archived
     // messages up to that point. It hides those of open and aborted transactions. Its subscription
-    // gets exactly the unacknowledged messages and the new ones. In a new cluster, this survives a
-    // power failure, the deletion of the source's archive, and a retention that the messages have
-    // already passed. Checked: final check, on new machines, in one seed of six.
+    // gets exactly the unacknowledged messages and the new ones. Old producers go on from their
+    // last archived batch, and old transactions and ack tokens have no effect. In a new cluster,
+    // this survives a fault, the deletion of the source's archive, and a retention that the
+    // messages have already passed. Checked: final check, on new machines, in one seed of six.
     safety("RecoveryMatchesArchive"),
     // If local retention would keep archived data for long, a full disk regains space within 400 s,
     // and every partition regains its replicas. Checked: final check with an object store.
@@ -611,8 +625,13 @@ const ARCHIVE: &[Invariant] = &[
     liveness("BackupCompletes"),
     // After all disks and the archive are destroyed, each complete backup restores into a new
     // cluster, even if that loses power meanwhile. TransactionIsAtomic and the checks of jobs hold
-    // there. Checked: the same check.
+    // there. An operation that a fault interrupts succeeds when repeated, and a restored topic
+    // passes the checks of RecoveryMatchesArchive. Checked: the same check, and on new machines in
+    // one seed of six.
     safety("BackupRestores"),
+    // A complete backup's summary is in the store, and so is every object that it names as plain
+    // text. Checked: each completion and deletion.
+    safety("CompleteBackupIsStored"),
     // A restored backup has every message, committed record, MQTT session and queued MQTT message
     // that was acknowledged before its request. Checked: the same check.
     // Exempt: Kafka records in the compacted topic, and in the one with a short retention.
@@ -638,11 +657,13 @@ const MIRRORS: &[Invariant] = &[
     // Checked: mirror, each read, and at the end.
     safety("PromotedTakesNoCopies"),
     // A mirrored topic acknowledges and stores no publish before its promotion, and none below the
-    // reported `end_offset`. Checked: mirror, each publish and read.
+    // reported `end_offset`. Nor does the former source after a failback. Checked: mirror, each
+    // publish and read.
     safety("MirrorRefusesPublishes"),
     // After a planned promotion, a subscription has each acknowledgement that the source committed
-    // before the request, and none that its client did not send. Checked: mirror, at the end, for
-    // the messages that no TTL, retention or compaction removes.
+    // before the request, and none that its client did not send. The source's ack tokens settle
+    // nothing at the target. Checked: mirror, at the end, for the messages that no TTL, retention
+    // or compaction removes.
     safety("SwitchoverKeepsAcks"),
     // A mirror acknowledges nothing for a consumer that its own cluster uses. Checked: mirror,
     // before a promotion that follows healing.
@@ -653,12 +674,12 @@ const MIRRORS: &[Invariant] = &[
     // Within 90 s of healing, or of catching up, a repeated promotion succeeds and the topics
     // accept publishes. Checked: mirror.
     liveness("PromotionFinishes"),
-    // After a planned switchover that is requested once and loses a node, each topic is writable in
-    // exactly one cluster within 90 s of healing. Checked: mirror.
+    // After a planned switchover that is requested once and meets a fault and administration, each
+    // topic is writable in exactly one cluster within 90 s of healing. Checked: mirror.
     liveness("OneSideWritable"),
     // After a failback, the former source has the promoted cluster's messages at the same offsets.
-    // Each of its own earlier messages is still in place, or in the topic of diverged messages.
-    // Checked: at the end.
+    // Each of its own earlier messages is still in place, or in the topic of diverged messages,
+    // unless it has diverged and the request discards such messages. Checked: at the end.
     safety("FailbackLosesNothing"),
     // Within 180 s, a repeated failback succeeds and the former source catches up. Checked: mirror.
     liveness("FailbackFinishes"),

@@ -131,7 +131,7 @@ pub(super) const BUGS: &[PlantedBug] = &[
     // A leader that is not serving yet responds that a message id does not exist.
     node("unserved-knows-none", "P3", "NoSkip", &[]),
     // A lookup by id calls a message absent once the damaged entry that hid its id is gone.
-    node("lost-ids-forgotten", "P8a", "NoSkip", &[]),
+    node("lost-ids-forgotten", "P8a", "NoSkip", &["object-store", "bit-flip"]),
     // A fetch returns its last message's offset as the next offset.
     node("last-read-again", "–", "MonotonicPoll", &[]),
     // A purge removes only whole blocks of messages, without reporting that.
@@ -300,13 +300,18 @@ pub(super) const BUGS: &[PlantedBug] = &[
     // A node keeps dialing a peer over a broken link, although another node reaches both.
     cluster("broken-link-not-bypassed", "C11", "MajorityMakesProgress", &["liveness"]),
     // A leader that is cut off answers reads at its old end as if nothing were new.
-    cluster("isolated-leader-reports-its-end", "R11", "MajorityMakesProgress", &["liveness"]),
+    cluster(
+        "isolated-leader-reports-its-end",
+        "R11",
+        "MajorityMakesProgress",
+        &["liveness", "kafka"],
+    ),
     // Retention by age keeps the messages of a replicated topic for an eighth of their time.
-    cluster("replicated-log-trimmed-early", "T3", "NothingUnexpiredDeleted", &[]),
+    cluster("replicated-log-trimmed-early", "T3", "NothingUnexpiredDeleted", &["shared-topics"]),
     // A write that finds no space stops the node, as a failed disk does.
-    cluster("full-disk-counts-as-failed", "X2", "NodesGoOn", &[]),
+    cluster("full-disk-counts-as-failed", "X2", "NodesGoOn", &["few-nodes", "no-space"]),
     // A creation that was planned before a change of the defaults keeps the old ones.
-    cluster("creation-keeps-old-defaults", "–", "AdminChangeIsKept", &["kafka"]),
+    cluster("creation-keeps-old-defaults", "–", "AdminChangeIsKept", &["kafka-defaults"]),
     // A node keeps using a relay after the direct link has returned.
     cluster("relay-kept-after-repair", "C11", "DirectLinksReturn", &["liveness"]),
     // A node keeps using a congested link although a relay is faster.

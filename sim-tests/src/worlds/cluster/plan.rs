@@ -11,6 +11,7 @@ use super::connectors_plan::ConnectorsPlan;
 use super::ending::Ending;
 use super::event::{CLASSES, Event};
 use super::groups_plan::GroupsPlan;
+use super::http_api::HttpPlan;
 use super::kafka_plan::KafkaPlan;
 use super::lifecycle::LifecyclePlan;
 use super::liveness::LastingFault;
@@ -22,6 +23,7 @@ use super::security_plan::SecurityPlan;
 use super::small_limits::SmallLimits;
 use super::streams_plan::StreamsPlan;
 use super::subscribers::ClusterSubscriber;
+use super::waits::WaitsPlan;
 use super::workload::Workload;
 use super::{subscribers, workload};
 use crate::invariants::ClockError;
@@ -111,6 +113,9 @@ pub(crate) struct ClusterPlan {
     /// Set if nodes run the production segment store instead of the model disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) segments: Option<SegmentsPlan>,
+    /// The memory limit of each node, in bytes. Without one, there is no memory pressure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) memory_limit: Option<usize>,
     /// The object store, if the cluster has one.
     #[serde(default)]
     pub(crate) bucket: Option<ObjectStorePlan>,
@@ -159,6 +164,9 @@ pub(crate) struct ClusterPlan {
     /// Authentication, encryption, and the clients that exercise them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) security: Option<SecurityPlan>,
+    /// The client of the HTTP world. With it, the run has no other clients and no faults.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) http: Option<HttpPlan>,
     /// The Kafka clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) kafka: Option<KafkaPlan>,
@@ -192,10 +200,12 @@ pub(crate) struct ClusterPlan {
     /// Whether `--lean` has shaped the plan. It has no effect on the run.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_lean: bool,
-    /// Whether GoodputReturns and MajorityMakesProgress use their narrower exemptions, which take
-    /// more requests. Every seed sets it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) is_strict: bool,
+    /// Older saved plans have this field. It has no effect.
+    #[serde(default, rename = "is_strict", skip_serializing)]
+    pub(crate) _is_strict: bool,
+    /// Set if the waits in healthy periods are checked. Every seed sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) waits: Option<WaitsPlan>,
     pub(crate) chaos_ms: u64,
     pub(crate) faults: Vec<ClusterFault>,
     /// The faults that wait for a node to take a rare branch.
@@ -261,6 +271,7 @@ impl ClusterPlan {
             link: link(&mut SimRng::new(seed, RngStream::Net as u64), calm),
             disk: disk_latency(&mut SimRng::new(seed, RngStream::Disk as u64)),
             segments: None,
+            memory_limit: None,
             bucket: {
                 let mut rng = SimRng::new(seed, RngStream::Bucket as u64);
                 ObjectStorePlan::sample(&mut rng, calm, CHAOS_MS, KEEP_MS_MAX)
@@ -285,6 +296,7 @@ impl ClusterPlan {
             sizes: false,
             groups: None,
             security: None,
+            http: None,
             kafka: None,
             mqtt: None,
             streams: None,
@@ -298,7 +310,8 @@ impl ClusterPlan {
             overlap: false,
             backlog: None,
             is_lean: false,
-            is_strict: true,
+            _is_strict: false,
+            waits: WaitsPlan::of_seed(seed),
             chaos_ms: CHAOS_MS,
             faults: if calm { Vec::new() } else { faults(seed) },
         };
@@ -412,10 +425,11 @@ impl ClusterPlan {
             ("/groups/members", 1),
             ("/groups/committers", 1),
             ("/groups/plain", 1),
+            ("/http/kinds", 1),
             ("/lifecycle/clients", 0),
             ("/streams/jobs", 0),
         ],
-        options: &["/bucket", "/workload/pipeline"],
+        options: &["/bucket", "/waits", "/workload/pipeline"],
         numbers: &[
             ("/age_ms", 0),
             ("/shards", 1),
@@ -433,6 +447,8 @@ impl ClusterPlan {
             ("/groups/appenders", 0),
             ("/groups/large_batches", 0),
             ("/groups/aimed_percent", 0),
+            ("/http/steps", 1),
+            ("/http/invalid_percent", 0),
             ("/lifecycle/abandons_percent", 0),
             ("/lifecycle/aimed_percent", 0),
             ("/security/tokens", 0),
@@ -484,6 +500,7 @@ impl ClusterPlan {
     pub(crate) fn validate(&self) -> anyhow::Result<()> {
         self.segments.map_or(Ok(()), SegmentsPlan::validate)?;
         self.aimed.iter().try_for_each(AimedFault::validate)?;
+        self.http.iter().try_for_each(|http| http.validate(self.starts_ms.len()))?;
         match self.version {
             VERSION if self.starts_ms.is_empty() => {
                 Err(anyhow!("starts_ms must list at least one node"))

@@ -16,6 +16,7 @@ use tokio::net::TcpListener;
 
 use crate::env::clock::{SimClock, WallClockOffset};
 use crate::env::disk::SimDisk;
+use crate::env::memory::SimMemory;
 use crate::env::net::SimNetwork;
 use crate::env::object_store::SimObjectStore;
 use crate::plan::{NodeConfig, RETENTION_AFTER_DUE, SimRng};
@@ -29,6 +30,7 @@ pub(super) const ADDRESS: SocketAddr =
 #[derive(Clone)]
 pub(super) struct Process {
     disk: SimDisk,
+    memory: SimMemory,
     trace: SimTrace,
     net: SimNetwork,
     object_store: Option<SimObjectStore>,
@@ -45,7 +47,7 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn new(
-        disk: SimDisk,
+        (disk, memory): (SimDisk, SimMemory),
         net: SimNetwork,
         object_store: Option<SimObjectStore>,
         trace: SimTrace,
@@ -55,6 +57,7 @@ impl Process {
     ) -> Self {
         Self {
             disk,
+            memory,
             trace,
             net,
             object_store,
@@ -71,11 +74,22 @@ impl Process {
     /// Starts the node, and serves until it exits, such as after a disk failure.
     pub(super) async fn run(self) {
         self.starts.fetch_add(1, Ordering::Relaxed);
-        self.trace.on_start();
+        self.trace.on_start(&self.disk);
+        self.memory.on_start();
         let reason = self.serve().await;
         *self.exit() = Some(reason);
         // The world then kills the remaining tasks of the process, including its state machines.
         std::future::pending::<()>().await;
+    }
+
+    /// Checks NodesGoOn for a reported disk failure, and returns the reason for the exit.
+    fn check_disk_failure(&self, reason: &str) -> String {
+        let reason = format!("the disk failed: {reason}");
+        let disk = self.disk.lock();
+        if !disk.has_failed {
+            disk.findings.violated("NodesGoOn", format!("without a fault, {reason}"));
+        }
+        reason
     }
 
     async fn serve(&self) -> String {
@@ -131,7 +145,7 @@ impl Process {
             biased;
             ended = node.ended() => match ended {
                 ExitReason::Shutdown => "shut down".to_owned(),
-                ExitReason::DiskFailed(reason) => format!("the disk failed: {reason}"),
+                ExitReason::DiskFailed(reason) => self.check_disk_failure(&reason),
                 ExitReason::Halted(reason) => panic!("the node halted: {reason}"),
             },
             () = server => "the HTTP server stopped".to_owned(),

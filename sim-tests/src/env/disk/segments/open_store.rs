@@ -100,6 +100,8 @@ impl OpenStore {
             let mut disk = self.disk.lock();
             let bytes = batch.bytes() as u64;
             let fits = disk.has_room_for(batch);
+            // A sync by another thread then finds the volume full too.
+            disk.has_failed |= !fits;
             // The model gets the batch first, because a crash may leave it on the disk.
             disk.accept(batch);
             (!fits).then(|| disk.rng.range(bytes / 2, bytes + FRAME_HEADER_BYTES))
@@ -127,6 +129,7 @@ impl OpenStore {
             let mut disk = self.disk.lock();
             // The next sync may be that of any thread.
             if std::mem::take(&mut disk.fail_next_sync) {
+                disk.has_failed = true;
                 self.volume.arm(VolumeFault::FailedSync, 0);
             }
             disk.durable.unsynced.len() - usize::from(self.state().is_writing)

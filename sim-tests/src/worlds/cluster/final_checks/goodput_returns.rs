@@ -38,9 +38,6 @@ const CUT_EVERY_SEEDS: u64 = 4;
 /// partition. In some seeds the first node was just cut off from one of those leaders.
 pub(super) async fn publish_concurrently(world: &mut World) {
     let is_capped = world.plan.limits.caps_concurrency();
-    if is_capped && !world.plan.is_strict {
-        return;
-    }
     let slowdown_max = if is_capped { CAPPED_SLOWDOWN_MAX } else { SLOWDOWN_MAX };
     let first = world.plan.seed as usize;
     if world.plan.seed.is_multiple_of(CUT_EVERY_SEEDS) {
@@ -66,7 +63,7 @@ pub(super) async fn publish_concurrently(world: &mut World) {
                 worst =
                     too_slow(&world.messages, entry, &name, &partition.topic, slowdown_max).await;
                 let is_disturbed = was_relayed || world.observer.newest_view().version != version;
-                if worst.is_none() || (world.plan.is_strict && !is_disturbed) {
+                if worst.is_none() || !is_disturbed {
                     break;
                 }
             }

@@ -15,6 +15,7 @@ use super::KafkaWorkload;
 use super::connection::{Api, Connection, RESPONSE_TIMEOUT, text, topic_name};
 use crate::invariants::kafka::TopicPartition;
 use crate::plan::SimRng;
+use crate::time::elapsed;
 use crate::worlds::cluster::machine::ip;
 use crate::worlds::cluster::protocol_process::KAFKA_PORT;
 
@@ -171,15 +172,6 @@ impl Client {
         self.addresses.remove(target);
     }
 
-    /// Drops the cached address of a broker if its machine has a lasting fault.
-    pub(super) fn forget_if_lost(&mut self, target: &Target) {
-        let Some(host) = self.addresses.get(target).map(SocketAddr::ip) else { return };
-        let machines = self.shared.endpoints.all();
-        if machines.iter().any(|one| one.is_hidden() && ip(one.number) == host) {
-            self.forget(target);
-        }
-    }
-
     /// Returns the cached address of a broker, or asks a random node for it.
     pub(super) async fn locate(&mut self, target: &Target) -> Option<SocketAddr> {
         if let Some(address) = self.addresses.get(target) {
@@ -271,8 +263,10 @@ impl Client {
             self.break_request(connection, request).await;
             return None;
         }
+        let sent = elapsed();
         connection.send(request).await?;
         let response = connection.receive::<R>().await?;
+        self.check_confirmation(request, &response, sent);
         Some((connection, response))
     }
 

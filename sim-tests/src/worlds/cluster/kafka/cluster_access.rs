@@ -31,6 +31,7 @@ const SHORT_RETENTION: Duration = Duration::from_secs(1);
 impl Client {
     /// Creates the topics, retrying until all exist.
     pub(super) async fn create_topics(mut self) {
+        self.shared.findings.lock().watched.watch(RECENT.parse().expect("the topic name is valid"));
         while self.pause(BACKOFF_MS).await && !self.shared.has_topics() {
             for (topic, partitions) in self.shared.topics() {
                 let Some(node) = self.pick_node() else { continue };

@@ -8,6 +8,7 @@ use sprawl_core::cluster::topic::RETENTION_DEFAULT;
 use super::administrator::{TOPIC_RESOURCE, configs_request};
 use super::client::{Client, Target};
 use crate::invariants::kafka::TopicState;
+use crate::worlds::cluster::machine::Machine;
 
 pub(super) const COUNTED: [&str; 2] = ["created topics", "changed defaults"];
 
@@ -56,8 +57,9 @@ impl Client {
         self.forget(&Target::Any);
         self.has_unknown_attempt = false;
         self.create(LATER).await?;
-        // That node corrects the topic in a second step, which an interrupted request may lack.
-        if !self.has_unknown_attempt {
+        // At feature level 10, that node corrects the topic in a second step, which a crash omits.
+        let may_be_old = self.shared.endpoints.all().iter().any(Machine::has_rolling_upgrade);
+        if !may_be_old || !self.has_unknown_attempt {
             self.expect(LATER, false, has_config("retention.ms", &new_ms)).await;
         }
         Some(())

@@ -104,11 +104,6 @@ impl Client {
         // Like `auto.offset.reset=earliest`. The read-back notices any record that this skips.
         let from = if is_out_of_range { from.max(data.log_start_offset) } else { from };
         let (records, next) = decode_batches(data.records.clone().unwrap_or_default(), from);
-        if next <= from {
-            // A leader that is cut off reports its old end without an error (rule R9). A real
-            // client leaves it at a periodic metadata refresh, which is slower than the check.
-            self.forget_if_lost(&Target::Leader(partition));
-        }
         // These two hold copies of other records, which the read-back compares with the originals.
         if ![RESULTS, EVEN_IDS].contains(&partition.0) {
             let history = &mut self.shared.state().records;

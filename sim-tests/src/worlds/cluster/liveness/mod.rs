@@ -245,8 +245,7 @@ impl Availability {
     /// the ordinary clients.
     fn of_optional_workloads(&self, world: &World) -> bool {
         let is_unused = |topic: &TopicName| {
-            let is_ordinary = topic.as_str().starts_with("mail.") || world.metadata.has_used(topic);
-            world.plan.is_strict && is_ordinary
+            topic.as_str().starts_with("mail.") || world.metadata.has_used(topic)
         };
         let view = self.observer.newest_view();
         view.partitions.values().all(|one| self.of(one) || is_unused(&one.topic))

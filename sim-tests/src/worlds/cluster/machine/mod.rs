@@ -21,6 +21,7 @@ use super::secure_process::Deployment;
 use super::sync_trigger::SyncTrigger;
 use crate::env::clock::WallClockOffset;
 use crate::env::disk::{DiskImage, SimDisk, WriteStage};
+use crate::env::memory::SimMemory;
 use crate::env::net::SimNetwork;
 use crate::env::object_store::SimObjectStore;
 use crate::event_log::MachineStatus;
@@ -79,6 +80,7 @@ pub(super) struct Machine {
     name: usize,
     plan: Arc<ClusterPlan>,
     pub(super) net: SimNetwork,
+    pub(super) memory: SimMemory,
     object_store: Option<SimObjectStore>,
     pub(super) observer: ClusterObserver,
     /// The keys and TLS mode of a `--security` plan.
@@ -164,6 +166,7 @@ impl Machine {
             name: number,
             plan: plan.clone(),
             net: net.clone(),
+            memory: SimMemory::new(plan.memory_limit, observer.for_machine(number).findings()),
             object_store: object_store.clone(),
             observer: observer.clone(),
             deployment,
@@ -206,6 +209,7 @@ impl Machine {
         let image = self.lock().disk.image();
         copy.lock().disk.restore(image);
         self.observer.ignore(number);
+        self.observer.claims(|claims| claims.on_disk_replaced(number, true));
         copy
     }
 
@@ -347,6 +351,7 @@ impl Machine {
             Handle::current().kill(id);
         }
         disk.crash(power);
+        self.memory.audit();
     }
 
     /// Kills the process, and starts it again after `down`.
@@ -447,6 +452,7 @@ impl Machine {
         inner.disk_defect = Some(DiskDefect::ROLLED_BACK);
         drop(inner);
         self.observer.ignore(self.number);
+        self.observer.claims(|claims| claims.on_disk_replaced(self.number, true));
     }
 
     /// Leaves the disk as a start does that fails before it reaches a peer.
@@ -475,6 +481,11 @@ impl Machine {
     /// with all its features, but registers the feature level of that release.
     pub(super) fn is_old(&self) -> bool {
         self.lock().is_old
+    }
+
+    /// Whether the cluster begins at the feature level of the previous release.
+    pub(super) fn has_rolling_upgrade(&self) -> bool {
+        !self.plan.upgrades_ms.is_empty()
     }
 
     pub(super) fn is_decommissioning(&self) -> bool {

@@ -133,14 +133,13 @@ impl Machine {
             }
             None => node.ended().await,
         };
-        match ended {
-            ExitReason::Shutdown => (ExitCause::Other, "shut down".to_owned()),
-            ExitReason::DiskFailed(reason) => {
-                (ExitCause::Other, format!("the disk failed: {reason}"))
-            }
-            ExitReason::Halted(reason) => {
-                (ExitCause::of_halt(Some(&reason)), format!("halted: {reason}"))
-            }
-        }
+        let has_disk_fault = self.disk().lock().has_failed;
+        let cause = ExitCause::of_exit(&ended, self.lock().shutting_down, has_disk_fault);
+        let reason = match ended {
+            ExitReason::Shutdown => "shut down".to_owned(),
+            ExitReason::DiskFailed(reason) => format!("the disk failed: {reason}"),
+            ExitReason::Halted(reason) => format!("halted: {reason}"),
+        };
+        (cause, reason)
     }
 }

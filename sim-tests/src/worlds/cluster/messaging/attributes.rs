@@ -62,7 +62,7 @@ impl MessageHistory {
     /// Records a message's attributes before its first attempt.
     pub(super) fn register(&self, id: &str, topic: &TopicName, attributes: MessageAttributes) {
         if attributes.ttl_ms.is_some_and(|ttl_ms| ttl_ms < LONG_TTL_MS) {
-            self.lock().expiring.insert(id.to_owned(), topic.clone());
+            self.lock().expiring.insert(id.to_owned());
         }
         let topic = topic_number(topic);
         let payload = id.into();

@@ -101,6 +101,7 @@ impl Probe {
 
 impl MessageHistory {
     pub(super) fn new(endpoints: Endpoints, findings: Findings, observer: ClusterObserver) -> Self {
+        (0..TOPICS).for_each(|number| findings.lock().watched.watch(topic(number)));
         let (early, inner, history) = Default::default();
         Self { endpoints, findings, observer, early_ack: early, inner, history }
     }

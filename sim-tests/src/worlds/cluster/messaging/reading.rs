@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::attributes::now_ms;
 use super::{MessageHistory, RESPONSE_TIMEOUT, TOPICS, topic};
-use crate::invariants::{MessagePosition, OffsetsById, check_pipeline, wording};
+use crate::invariants::{MessagePosition, OffsetsById, PublishHistory, check_pipeline, wording};
 use crate::plan::SimRng;
 use crate::worlds::cluster::machine::Machine;
 
@@ -88,7 +88,13 @@ impl MessageHistory {
                 };
                 reads.push(read);
             }
-            self.lock().check_reads_agree(&partition.topic, &reads[0], &reads[1], &self.findings);
+            PublishHistory::check_reads_agree(
+                &partition.topic,
+                partition.number,
+                &reads[0],
+                &reads[1],
+                &self.findings,
+            );
             let position = (partition.topic.clone(), partition.number);
             trusted.extend(self.observer.trusted_at(partition.id).map(|at| (position.clone(), at)));
             found.insert(position, reads.swap_remove(0));
@@ -145,7 +151,7 @@ impl MessageHistory {
                         progressed = Instant::now();
                     }
                     if next >= end {
-                        self.lock().finish_read(topic, &mut all, &self.findings);
+                        self.lock().finish_read(topic, partition, &mut all, &self.findings);
                         return Some(all);
                     }
                 }

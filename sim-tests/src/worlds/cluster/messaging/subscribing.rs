@@ -45,8 +45,6 @@ const ABANDONED_PULL_MS: u64 = 45_000;
 
 /// Dead-lettered messages, each as its subscription and its original position.
 type DeadLettered = BTreeSet<(String, MessagePosition)>;
-/// The first retained offset of each partition, by topic and number.
-type LogStarts = BTreeMap<(TopicName, u32), Offset>;
 
 /// All subscriptions of a run. Clones share the state.
 #[derive(Clone)]
@@ -166,16 +164,13 @@ impl Subscribers {
 
     /// Returns the read-back messages that subscriptions have not settled, each with the invariant
     /// that it violates. An undelivered message of an early-acknowledging topic is exempt if it was
-    /// published before an election on trust. Messages below `starts` have been removed.
-    fn outstanding(
-        &self,
-        dead_lettered: &DeadLettered,
-        starts: &LogStarts,
-    ) -> Vec<(&'static str, String)> {
+    /// published before an election on trust.
+    fn outstanding(&self, dead_lettered: &DeadLettered) -> Vec<(&'static str, String)> {
         let sent = self.messages.lock();
         let mut inner = self.lock();
         let mut outstanding = Vec::new();
         let mut exempt = 0;
+        let findings = &self.messages.findings;
         for (name, one) in &inner.subscriptions {
             let topics = &inner.topics[name];
             for ((topic, partition), messages) in &sent.found {
@@ -184,10 +179,14 @@ impl Subscribers {
                 }
                 let trusted_at = sent.trusted.get(&(topic.clone(), *partition));
                 let trusted_at = if sent.early.contains(topic) { trusted_at } else { None };
-                let start = starts.get(&(topic.clone(), *partition)).copied().unwrap_or_default();
+                // Retention goes on after the read-back.
+                let start = findings.lock().watched.start(topic, *partition);
                 for (id, &offset) in messages.iter().filter(|(_, offset)| **offset >= start) {
                     let position = (topic.clone(), *partition, offset);
-                    let Some(invariant) = one.outstanding(&position, id) else { continue };
+                    let is_logged = || findings.lock().watched.is_settled(name, &position);
+                    let Some(invariant) = one.outstanding(&position, id, is_logged) else {
+                        continue;
+                    };
                     if !self.messages.wants(name, id) {
                         continue;
                     }
@@ -242,27 +241,12 @@ impl Subscribers {
         dead_lettered
     }
 
-    /// Reads where the partitions start that retention may have trimmed since the read-back.
-    async fn read_log_starts(&self, node: &NodeHandle) -> LogStarts {
-        let mut starts = LogStarts::new();
-        let view = node.view();
-        for one in view.partitions.values().filter(|one| self.messages.may_remove(&one.topic)) {
-            let request = fetch(&one.topic, one.number, Offset(0), 1, Duration::ZERO);
-            let response = tokio::time::timeout(RESPONSE_TIMEOUT, node.request(request)).await;
-            if let Ok(Response::Fetched { start, .. }) = response {
-                starts.insert((one.topic.clone(), one.number), start);
-            }
-        }
-        starts
-    }
-
     /// Returns whether all subscriptions are drained, and stops the clients if they are or if
     /// `is_last` is set. With `is_last`, reports outstanding messages as violations. The result is
     /// not checked again, because an exempt message may still be delivered later.
     pub(crate) async fn check_drained(&self, node: &NodeHandle, is_last: bool) -> bool {
         let dead_lettered = self.read_dead_letters(node).await;
-        let starts = if is_last { self.read_log_starts(node).await } else { LogStarts::new() };
-        let outstanding = self.outstanding(&dead_lettered, &starts);
+        let outstanding = self.outstanding(&dead_lettered);
         let count = outstanding.len();
         self.lock().finished = count == 0 || is_last;
         if is_last {

@@ -127,7 +127,7 @@ impl World {
         let below = Offset(self.rng.range(newest.0 / 2, newest.0));
         let purged = self.clients.purged_below.entry(topic.clone()).or_default();
         *purged = below.max(*purged);
-        self.clients.history.trimmed.insert(topic.clone());
+        self.findings.lock().watched.watch(topic.clone());
         self.send_request(Operation::Purge { topic, below });
     }
 
@@ -355,6 +355,6 @@ pub(super) fn delivery_settings() -> DeliveryPatch {
     }
 }
 
-fn subscription() -> SubscriptionId {
+pub(super) fn subscription() -> SubscriptionId {
     "s0".parse().expect("the subscription name is valid")
 }

@@ -7,7 +7,7 @@ use sprawl_core::broker::request::Response;
 use sprawl_core::ids::{Offset, TopicName};
 
 use super::World;
-use super::clients::Operation;
+use super::clients::{Operation, subscription};
 use super::faults::Damage;
 use super::node::Process;
 use crate::invariants::{OffsetsById, add_record};
@@ -197,7 +197,7 @@ impl World {
             let detail = format!("'{topic}' starts at {first}, but was purged only below {purged}");
             self.findings.violated("NothingAckedIsLost", detail);
         }
-        self.clients.history.finish_read(topic, &mut all, &self.findings);
+        self.clients.history.finish_read(topic, 0, &mut all, &self.findings);
         Some(all)
     }
 
@@ -215,7 +215,9 @@ impl World {
         for ((topic, number), messages) in &self.clients.history.found {
             for (id, offset) in messages {
                 let position = (topic.clone(), *number, *offset);
-                if self.clients.subscription.outstanding(&position, id).is_some() {
+                let is_logged =
+                    || self.findings.lock().watched.is_settled(subscription().as_str(), &position);
+                if self.clients.subscription.outstanding(&position, id, is_logged).is_some() {
                     return Err(format!("{id} of '{topic}' at {offset} is not acknowledged"));
                 }
             }

@@ -132,6 +132,9 @@ impl World {
         until: StopCondition,
         level: u32,
     ) -> Self {
+        if plan.subscribes {
+            plan.topic_names().into_iter().for_each(|name| findings.lock().watched.watch(name));
+        }
         let node = |machine| Node::new(machine, level, plan.seed, &findings);
         let nodes: Vec<Node> = (0..plan.nodes).map(node).collect();
         Self {
