@@ -207,6 +207,14 @@ impl BrokerCluster {
         }
     }
 
+    /// Tells a node that it has just lost the controller, or that it has one again.
+    pub(crate) fn set_controller_lost(&mut self, disk: u128, is_lost: bool) {
+        let since = is_lost.then_some(self.now.since_start);
+        for shard in 0..SHARDS {
+            self.shard(DiskId(disk), ShardId(shard), ShardInput::ControllerLost(since));
+        }
+    }
+
     /// Sends a client request to a node.
     pub(crate) fn send(&mut self, disk: u128, request: Request) -> RequestId {
         self.env.last_id = self.env.last_id.next();
