@@ -9,6 +9,7 @@ use std::{env, fs};
 /// The small values of each limit as the text of an array, by the limit's name.
 type Limits = BTreeMap<String, String>;
 
+#[expect(clippy::disallowed_methods, reason = "Cargo names the output folder in a variable")]
 fn main() -> Result<(), Box<dyn Error>> {
     let mut crates = vec![PathBuf::from("../core"), "../io".into(), "../server".into()];
     for entry in fs::read_dir("../server")? {
