@@ -2,7 +2,7 @@
 //!
 //! Each is a constant beside the code that it bounds. The simulator's build script collects their
 //! names and small values from the source, so a new one changes no other crate. A simulation keeps
-//! its values in a thread-local, so all its nodes agree, and parallel ones do not affect each other.
+//! its values in a thread-local, so all its nodes agree, and parallel simulations stay apart.
 
 use std::fmt;
 use std::time::Duration;

@@ -11,7 +11,7 @@ use crate::small_limits::Limit;
 use crate::time::Time;
 
 /// The bound on the watchers of one subscription in one shard, which has one per entry shard.
-// For the small values: only BoundsHold uses it: a subscription has at most one watcher from each shard.
+// Only BoundsHold uses the small values: a subscription has at most one watcher from each shard.
 const WATCHERS_MAX: Limit<usize> = Limit::new(32_768, "subscription-watchers", &[16, 32]);
 /// The minimum interval between two reports that a subscription is in use.
 const USE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
