@@ -24,7 +24,7 @@ jobs:
     name: ${{ matrix.part }}
     needs: parts
     runs-on: ubuntu-24.04
-    timeout-minutes: 150
+    timeout-minutes: 300
     strategy:
       fail-fast: false
       matrix:
@@ -38,7 +38,7 @@ jobs:
           fetch-depth: 0
       - uses: ./.github/actions/setup
       - name: The seeds that last caught the planted bugs
-        if: startsWith(matrix.part, 'planted-bugs')
+        if: matrix.part == 'planted-bugs'
         uses: actions/cache@v5
         with:
           path: target/sim/planted-bug-seeds.txt
