@@ -11,18 +11,24 @@ use super::select::BugArg;
 use super::summary::Summary;
 use super::sweep::run_parallel;
 use super::watchdog::run_watched;
+use crate::search::case::TestCase;
 use crate::trace::RunOptions;
 
 /// The directory of the corpus.
 const CORPUS_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus");
 /// The real time from which a plan is reported. The gate repeats it, so it is worth shrinking.
 const SLOW_PLAN: Duration = Duration::from_secs(5);
+/// The longest period of faults that a short plan has.
+const SHORT_CHAOS_MS: u64 = 10_000;
 
 #[derive(Args)]
 pub(super) struct CorpusArgs {
     /// Number of parallel runs [default: one per core]
     #[arg(long)]
     jobs: Option<usize>,
+    /// Leave out the plans of clusters with more than 10 s of faults, which take most of the time
+    #[arg(long)]
+    short: bool,
     #[command(flatten)]
     bug: BugArg,
 }
@@ -41,10 +47,15 @@ impl CorpusArgs {
         for path in &plans {
             let name = path.display().to_string();
             let case = load_plan(&name).and_then(|case| case.validate().map(|()| case));
-            cases.push(case.map(|case| (name.clone(), case)).map_err(|why| {
+            let case = case.map_err(|why| {
                 eprintln!("{name}: {why}");
                 exit::USAGE
-            })?);
+            })?;
+            let is_long =
+                matches!(&case, TestCase::Cluster(plan) if plan.chaos_ms > SHORT_CHAOS_MS);
+            if !(self.short && is_long) {
+                cases.push((name, case));
+            }
         }
         let mut summary = Summary::new();
         let all = 0..cases.len() as u64;
@@ -56,7 +67,7 @@ impl CorpusArgs {
         run_parallel(all, self.jobs, None, run, |at, (result, took)| {
             let (name, case) = &cases[at as usize];
             if took >= SLOW_PLAN {
-                let file = plans[at as usize].file_name().unwrap_or_default().display();
+                let file = Path::new(name).file_name().unwrap_or_default().display();
                 println!("slow plan: {:.1} s for {file}", took.as_secs_f64());
             }
             report(Some(name), &self.bug, case, &result);
