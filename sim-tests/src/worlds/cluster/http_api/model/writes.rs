@@ -1,0 +1,206 @@
+//! The outcomes of publishes and appends: limits, deduplication and conditions.
+
+use std::collections::BTreeSet;
+
+use super::{Entry, Log, Message, Model, Place};
+use crate::worlds::cluster::http_api::times::{CLOCK_ERROR, Window, millis};
+
+/// The number of a writer's batches whose retries get the original offset.
+const REMEMBERED_BATCHES: usize = 5;
+
+/// A message to publish.
+#[derive(Clone, Default)]
+pub(crate) struct Draft {
+    pub(crate) topic: String,
+    pub(crate) message: Message,
+    pub(crate) ttl: Option<u64>,
+    pub(crate) delay: Option<u64>,
+    pub(crate) deliver_at: Option<u64>,
+    pub(crate) expected_offset: Option<u64>,
+    /// Whether the request names the producer, but leaves its sequence number out.
+    pub(crate) omits_sequence: bool,
+}
+
+/// An atomic batch.
+pub(crate) struct Append {
+    pub(crate) messages: Vec<Message>,
+    pub(crate) writer: Option<(String, Writer)>,
+    pub(crate) expected_offset: Option<u64>,
+}
+
+/// The position of a writer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Writer {
+    pub(crate) epoch: u64,
+    pub(crate) sequence: u64,
+}
+
+pub(crate) enum Verdict {
+    Stored {
+        partition: usize,
+        offset: u64,
+        is_duplicate: bool,
+    },
+    /// Nothing was stored, with the status for each reason.
+    Refused(Vec<u16>),
+    /// The sequence number is too old for the partition to tell whether it was stored.
+    Passed,
+}
+
+impl Message {
+    fn exceeds_limits(&self) -> bool {
+        self.id.as_ref().is_some_and(|id| id.len() > 256)
+            || self.key.as_ref().is_some_and(|key| key.len() > 4_096)
+            || self.content_type.as_ref().is_some_and(|kind| kind.len() > 256)
+            || self.headers.len() > 100
+            || self.priority() > 9
+    }
+}
+
+impl Draft {
+    /// Whether it is refused whatever the state of its topic.
+    pub(crate) fn is_invalid(&self) -> bool {
+        self.message.exceeds_limits()
+            || self.topic.starts_with('_')
+            || self.omits_sequence
+            || self.delay.is_some() && self.deliver_at.is_some()
+    }
+}
+
+impl Append {
+    /// Whether it is refused whatever the state of its partition.
+    pub(crate) fn is_invalid(&self) -> bool {
+        let ids = Vec::from_iter(self.messages.iter().filter_map(|one| one.id.as_ref()));
+        self.messages.is_empty()
+            || self.messages.iter().any(Message::exceeds_limits)
+            || BTreeSet::from_iter(&ids).len() < ids.len()
+            || self.writer.as_ref().is_some_and(|(id, _)| id.starts_with('_'))
+    }
+}
+
+impl Log {
+    /// Returns the position at which a writer continues in its epoch.
+    pub(crate) fn next_of(&self, id: &str) -> Option<Writer> {
+        let (last, count, _) = self.writers.get(id)?.last()?;
+        Some(Writer { epoch: last.epoch, sequence: last.sequence + count })
+    }
+
+    /// Judges a batch by its writer. Returns `None` if it is the writer's next one.
+    fn judge_writer(&self, partition: usize, id: &str, at: Writer, count: u64) -> Option<Verdict> {
+        let next = match self.next_of(id) {
+            Some(next) if at.epoch < next.epoch => return Some(Verdict::Refused(vec![409])),
+            Some(next) if at.epoch == next.epoch => next.sequence,
+            Some(_) | None => 0,
+        };
+        if at.sequence == next {
+            return None;
+        }
+        if at.sequence + count > next {
+            return Some(Verdict::Refused(vec![409]));
+        }
+        let mut recent = self.writers[id].iter().rev().take(REMEMBERED_BATCHES);
+        Some(match recent.find(|(start, length, _)| *start == at && *length == count) {
+            Some(&(.., offset)) => Verdict::Stored { partition, offset, is_duplicate: true },
+            None => Verdict::Passed,
+        })
+    }
+}
+
+impl Model {
+    /// Applies a publish. `id` is the one in its response, which counts if the draft has none.
+    pub(crate) fn publish(&mut self, draft: &Draft, id: &str, window: Window) -> Verdict {
+        if draft.is_invalid() {
+            return Verdict::Refused(vec![422]);
+        }
+        self.ensure_topic(&draft.topic);
+        let id = draft.message.id.as_deref().unwrap_or(id);
+        let message = Message { id: Some(id.to_owned()), ..draft.message.clone() };
+        let topic = &self.topics[&draft.topic];
+        let partition = topic.route(&message);
+        // An id follows its key into another partition.
+        let searched =
+            if topic.resizes > 0 { 0..topic.logs.len() } else { partition..partition + 1 };
+        for partition in searched {
+            if let Some(offset) = topic.logs[partition].find(id) {
+                return Verdict::Stored { partition, offset, is_duplicate: true };
+            }
+        }
+        let log = &topic.logs[partition];
+        if let Some((name, number)) = &message.producer {
+            let numbered = (0..).zip(&log.entries).filter_map(|(offset, entry)| {
+                let (own, latest) = entry.message.producer.as_ref()?;
+                (own == name).then_some((offset, latest))
+            });
+            match numbered.last() {
+                Some((_, latest)) if number < latest => return Verdict::Passed,
+                Some((offset, latest)) if number == latest => {
+                    return Verdict::Stored { partition, offset, is_duplicate: true };
+                }
+                Some(_) | None => {}
+            }
+        }
+
+        let ttl = draft.ttl.or(topic.ttl());
+        let scheduled = draft.deliver_at.filter(|at| *at > window.latest);
+        let delay = draft.delay.or(scheduled.map(|at| at - window.earliest));
+        let mut lifetimes = ttl.into_iter().chain(millis(&topic.settings["retention"]));
+        let refusals = statuses([
+            (topic.is_too_large(&message), 413),
+            (lifetimes.any(|lifetime| delay >= Some(lifetime)), 422),
+            (draft.expected_offset.is_some_and(|offset| offset != log.end()), 409),
+        ]);
+        if !refusals.is_empty() {
+            return Verdict::Refused(refusals);
+        }
+        // The node that takes the request turns the time into a delay.
+        let took = window.latest - window.earliest;
+        let scheduled =
+            scheduled.map(|at| Window { earliest: at - CLOCK_ERROR, latest: at + took });
+        let entry = Entry { delay: draft.delay, scheduled, ..Entry::new(message, window, ttl) };
+        let offset = self.store(&(draft.topic.clone(), partition), entry);
+        Verdict::Stored { partition, offset, is_duplicate: false }
+    }
+
+    /// Applies a valid append to a partition that exists.
+    pub(crate) fn append(&mut self, place: &Place, batch: &Append, window: Window) -> Verdict {
+        let partition = place.1;
+        let topic = &self.topics[&place.0];
+        let log = &topic.logs[partition];
+        let count = batch.messages.len() as u64;
+        if let Some((id, at)) = &batch.writer
+            && let Some(verdict) = log.judge_writer(partition, id, *at, count)
+        {
+            return verdict;
+        }
+        let known = Vec::from_iter(batch.messages.iter().map(|one| log.find(one.id.as_ref()?)));
+        if let (None, Some(offset)) = (&batch.writer, known[0])
+            && known.iter().copied().eq((offset..offset + count).map(Some))
+        {
+            return Verdict::Stored { partition, offset, is_duplicate: true };
+        }
+        let offset = log.end();
+        let refusals = statuses([
+            (known.iter().any(Option::is_some), 409),
+            (batch.messages.iter().any(|one| topic.is_too_large(one)), 413),
+            (batch.expected_offset.is_some_and(|expected| expected != offset), 409),
+        ]);
+        if !refusals.is_empty() {
+            return Verdict::Refused(refusals);
+        }
+        let ttl = topic.ttl();
+        for message in &batch.messages {
+            self.store(place, Entry::new(message.clone(), window, ttl));
+        }
+        if let Some((id, at)) = &batch.writer {
+            let log = &mut self.topic_mut(&place.0).logs[partition];
+            let batches = log.writers.entry(id.clone()).or_default();
+            batches.retain(|(earlier, ..)| earlier.epoch == at.epoch);
+            batches.push((*at, count, offset));
+        }
+        Verdict::Stored { partition, offset, is_duplicate: false }
+    }
+}
+
+fn statuses(reasons: [(bool, u16); 3]) -> Vec<u16> {
+    reasons.into_iter().filter(|(holds, _)| *holds).map(|(_, status)| status).collect()
+}
