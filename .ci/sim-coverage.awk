@@ -1,11 +1,14 @@
 # Sums an LCOV file by module, which is a folder down to the second level under src. Then prints
-# each of `areas`, and fails if one has less than `minimum` percent.
+# each of `areas` and `reported`, and fails if one of `areas` has less than `minimum` percent.
 
 function row(name, covered, lines) {
   return sprintf("%-44s %6d of %6d lines %6.1f %%", name, covered, lines, lines ? 100 * covered / lines : 0)
 }
 
-BEGIN { count = split(areas, area, " ") }
+BEGIN {
+  gated = split(areas, area, " ")
+  count = split(areas " " reported, area, " ")
+}
 
 /^SF:/ {
   file = substr($0, 4 + length(root))
@@ -31,6 +34,7 @@ END {
   print ""
   for (number = 1; number <= count; number++) {
     is_low = !area_lines[number] || 100 * area_covered[number] < minimum * area_lines[number]
+    is_low = is_low && number <= gated
     print row(area[number], area_covered[number], area_lines[number]) (is_low ? ", below " minimum " %" : "")
     failed += is_low
   }
