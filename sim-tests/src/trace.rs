@@ -1,7 +1,6 @@
 //! Observes the state machines of a single-node run. Every input and effect, including its payload,
 //! is added to the chain hash and passed to the invariant checkers.
 
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::hash::Hash;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,17 +8,16 @@ use std::time::Duration;
 
 use sprawl_core::broker::Shard;
 use sprawl_core::broker::event::{ShardEffect, ShardInput};
-use sprawl_core::broker::log::{Draft, PublishRequest};
-use sprawl_core::broker::request::{Request, Response};
+use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::Control;
 use sprawl_core::cluster::event::{ControlEffect, ControlInput};
 use sprawl_core::cluster::gossip::{Gossip, GossipEffect, GossipInput};
 use sprawl_core::cluster::metadata::View;
-use sprawl_core::ids::{RequestId, ShardId, TopicName};
 use sprawl_core::time::Now;
 use sprawl_io::trace::{NodeObserver, Trace, TraceRaft};
 
 use crate::coverage::{Coverage, CoverageCounts, Phase};
+use crate::env::disk::SimDisk;
 use crate::event_log::{EventLog, HashHistory, LineKind, LogFilter, Verbosity};
 use crate::explain;
 use crate::explain::{EventCategory, Lane, Timeline};
@@ -46,8 +44,6 @@ struct TraceState {
     findings: Findings,
     commits: CommitNeverRegresses,
     view: Arc<View>,
-    /// Publishes that await a response, by entry shard and request id.
-    publishes: BTreeMap<(ShardId, RequestId), (TopicName, Draft)>,
     pulls: InFlightPulls,
     /// Whether to change one payload byte, to check that the chain hash detects it.
     tamper: bool,
@@ -63,7 +59,6 @@ impl SimTrace {
             findings,
             commits: CommitNeverRegresses::default(),
             view: Arc::default(),
-            publishes: BTreeMap::new(),
             pulls: InFlightPulls::default(),
             tamper,
         };
@@ -114,12 +109,12 @@ impl SimTrace {
     }
 
     /// Records a process start, and drops the previous process's pending requests.
-    pub(crate) fn on_start(&self) {
+    pub(crate) fn on_start(&self, disk: &SimDisk) {
         let mut state = self.lock();
         state.timeline.record(NODE, EventCategory::Process, None, || "starts".to_owned());
         state.coverage.on_phase(Phase::Start, elapsed());
         state.commits.on_restart();
-        state.publishes.clear();
+        state.findings.lock().claims.on_start(0, disk.probe());
         state.pulls.on_restart();
     }
 
@@ -139,75 +134,37 @@ impl SimTrace {
     }
 }
 
-impl TraceState {
-    /// Records a client's publish or pull request to a shard.
-    fn on_request(&mut self, id: (ShardId, RequestId), request: &Request) {
-        match request {
-            Request::Publish(PublishRequest { topic, draft, .. }) => {
-                self.publishes.insert(id, (topic.clone(), draft.clone()));
-            }
-            Request::Pull { subscription, .. } => {
-                self.pulls.on_start(id, subscription.as_str(), elapsed());
-            }
-            Request::PublishBatch(..)
-            | Request::Fetch { .. }
-            | Request::Trim { .. }
-            | Request::Command(_)
-            | Request::Settle { .. }
-            | Request::Await { .. }
-            | Request::Local(_)
-            | Request::Describe => {}
-        }
-    }
-
-    /// Checks a shard's responses before they are sent.
-    fn on_responses(&mut self, shard: ShardId, effects: &[ShardEffect]) {
-        for effect in effects {
-            let ShardEffect::Reply { id, response } = effect else {
-                continue;
-            };
-            self.pulls.on_finish((shard, *id));
-            let Some((topic, message)) = self.publishes.remove(&(shard, *id)) else {
-                continue;
-            };
-            if let Response::Published { partition, offset, .. } = response
-                && let Some(found) = self.view.partition_number(&topic, *partition)
-            {
-                let log = &mut self.findings.lock().log;
-                log.on_acknowledged(found.id, *offset, &message);
-            }
-        }
-    }
-}
-
 impl TraceRaft for SimTrace {}
 
 impl Trace<Shard> for SimTrace {
     fn input(&self, shard: &Shard, now: Now, input: &ShardInput) {
         let mut state = self.lock();
         state.event_log.record((shard.id(), now, input));
-        if let ShardInput::Requested { id, request } = input {
-            state.on_request((shard.id(), *id), request);
+        if let ShardInput::Requested { id, request: Request::Pull { subscription, .. } } = input {
+            state.pulls.on_start((shard.id(), *id), subscription.as_str(), elapsed());
         }
         if let Some(phase) = Phase::of_input(input) {
             state.coverage.on_phase(phase, elapsed());
         }
         explain::record_shard_input(&state.timeline, NODE, shard.id(), input);
         state.event_log.print_shard_input(0, shard.id(), input);
+        state.findings.on_shard_input(0, shard, input);
     }
 
     fn handled(&self, shard: &Shard, effects: &[ShardEffect]) {
         let mut state = self.lock();
         state.event_log.record(effects);
-        state.on_responses(shard.id(), effects);
-        let TraceState { coverage, view, .. } = &mut *state;
+        let TraceState { coverage, view, pulls, .. } = &mut *state;
         for effect in effects {
+            if let ShardEffect::Reply { id, .. } = effect {
+                pulls.on_finish((shard.id(), *id));
+            }
             Phase::of_effect(effect, view, |phase| coverage.on_phase(phase, elapsed()));
         }
         explain::record_shard_effects(&state.timeline, NODE, shard.id(), effects);
         let TraceState { commits, findings, .. } = &mut *state;
         shard.touched().for_each(|one| commits.on_step(one.id(), one.commit(), findings));
-        state.findings.on_shard_step(shard);
+        state.findings.on_shard_step(0, shard, effects);
         state.event_log.print_shard_effects(0, shard.id(), effects);
     }
 }

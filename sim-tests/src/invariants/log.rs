@@ -86,6 +86,14 @@ impl LogChecker {
         }
     }
 
+    /// Returns the ids of the messages whose only entry on disk a fault has destroyed.
+    pub(crate) fn destroyed_ids(&self) -> Vec<String> {
+        let damaged = self.durable.values().filter(|held| !held.destroyed.is_empty());
+        let ids = damaged
+            .flat_map(|held| held.ids.iter().filter(|(_, offset)| held.destroyed.contains(offset)));
+        ids.map(|(id, _)| id.clone()).collect()
+    }
+
     /// Whether a retry has stored a message again after a fault destroyed its only copy.
     pub(crate) fn is_replaced(&self, id: &str) -> bool {
         self.replaced.contains(id)

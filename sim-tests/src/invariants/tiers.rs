@@ -122,6 +122,11 @@ impl TierChecker {
         }
     }
 
+    /// Whether the cluster's object store has ever had an object.
+    pub(super) fn was_stored(&self, name: &str) -> bool {
+        self.objects.contains_key(name)
+    }
+
     /// Checks that the messages below `end`, which a disk has evicted, are in the object store.
     pub(crate) fn on_evict(&mut self, partition: PartitionId, end: Offset) {
         let Some(NewestManifest { manifest, segments, .. }) = self.newest.get(&partition) else {

@@ -48,6 +48,7 @@ const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
     ("spare-nodes", |plan| (4..=7).contains(&plan.starts_ms.len())),
     ("zones", |plan| plan.zones > 1),
     ("snapshots", |plan| plan.snapshot_entries <= 16),
+    ("cut-off-nodes", |plan| plan.lasting.iter().any(|fault| fault.cuts_nodes_off())),
     ("few-faults", |plan| plan.faults.len() < 20),
     ("slow-links", |plan| plan.link.latency_us.0 > 5_000),
     ("slow-subscriber", |plan| plan.subscribers.iter().any(|one| one.work_ms > one.ack_wait_ms)),
@@ -66,6 +67,7 @@ const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
     ("large-batches", |plan| plan.groups.as_ref().is_some_and(|one| one.large_batches > 0)),
     ("modulo-growth", |plan| plan.groups.as_ref().is_some_and(|one| one.is_modulo)),
     ("tls-rollout", |plan| plan.security.as_ref().is_some_and(|one| one.rolls_out_tls)),
+    ("weak-topic", |plan| plan.kafka.as_ref().is_some_and(|one| one.has_weak_topic)),
     ("coordinator-faults", |plan| plan.kafka.as_ref().is_some_and(|one| one.aimed_percent > 0)),
     ("session-faults", |plan| plan.mqtt.as_ref().is_some_and(|one| one.aimed_percent > 0)),
     ("task-faults", |plan| plan.streams.as_ref().is_some_and(|one| one.aimed_percent > 0)),
@@ -126,7 +128,9 @@ impl TestCase {
         }
         let (is_met, object_store, classes): (_, _, Vec<_>) = match self {
             Self::Ageing(plan) => return meets(partitions::CONDITIONS, name, &plan.cluster()),
-            Self::Mirror(_) | Self::Storage(_) | Self::Gossip(_) => return false,
+            Self::Mirror(_) | Self::Protocols(_) | Self::Storage(_) | Self::Gossip(_) => {
+                return false;
+            }
             Self::Partitions(plan) => {
                 let classes = plan.faults.iter().map(|fault| fault.what.class());
                 (meets(partitions::CONDITIONS, name, plan), &None, classes.collect())

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::Value;
+use sprawl_core::cluster::topic::Durability;
 use sprawl_core::ids::Offset;
 
-use super::{ClientContext, HttpClient, HttpResult, RunPhase, backoff};
+use super::{ClientContext, HttpClient, HttpResult, RunPhase, backoff, topic_name};
 use crate::history::{
     AttemptOutcome, CONFLICTS, DUPLICATE_SEQUENCES, ProducerSequence, PublishedMessage, SHED,
 };
+use crate::invariants::memory::is_lack_of_memory;
 use crate::invariants::{LightRequest, check_served};
 use crate::plan::{GreedyPlan, PublisherPlan, SimRng};
 use message::OutgoingMessage;
@@ -208,6 +210,15 @@ impl PublisherClient {
             (0..messages.len()).map(|at| parse_result(&response, at, numbered)).collect();
         for (outgoing, MessageResult { outcome, .. }) in messages.iter().zip(&result) {
             ctx.trace.log_client(&(&outgoing.id, outcome));
+            if let AttemptOutcome::Acknowledged { partition, offset, .. } = *outcome {
+                let topic = topic_name(ctx.history().published[&outgoing.id].topic);
+                ctx.findings.lock().claims.check_position(
+                    &topic,
+                    partition,
+                    offset,
+                    Durability::Leader,
+                );
+            }
             update(outgoing, &|message| {
                 message.in_flight -= 1;
                 message.attempts.push(outcome.clone());
@@ -315,8 +326,10 @@ fn parse_result(response: &HttpResult, at: usize, numbered: bool) -> MessageResu
         },
         Some("no") => {
             let kind = body.get("type").and_then(Value::as_str).unwrap_or_default();
-            let shed = SHEDDING.contains(&kind);
-            let after = if shed { number("retry_after").unwrap_or(0) } else { 0 };
+            let is_overload = SHEDDING.contains(&kind);
+            // A node without memory refuses every client, however light its load is.
+            let shed = is_overload && !body["detail"].as_str().is_some_and(is_lack_of_memory);
+            let after = if is_overload { number("retry_after").unwrap_or(0) } else { 0 };
             // The expected offset does not match and never will, or retention would remove the
             // message before it is due.
             let end = matches!(number("status"), Some(409 | 422));

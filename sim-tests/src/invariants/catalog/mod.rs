@@ -481,6 +481,9 @@ const AVAILABILITY: &[Invariant] = &[
     // Under lasting faults, each partition answers a read that needs a commit within 30 s, or a
     // healthy node reports a problem with it. Checked: `--liveness`.
     safety("HealthReportsOutages"),
+    // A replaced leader that has been cut off for 7 s answers no fetch with an empty page, calls no
+    // message absent, and reports no end offset. Checked: `--liveness`.
+    safety("IsolatedLeaderRefuses"),
     // Under lasting faults, no node's health or alert metrics contradict the faults, or the results
     // of reads, for 120 s. A node that is cut off names the unreachable nodes as the root cause.
     // Checked: `--liveness`.

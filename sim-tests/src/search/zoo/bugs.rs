@@ -13,15 +13,15 @@ use super::entry::{cluster, node, third, twice};
 /// The bugs of the worlds `node`, `cluster` and `third`.
 pub(super) const BUGS: &[PlantedBug] = &[
     // The writer reports entries as durable before syncing them.
-    node("no-sync", "P4", "AckMeansDurable", &[]),
+    node("no-sync", "P4", "StoredMeansSynced", &[]),
     // A purge is confirmed before its commit.
     node("trim-answered-early", "S8", "ReplyFollowsCommit", &["purges"]),
     // A segment counts as uploaded although its upload has failed.
-    node("failed-upload-reported", "O1", "UploadedMeansStored", &["object-store"]),
+    node("failed-upload-reported", "O1", "UploadedMeansStored", &["object-store"]).gate(Own),
     // A backup is reported as complete while its summary is still being uploaded.
     cluster("backup-completes-before-summary", "BK4", "CompleteBackupIsStored", &["backups"]),
     // A Kafka producer's `acks=all` counts as `acks=1`.
-    cluster("acks-all-ignores-replicas", "Q1", "AckMeansDurable", &["kafka"]),
+    cluster("acks-all-ignores-replicas", "Q1", "AckMeansDurable", &["weak-topic"]),
     // PUBACK is sent when the message arrives.
     cluster("mqtt-puback-on-arrival", "H15", "AckMeansDurable", &["mqtt"]),
     // PUBREC is sent when the message arrives.
@@ -39,12 +39,7 @@ pub(super) const BUGS: &[PlantedBug] = &[
     // A restarted leader continues in its old epoch.
     node("epoch-resumed", "P2", "EpochIndexNamesOneEntry", &["power-failure"]),
     // A duplicate of an uncommitted message is acknowledged immediately.
-    node(
-        "repeat-answered-early",
-        "D2",
-        "NothingAckedIsLost",
-        &["power-failure-at-an-answer", "no-damage"],
-    ),
+    node("repeat-answered-early", "D2", "AckMeansDurable", &[]),
     // A delayed message is delivered immediately.
     node("delay-ignored", "T3", "NotBeforeDelay", &["delays"]),
     // TTL expiry uses the wall clock instead of cluster time.
@@ -131,7 +126,7 @@ pub(super) const BUGS: &[PlantedBug] = &[
     // A leader that is not serving yet responds that a message id does not exist.
     node("unserved-knows-none", "P3", "NoSkip", &[]),
     // A lookup by id calls a message absent once the damaged entry that hid its id is gone.
-    node("lost-ids-forgotten", "P8a", "NoSkip", &["object-store", "bit-flip"]),
+    node("lost-ids-forgotten", "P8a", "NoSkip", &["object-store", "unreadable-sector", "no-space"]),
     // A fetch returns its last message's offset as the next offset.
     node("last-read-again", "–", "MonotonicPoll", &[]),
     // A purge removes only whole blocks of messages, without reporting that.
@@ -202,7 +197,8 @@ pub(super) const BUGS: &[PlantedBug] = &[
         .gate(Partitions),
     // A follower keeps its entries from an earlier epoch without checking where its log diverges
     // from the leader's.
-    cluster("earlier-reign-counts", "P3", "InSyncHoldsCommitted", &["few-nodes"]).gate(Partitions),
+    cluster("earlier-reign-counts", "P3", "FollowerHoldsWhatItReports", &["few-nodes"])
+        .gate(Partitions),
     // A leader counts responses instead of followers, so a duplicate response counts twice.
     cluster("answers-counted", "P4", "InSyncHoldsCommitted", &["few-nodes"]).gate(Partitions),
     // A deposed leader acknowledges its append once that index commits, even if another entry
@@ -303,8 +299,8 @@ pub(super) const BUGS: &[PlantedBug] = &[
     cluster(
         "isolated-leader-reports-its-end",
         "R11",
-        "MajorityMakesProgress",
-        &["liveness", "kafka"],
+        "IsolatedLeaderRefuses",
+        &["few-nodes", "liveness", "cut-off-nodes"],
     ),
     // Retention by age keeps the messages of a replicated topic for an eighth of their time.
     cluster("replicated-log-trimmed-early", "T3", "NothingUnexpiredDeleted", &["shared-topics"]),
@@ -870,15 +866,15 @@ pub(super) const BUGS: &[PlantedBug] = &[
     // A node accepts publishes although its memory is exhausted.
     node("exhausted-node-accepts-publishes", "L6", "MemoryLimitHolds", &["memory"]),
     // A node accepts new topics, subscriptions and queries under high memory pressure.
-    node("high-pressure-admits-state", "L6", "MemoryLimitHolds", &["memory"]),
+    node("high-pressure-admits-state", "L6", "MemoryLimitHolds", &["memory"]).gate(Own),
     // A publish is stored first, and then refused for lack of memory.
-    node("memory-refusal-follows-the-write", "L6", "RefusedMeansAbsent", &["memory"]),
+    node("memory-refusal-follows-the-write", "L6", "RefusedMeansAbsent", &["memory"]).gate(Own),
     // A node that has once lacked memory refuses new state for ever.
-    node("memory-refusal-outlasts-pressure", "L6", "RefusalNeedsPressure", &["memory"]),
+    node("memory-refusal-outlasts-pressure", "L6", "RefusalNeedsPressure", &["memory"]).gate(Own),
     // A node whose memory is exhausted refuses acknowledgements.
-    node("exhausted-node-refuses-acks", "L6", "ReliefIsNeverRefused", &["memory"]),
+    node("exhausted-node-refuses-acks", "L6", "ReliefIsNeverRefused", &["memory"]).gate(Own),
     // Messages that a node has no memory to send stay leased, and lose an attempt.
-    node("withheld-pull-keeps-leases", "L6", "WithheldMeansReturned", &["memory"]),
+    node("withheld-pull-keeps-leases", "L6", "WithheldMeansReturned", &["memory"]).gate(Own),
     // A Kafka fetch whose records a node has no memory to send still moves the consumer past them.
     cluster("withheld-fetch-skips-records", "L6", "NoSkip", &["few-nodes", "kafka", "memory"]),
     // An MQTT publish that the session task stores is accepted although the memory is exhausted.

@@ -1,14 +1,26 @@
 //! The planted bugs that a world for one subject catches, such as storage or ageing. The entries
 //! have the form of those in `bugs`.
 
-use super::Gate::{Coordinator, Job, Own, Sessions};
+use super::Gate::{Coordinator, Job, Own, Partitions, Sessions};
 use super::PlantedBug;
 use super::entry::{
-    ageing, churn, coordinator, gossip, job, mirror, partitions, sessions, storage,
+    ageing, churn, coordinator, gossip, http, job, mirror, partitions, protocols, sessions, storage,
 };
 
 /// The bugs of all other worlds.
 pub(super) const SPECIAL_BUGS: &[PlantedBug] = &[
+    // A publish with `deliver_at` loses its `expected_offset`.
+    http("scheduled-publish-drops-condition", "A2", "HttpMatchesManual"),
+    // A nack with an `error` loses its `delay`.
+    http("nack-with-error-drops-delay", "–", "HttpMatchesManual"),
+    // A fetch session leaves out a partition whose bounds have changed, if it has no records.
+    protocols("fetch-session-hides-bounds", "–", "KafkaMatchesModel"),
+    // ListOffsets gives a reader of committed records the end of the log, past open transactions.
+    protocols("latest-offset-ignores-isolation", "Y5", "KafkaMatchesModel"),
+    // A topic alias that an MQTT client sets again keeps its first topic.
+    protocols("mqtt-alias-keeps-first-topic", "–", "MqttMatchesModel"),
+    // A message that exceeds an MQTT client's Maximum Packet Size keeps its place in the window.
+    protocols("mqtt-oversized-holds-window", "–", "MqttMatchesModel"),
     // A gossip member refutes a suspicion without raising its incarnation.
     gossip("refutes-without-raise", "G2", "NoFalseFailed", &[]),
     // A failure report for an old incarnation overrides a newer incarnation.
@@ -19,6 +31,29 @@ pub(super) const SPECIAL_BUGS: &[PlantedBug] = &[
     churn("older-incarnation-taken", "G1", "IncarnationMonotone", &[]),
     // Each repeated probe of a suspect restarts its suspicion timeout.
     gossip("plea-puts-verdict-off", "G3", "FailureDetectedWithin", &[]),
+    // A follower that reports a gap counts the missing entry as received.
+    partitions("gap-counts-as-received", "P4e", "FollowerHoldsWhatItReports", &[]).gate(Partitions),
+    // A follower answers a `Match` before the new epoch and the truncation are durable.
+    partitions("match-answered-early", "P2", "FollowerHoldsWhatItReports", &[]).gate(Partitions),
+    // A follower reports a snapshot as installed before it is durable.
+    partitions("snapshot-answered-early", "P4d", "FollowerHoldsWhatItReports", &[])
+        .gate(Partitions),
+    // A follower reports backfilled entries before they are durable.
+    partitions("backfill-reported-early", "P4d", "FollowerHoldsWhatItReports", &[]),
+    // Under `replicated` durability, a leader does not wait for its followers.
+    partitions("receipt-not-awaited", "P4e", "AckMeansDurable", &[]).gate(Partitions),
+    // A partition confirms a transaction's marker before its commit.
+    coordinator("marker-confirmed-early", "Y2", "ReplyFollowsCommit", &[]).gate(Coordinator),
+    // A partition confirms the change of a cursor before its commit.
+    coordinator("cursor-answered-early", "N10", "ReplyFollowsCommit", &[]).gate(Coordinator),
+    // A task replies one batch before the commit of the call's writes.
+    coordinator("task-replies-early", "J3", "ReplyFollowsCommit", &[]).gate(Coordinator),
+    // The coordinator confirms an offset before its row is committed.
+    coordinator("offset-commit-confirmed-early", "Q6", "ReplyFollowsCommit", &[]).gate(Coordinator),
+    // The coordinator confirms the end of a transaction before its decision is committed.
+    coordinator("end-confirmed-early", "Y1", "ReplyFollowsCommit", &[]).gate(Coordinator),
+    // The session task confirms an update before its commit.
+    sessions("session-update-confirmed-early", "H5", "ReplyFollowsCommit").gate(Sessions),
     // A cursor accepts an offset commit that a later one has overtaken.
     coordinator("commit-stamp-ignored", "Q6", "FetchedOffsetIsCurrent", &[]).gate(Coordinator),
     // A transaction loses the offsets that the first step of its commit leaves.
@@ -137,7 +172,7 @@ pub(super) const SPECIAL_BUGS: &[PlantedBug] = &[
     // A pull continues the run whichever delivery it names.
     partitions("lost-pull-continues-run", "N11", "GroupKeyOrder", &["group-member"]),
     // A follower joins the ISR without the entries that were acknowledged on receipt.
-    partitions("joiner-lacks-received-entries", "P4e", "NothingAckedIsLost", &["early-answers"]),
+    partitions("joiner-lacks-received-entries", "P4e", "AckMeansDurable", &["early-answers"]),
     // A purge that removes delayed messages also drops the timer of a delayed message exactly at
     // the new start, which this leader then never delivers.
     ageing("trim-drops-first-delay-timer", "S8", "AtLeastOnce"),

@@ -11,6 +11,9 @@ const STREAM: u64 = 14_000;
 /// RNG streams of the habits that all extensions give the clients, and of the processors.
 const HABITS_STREAM: u64 = 14_001;
 const PROCESSORS_STREAM: u64 = 14_002;
+/// The RNG stream that decides on a topic with a weak durability level, and its share of the plans.
+const WEAK_TOPIC_STREAM: u64 = 14_020;
+const WEAK_TOPIC_PERCENT: u64 = 20;
 
 /// The Kafka clients of a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -52,6 +55,9 @@ pub(crate) struct KafkaPlan {
     /// Whether a slow share consumer renews the locks of its records.
     #[serde(default)]
     pub(crate) renews_locks: bool,
+    /// Whether a producer with `acks=all` writes to a topic with `durability: leader`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_weak_topic: bool,
 }
 
 impl KafkaPlan {
@@ -73,6 +79,7 @@ impl KafkaPlan {
             shares_topics: false,
             is_kafka_4: false,
             renews_locks: false,
+            has_weak_topic: SimRng::new(seed, WEAK_TOPIC_STREAM).percent(WEAK_TOPIC_PERCENT),
         }
     }
 

@@ -5,11 +5,11 @@
 
 mod administrator;
 mod assignments;
-mod batches;
+pub(super) mod batches;
 mod client;
 mod cluster_access;
 mod confirmations;
-mod connection;
+pub(super) mod connection;
 mod consumers;
 mod defaults;
 mod group_admin;
@@ -94,6 +94,7 @@ pub(super) struct KafkaWorkload {
     has_object_store: bool,
     /// Whether the coordinators keep so few transactional ids that a client can fill them.
     has_few_ids: bool,
+    has_memory_limit: bool,
     endpoints: Endpoints,
     findings: Findings,
     observer: ClusterObserver,
@@ -165,6 +166,7 @@ impl KafkaWorkload {
             token: cluster.security.is_some().then_some(ADMIN_TOKEN),
             has_object_store: cluster.bucket.is_some(),
             has_few_ids: cluster.limits.has(Limit::TransactionalIds),
+            has_memory_limit: cluster.memory_limit.is_some(),
             endpoints,
             findings,
             observer,
@@ -222,6 +224,9 @@ impl KafkaWorkload {
         }
         if self.plan.has_weak_topic {
             self.spawn(client().produce_to_weak_topic());
+        }
+        if self.has_memory_limit {
+            self.spawn(client().read_in_pairs(client()));
         }
     }
 

@@ -132,6 +132,7 @@ impl Client {
 
     /// Checks the offsets in a successful response.
     pub(super) fn on_acknowledged(&self, batch: &Batch, response: &ProduceResponse) {
+        self.check_all_acks(&batch.request, response, batch.records.len());
         let first = response.responses[0].partition_responses[0].base_offset;
         for (offset, record) in (first..).zip(&batch.records) {
             self.shared.state().records.on_stored(record.id, offset, &self.shared.findings);

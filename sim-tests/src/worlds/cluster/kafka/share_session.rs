@@ -141,6 +141,9 @@ impl Client {
         self.check_session_code(request, response.code, 0)?;
         for at in settled {
             if response.partitions.get(&at.0).is_some_and(|it| it.acknowledge_error_code == 0) {
+                if request.partitions[&at.0].contains(&(at.1, ACCEPT)) {
+                    self.check_acceptance(at.1, sent);
+                }
                 self.shared.state().shares.on_settled(at, elapsed());
                 self.shared.count("share records settled", 1);
             }

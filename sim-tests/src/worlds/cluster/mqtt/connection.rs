@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::codec::{Decoder, Encoder};
 
+use super::waits::Unanswered;
 use crate::invariants::mqtt::Subscription;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -20,7 +21,7 @@ const SESSION_EXPIRY_SECS: u32 = 86_400;
 /// The user name that goes with a token. MQTT 3.1.1 allows no password without one.
 const TOKEN_USER: &str = "token";
 /// The lowest reason code that reports a failure.
-const FAILURE: u8 = 0x80;
+pub(super) const FAILURE: u8 = 0x80;
 
 /// The options of CONNECT.
 #[derive(Clone, Copy, Debug)]
@@ -96,20 +97,21 @@ pub(super) enum Incoming {
 }
 
 /// A connection. After a method has returned `None`, it must be dropped.
-pub(super) struct Connection {
+pub(in crate::worlds::cluster) struct Connection {
     stream: TcpStream,
     codec: MqttCodec,
     received: BytesMut,
+    unanswered: Unanswered,
 }
 
 impl Connection {
-    pub(super) async fn open(address: SocketAddr, is_v5: bool) -> Option<Self> {
+    pub(in crate::worlds::cluster) async fn open(address: SocketAddr, is_v5: bool) -> Option<Self> {
         let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.ok()?.ok()?;
         let codec = match is_v5 {
             true => MqttCodec::V5(v5::Codec::default()),
             false => MqttCodec::V3(v3::Codec::default()),
         };
-        Some(Self { stream, codec, received: BytesMut::new() })
+        Some(Self { stream, codec, received: BytesMut::new(), unanswered: Unanswered::default() })
     }
 
     pub(super) async fn send(&mut self, packet: Outgoing) -> Option<()> {
@@ -117,6 +119,15 @@ impl Connection {
             MqttCodec::V5(_) => MqttPacket::V5(packet.into_v5()),
             _ => MqttPacket::V3(packet.into_v3()),
         };
+        self.send_packet(packet).await
+    }
+
+    /// Sends any packet of the connection's version.
+    pub(in crate::worlds::cluster) async fn send_packet(
+        &mut self,
+        packet: MqttPacket,
+    ) -> Option<()> {
+        self.unanswered.on_send(&packet);
         let mut bytes = BytesMut::new();
         self.codec.encode(packet, &mut bytes).expect("the packet is valid");
         self.stream.write_all(&bytes).await.ok()?;
@@ -125,15 +136,23 @@ impl Connection {
 
     /// Waits for the next packet. Cancellation loses nothing.
     pub(super) async fn receive(&mut self) -> Option<Incoming> {
+        Some(match self.receive_packet().await? {
+            MqttPacket::V5(packet) => Incoming::of_v5(packet),
+            MqttPacket::V3(packet) => Incoming::of_v3(packet),
+            MqttPacket::Version(_) => unreachable!("the codec has a version"),
+        })
+    }
+
+    /// Like `receive`, with all fields of the packet.
+    pub(in crate::worlds::cluster) async fn receive_packet(&mut self) -> Option<MqttPacket> {
         loop {
-            match self.codec.decode(&mut self.received).expect("the broker's packet is valid") {
-                Some((MqttPacket::V5(packet), _)) => return Some(Incoming::of_v5(packet)),
-                Some((MqttPacket::V3(packet), _)) => return Some(Incoming::of_v3(packet)),
-                Some((MqttPacket::Version(_), _)) => unreachable!("the codec has a version"),
-                None => {
-                    _ = self.stream.read_buf(&mut self.received).await.ok().filter(|n| *n > 0)?
-                }
+            let decoded = self.codec.decode(&mut self.received);
+            if let Some((packet, _)) = decoded.expect("the broker's packet is valid") {
+                self.unanswered.on_receive(&packet);
+                return Some(packet);
             }
+            let read = self.stream.read_buf(&mut self.received);
+            self.unanswered.during(read).await?;
         }
     }
 }
@@ -171,7 +190,7 @@ impl Message {
         }
     }
 
-    fn payload(&self) -> Bytes {
+    pub(super) fn payload(&self) -> Bytes {
         self.number.map(|number| number.to_string()).unwrap_or_default().into()
     }
 

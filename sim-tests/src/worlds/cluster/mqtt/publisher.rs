@@ -9,6 +9,7 @@ use rmqtt_codec::types::QoS;
 use super::client::{Client, Link};
 use super::connection::{Ack, Incoming, Message, Outgoing};
 use super::{DATA, STATE};
+use crate::invariants::memory::{Work, check_accepted};
 use crate::time::elapsed;
 
 /// Most unacknowledged messages of a publisher.
@@ -105,6 +106,18 @@ impl Client {
 
     fn on_answered(&self, link: &Link, flight: &InFlight, is_success: bool) {
         let InFlight { number, is_resent, ref message, .. } = *flight;
+        // A message that is sent again may be stored already.
+        if is_success && !is_resent {
+            let pressure =
+                self.shared.endpoints.all()[link.machine].memory.steady_since(flight.sent);
+            let request = format!("a publish of {} to {}", self.id, message.topic);
+            check_accepted(&request, Work::Publish, pressure, &self.shared.findings);
+        }
+        if is_success {
+            self.shared.observer.claims(|claims| {
+                claims.check_mqtt_message(&message.topic, &message.payload(), flight.sent);
+            });
+        }
         if !message.retain {
             self.shared.state().deliveries.on_answered(number, is_success);
         } else if is_success {

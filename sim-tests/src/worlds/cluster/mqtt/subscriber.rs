@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use super::client::{Client, Link};
 use super::connection::{Ack, Incoming, Message, Outgoing, SessionOptions};
 use super::{DATA, STATE, WILLS};
+use crate::invariants::claims::Confirmation;
 use crate::invariants::mqtt::{RetainedValues, SubscriptionIndex};
 use crate::time::elapsed;
 
@@ -148,6 +149,9 @@ impl Client {
                     if !is_granted {
                         return None;
                     }
+                    if link.options.is_persistent() {
+                        self.check_subscribed(session, link.opened);
+                    }
                     self.on_granted(session);
                     None
                 }
@@ -164,6 +168,15 @@ impl Client {
             if let Some(response) = response {
                 link.send(response).await?;
             }
+        }
+    }
+
+    /// Checks that a persistent session has committed the subscriptions that a SUBACK confirms.
+    fn check_subscribed(&self, session: &Session, sent: Duration) {
+        for filter in &session.filters {
+            let subscribed =
+                Confirmation::Subscribed { client: self.id.clone(), filter: (*filter).to_owned() };
+            self.shared.observer.claims(|claims| claims.check_confirmed(&subscribed, sent));
         }
     }
 

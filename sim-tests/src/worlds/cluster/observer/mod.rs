@@ -26,6 +26,7 @@ use crate::coverage::{CoverageCounts, Phase};
 use crate::event_log::{EventLog, LineKind, MachineStatus};
 use crate::explain;
 use crate::explain::{CutLinks, EventCategory, Lane, Timeline, machine_at};
+use crate::invariants::claims::Claims;
 use crate::invariants::groups::GroupChecks;
 use crate::invariants::security::AccessChecks;
 use crate::invariants::{
@@ -155,6 +156,11 @@ impl ClusterObserver {
 
     pub(super) fn for_machine(&self, machine: usize) -> NodeTrace {
         NodeTrace { observer: self.clone(), machine }
+    }
+
+    /// Gives access to the checker of this cluster's claims.
+    pub(super) fn claims(&self, work: impl FnOnce(&mut Claims)) {
+        work(&mut self.lock().findings.lock().claims);
     }
 
     /// Starts the checkers of a `--groups` plan, and returns them.
@@ -390,6 +396,7 @@ impl ClusterObserver {
         state.corrupt.retain(|(_, other)| *other != machine);
         state.members.remove(&machine);
         state.ignored.remove(&machine);
+        state.findings.lock().claims.on_disk_replaced(machine, false);
     }
 
     /// Stops checking the Raft events of a machine with a cloned or rolled-back disk.
@@ -408,6 +415,7 @@ impl ClusterObserver {
         let mut state = self.lock();
         state.views.on_unsafe_recovery();
         state.changes.on_unsafe_recovery();
+        state.findings.lock().claims.on_unsafe_recovery();
         state.newest = Default::default();
     }
 }

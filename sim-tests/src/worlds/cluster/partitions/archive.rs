@@ -150,8 +150,11 @@ impl ArchiveModel {
                 self.remove(|name| name.starts_with(&prefix));
                 Ok(ArchiveDone::Done)
             }
-            // Only a restore reads these checkpoints.
-            ArchiveWork::Keep { .. } => Ok(ArchiveDone::Done),
+            // Only a restore reads these checkpoints, so the model keeps just their names.
+            ArchiveWork::Keep { origin, .. } => {
+                self.findings.tiers(|tiers| tiers.on_object(&origin.name(), ObjectState::Stored));
+                Ok(ArchiveDone::Done)
+            }
             ArchiveWork::Restore { .. }
             | ArchiveWork::Copy { .. }
             | ArchiveWork::PutSurvivors { .. } => {

@@ -295,6 +295,7 @@ impl World {
         self.restart(machine, Ending::PowerFailure, down)?;
         let node = &mut self.nodes[machine];
         node.disk.restore(DiskImage::default());
+        self.observer.claims(|claims| claims.on_disk_replaced(node.machine, false));
         node.id = NEW_DISK;
         node.applied = 0;
         Some(())
