@@ -143,7 +143,7 @@ fn check_equal<T: PartialEq + std::fmt::Debug>(what: &str, found: T, expected: T
     Ok(())
 }
 
-/// The true time, which the nodes' clocks show too.
+/// The time of the system, which the front ends use too.
 fn now_ms() -> i64 {
-    crate::env::clock::wall(crate::time::elapsed().as_millis() as u64).0 as i64
+    sprawl_server_formats::duration::wall_now().0 as i64
 }

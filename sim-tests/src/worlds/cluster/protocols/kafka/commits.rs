@@ -1,11 +1,9 @@
 //! The offsets of groups: OffsetCommit, TxnOffsetCommit, OffsetFetch and OffsetDelete.
 
-use std::collections::BTreeSet;
-
 use anyhow::{Context as _, Result};
 use kafka_protocol::ResponseError::{
     self, GroupIdNotFound, IllegalGeneration, InvalidProducerEpoch, InvalidTxnState,
-    OffsetMetadataTooLarge, UnknownMemberId, UnstableOffsetCommit,
+    OffsetMetadataTooLarge, UnknownMemberId, UnknownTopicOrPartition, UnstableOffsetCommit,
 };
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -279,7 +277,7 @@ impl Client {
         let (code, mut fetched) = fetched_offsets(&response);
         check_code(group, code, &[])?;
         let offsets = self.model.groups.get(group).map(|group| &group.offsets);
-        let pending = BTreeSet::from_iter(self.model.pending(group).flat_map(|all| all.keys()));
+        let pending = self.model.unstable(group);
         let addresses = wanted.unwrap_or_else(|| {
             let all = offsets.into_iter().flat_map(|offsets| offsets.keys());
             let all = Vec::from_iter(all.map(|place| Address::named(*place)));
@@ -287,7 +285,7 @@ impl Client {
             fetched.retain(|one| {
                 let place = (one.topic.as_str(), one.index);
                 one.error_code != UnstableOffsetCommit.code()
-                    || !pending.iter().any(|other| **other == place)
+                    || !pending.iter().any(|other| *other == place)
                     || all.iter().any(|address| address.place() == place)
             });
             all
@@ -296,11 +294,10 @@ impl Client {
         for (address, answer) in addresses.iter().zip(match_up(&addresses, answers)?) {
             let is_unstable = is_stable && pending.contains(&address.place());
             self.stage.count_if(is_unstable, "Kafka unstable offsets");
-            check_code(
-                address,
-                answer.error_code,
-                &applicable([(is_unstable, UnstableOffsetCommit)]),
-            )?;
+            // A partition that could exist has no offset, and no error.
+            let errors =
+                [(is_unstable, UnstableOffsetCommit), (address.index < 0, UnknownTopicOrPartition)];
+            check_code(address, answer.error_code, &applicable(errors))?;
             let commit = offsets.and_then(|all| all.get(&address.place())).filter(|_| !is_unstable);
             self.stage.count_if(commit.is_some(), "Kafka offsets read back");
             let expected = commit.map_or((-1, -1, text("")), |commit| {

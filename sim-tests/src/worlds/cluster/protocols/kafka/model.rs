@@ -95,7 +95,7 @@ pub(super) struct TransactionalProducer {
     /// Whether it uses the versions of KIP-890, in which each transaction has its own epoch.
     pub(super) is_kafka_4: bool,
     pub(super) open: Option<Transaction>,
-    /// Whether its latest transaction was committed, if one has ended since InitProducerId.
+    /// Whether its latest transaction was committed, if one has ended with or since InitProducerId.
     pub(super) outcome: Option<bool>,
 }
 
@@ -222,6 +222,16 @@ impl Model {
         }
     }
 
+    /// Returns the partitions in which the commit of a transaction would change a group's offset.
+    pub(super) fn unstable(&self, group: &str) -> BTreeSet<Place> {
+        let current = |place: &Place| self.groups.get(group)?.offsets.get(place);
+        let pending = self.pending(group).flatten();
+        let newer = pending.filter(|(place, commit)| {
+            current(place).is_none_or(|other: &Commit| other.number < commit.number)
+        });
+        newer.map(|(place, _)| *place).collect()
+    }
+
     /// Returns the offsets of a group that wait in open transactions.
     pub(super) fn pending(&self, group: &str) -> impl Iterator<Item = &BTreeMap<Place, Commit>> {
         self.transactional.values().filter_map(move |one| one.open.as_ref()?.groups.get(group))
@@ -240,10 +250,10 @@ impl Log {
         self.records.len() as i64
     }
 
-    /// The last stable offset.
+    /// The last stable offset. Deleted records do not hold it back.
     pub(super) fn stable(&self) -> i64 {
-        let open = self.records.iter().position(|one| matches!(one.fate, Fate::Open(_)));
-        open.map_or(self.end(), |offset| self.start.max(offset as i64))
+        let open = self.visible(false).find(|(_, one)| matches!(one.fate, Fate::Open(_)));
+        open.map_or(self.end(), |(offset, _)| offset)
     }
 
     /// The offset at which a reader stops.

@@ -28,8 +28,6 @@ const IMPLICIT_ADD_VERSION: i16 = 12;
 const TOPIC_IDS_VERSION: i16 = 13;
 /// The number of a producer's latest batches whose retries a partition recognizes.
 const REMEMBERED_BATCHES: usize = 5;
-/// The most by which the time of a node differs from the true time.
-const CLOCK_ERROR_MS: i64 = 50;
 
 /// The sender of a request.
 #[derive(Clone, Copy, Debug)]
@@ -289,7 +287,7 @@ impl Client {
             partitions.map(|one| Answer(&topic.name, topic.topic_id, one.index, one))
         });
         let answers = match_up(&sent.addresses, answers)?;
-        let times = began - CLOCK_ERROR_MS..=now_ms() + CLOCK_ERROR_MS;
+        let times = began..=now_ms();
         for ((address, verdict), answer) in sent.addresses.iter().zip(&sent.verdicts).zip(answers) {
             self.check_batch(*address, verdict, answer, sent.version, &times)
                 .with_context(|| format!("the batch for {address:?}, which is {verdict:?}"))?;

@@ -104,6 +104,7 @@ impl Client {
             }
             None => self.check_new_id(response.producer_id.0)?,
         }
+        let has_aborted = self.model.transactional.get(id).is_some_and(|one| one.open.is_some());
         self.model.end_transaction(id, false);
         let producer = TransactionalProducer {
             id: response.producer_id.0,
@@ -111,7 +112,8 @@ impl Client {
             timeout_ms,
             is_kafka_4: self.rng.percent(50),
             open: None,
-            outcome: None,
+            // Kafka forgets this abort, and describes the id as `Empty`.
+            outcome: has_aborted.then_some(false),
         };
         self.model.transactional.insert(id, producer);
         Ok(())
@@ -348,7 +350,8 @@ impl Client {
             topic.partitions.iter().map(|one| Answer::named(&topic.name, one.partition_index, one))
         });
         for (address, answer) in addresses.iter().zip(match_up(&addresses, answers)?) {
-            let errors = self.model.refusals(*address, broker, -1);
+            // Any broker answers, and not only the leader.
+            let errors = Vec::from_iter(self.model.log(*address).err());
             if !check_code(address, answer.error_code, &errors)? {
                 continue;
             }
@@ -356,8 +359,8 @@ impl Client {
             for (id, state) in &log.producers {
                 let found = answer.active_producers.iter().find(|one| one.producer_id.0 == *id);
                 let found = found.with_context(|| format!("{address:?} lacks producer {id}"))?;
-                let open = log.records.iter().position(|one| one.fate == Fate::Open(*id));
-                let start = open.map_or(-1, |offset| offset as i64);
+                let open = log.visible(false).find(|(_, one)| one.fate == Fate::Open(*id));
+                let start = open.map_or(-1, |(offset, _)| offset);
                 check_equal("the start of a transaction", found.current_txn_start_offset, start)?;
                 // A marker may have given the partition a later epoch, which has no batch yet.
                 ensure!(

@@ -37,6 +37,9 @@ const SHORT_SECS: u32 = 2;
 const LONG_SECS: u32 = 5_000;
 /// The most by which the broker's timer may be off.
 const TIMER_ERROR: Duration = Duration::from_millis(250);
+/// The time for which the broker waits for the client to close first. A simulated socket cannot
+/// close only one direction, so a client that gets no DISCONNECT notices nothing before that.
+const CLOSE_DELAY: Duration = Duration::from_secs(1);
 pub(super) const BACKOFF: Duration = Duration::from_millis(20);
 
 /// Reason codes of MQTT 5.
@@ -78,8 +81,8 @@ impl Client {
         properties.iter().try_for_each(|ack| check_properties(&connect, ack))?;
         self.stage.count_if(is_resumed, "MQTT resumed sessions");
 
-        if let Some(old) = self.links.remove(client) {
-            self.await_close(client, old.connection, old.is_v5, &[TAKEN_OVER]).await?;
+        let replaced = self.links.remove(client);
+        if replaced.is_some() {
             self.model.detach(client);
             self.stage.count("MQTT takeovers");
         }
@@ -110,7 +113,9 @@ impl Client {
             awaited: Vec::new(),
         };
         self.links.insert(client, link);
-        self.settle().await
+        self.settle().await?;
+        let Some(old) = replaced else { return Ok(()) };
+        self.await_close(client, old.connection, old.is_v5, &[TAKEN_OVER]).await
     }
 
     /// Draws a CONNECT without a will. For MQTT 3.1.1, it has the values that this implies.
@@ -208,7 +213,8 @@ impl Client {
             self.await_close("a silent client", connection, is_v5, &[KEEP_ALIVE_TIMEOUT]).await?;
             let silence = began.elapsed();
             let limit = Duration::from_millis(1_500);
-            ensure!((limit..limit + TIMER_ERROR).contains(&silence), "it ends after {silence:?}");
+            let latest = limit + TIMER_ERROR + if is_v5 { Duration::ZERO } else { CLOSE_DELAY };
+            ensure!((limit..latest).contains(&silence), "it ends after {silence:?}");
         } else {
             self.await_close("a refused client", connection, is_v5, &[]).await?;
             self.stage.count("MQTT refused connections");
@@ -221,7 +227,8 @@ impl Client {
         if self.rng.percent(35) {
             self.stage.log(|| format!("{client} drops its connection"));
             self.links.remove(client);
-            return self.on_end(client).await;
+            let ended = self.on_end(client).await?;
+            return self.await_timers(client, ended).await;
         }
         let session = self.model.sessions.get_mut(client).expect("the client has a session");
         let mut packet = Disconnect::default();
@@ -306,11 +313,15 @@ impl Client {
     async fn end_with(&mut self, client: &'static str, packet: Packet, codes: &[u8]) -> Result<()> {
         self.send(client, packet).await?;
         let link = self.links.remove(client).expect("the client is connected");
-        self.await_close(client, link.connection, link.is_v5, codes).await?;
-        self.on_end(client).await
+        let ended = self.on_end(client).await?;
+        // After its own DISCONNECT, a client usually closes the connection itself.
+        if !codes.is_empty() || self.rng.percent(10) {
+            self.await_close(client, link.connection, link.is_v5, codes).await?;
+        }
+        self.await_timers(client, ended).await
     }
 
-    /// Waits until the broker closes a connection, in MQTT 5 after a DISCONNECT with such a code.
+    /// Waits until the broker ends a connection, in MQTT 5 by a DISCONNECT with such a code.
     async fn await_close(
         &mut self,
         client: &str,
@@ -318,37 +329,41 @@ impl Client {
         is_v5: bool,
         codes: &[u8],
     ) -> Result<()> {
-        let mut reason = None;
-        loop {
+        let reason = loop {
             let packet = timeout(ANSWER_LIMIT, connection.receive_packet()).await;
             let packet = packet.ok().with_context(|| format!("{client} stays connected"))?;
             self.stage.log(|| format!("the ending connection of {client} gets {packet:?}"));
             match packet.map(Reply::of) {
-                None => break,
-                Some(Reply::Disconnect(code)) if reason.is_none() => reason = Some(code),
+                None => break None,
+                Some(Reply::Disconnect(code)) => break Some(code),
                 // A node may pass on the will before it learns of the takeover.
                 Some(Reply::Publish(_)) if codes == [TAKEN_OVER] => {}
                 Some(other) => bail!("the ending connection of {client} gets {other:?}"),
             }
-        }
+        };
         let is_right = reason.map_or(codes.is_empty() || !is_v5, |reason| codes.contains(&reason));
         ensure!(is_right, "{client} is closed with the reason {reason:x?}, not one of {codes:x?}");
         Ok(())
     }
 
-    /// Follows the end of a connection. If that starts a short timer, the client either returns in
-    /// time, or all wait until it has run out, so that no later step races with it.
-    async fn on_end(&mut self, client: &'static str) -> Result<()> {
-        let deadline = Instant::now() + Duration::from_secs(SHORT_SECS.into());
+    /// Follows the end of a connection, and returns its time.
+    async fn on_end(&mut self, client: &'static str) -> Result<Instant> {
+        let ended = Instant::now();
         self.model.detach(client);
         self.run_timers(client, 0);
-        self.settle().await?;
+        self.settle().await.map(|()| ended)
+    }
+
+    /// If the end of a connection has started a short timer, the client either returns in time, or
+    /// all wait until it has run out, so that no later step races with it.
+    async fn await_timers(&mut self, client: &'static str, ended: Instant) -> Result<()> {
+        let deadline = ended + Duration::from_secs(SHORT_SECS.into());
         let Some(session) = self.model.sessions.get(client) else { return Ok(()) };
         let delay = session.will.as_ref().map(|(_, delay)| *delay);
         if session.expiry_secs != SHORT_SECS && delay != Some(SHORT_SECS) {
             return Ok(());
         }
-        if Instant::now() + Duration::from_secs(1) < deadline && self.rng.percent(50) {
+        if Instant::now() + 2 * TIMER_ERROR < deadline && self.rng.percent(50) {
             return self.connect(client).await;
         }
         self.read_until(deadline - TIMER_ERROR).await?;

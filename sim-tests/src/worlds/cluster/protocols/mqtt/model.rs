@@ -91,6 +91,8 @@ pub(super) struct Session {
     /// Whether its connection has resumed it, or has asked for an expiry.
     pub(super) is_persistent: bool,
     pub(super) subscriptions: BTreeMap<&'static str, Subscription>,
+    /// Whether No Local has kept one of the client's own messages from it.
+    pub(super) has_skipped: bool,
     /// The will, and its delay in seconds.
     pub(super) will: Option<(Message, u32)>,
     /// The deliveries that have not come yet, in the order of their messages.
@@ -217,8 +219,15 @@ impl Session {
                 copy.retain |= new.retain;
             }
         }
-        let kept = copies.into_values().filter(|it| self.is_connected || it.qos > QoS::AtMostOnce);
-        kept.collect()
+        let mut copies = Vec::from_iter(copies.into_values());
+        if !self.is_connected {
+            // A message waits for an absent client only if some copy has a QoS above 0.
+            copies.iter_mut().for_each(|copy| copy.is_optional = copy.qos == QoS::AtMostOnce);
+            if copies.iter().all(|copy| copy.is_optional) {
+                copies.clear();
+            }
+        }
+        copies
     }
 
     pub(super) fn has_shares(&self) -> bool {
@@ -242,6 +251,10 @@ impl Model {
                 owed.is_optional |= message.retain && owed.message.topic == message.topic;
             }
             let copies = session.copies(client, &message);
+            let mut own = session.subscriptions.iter().filter(|(_, it)| it.options.no_local);
+            session.has_skipped |= message.publisher == *client
+                && copies.iter().all(|copy| copy.qos == QoS::AtMostOnce)
+                && own.any(|(filter, _)| matches(filter, message.topic));
             session.owed.extend(copies);
         }
         for (filter, backlog) in &mut self.shares {
