@@ -33,6 +33,7 @@ pub(crate) async fn read(ctx: ClientContext, topics: u32, mut rng: SimRng) {
             1 => by_id(&ctx, &mut http, &mut rng).await,
             _ => by_offset(&ctx, &mut http, topic, &mut rng).await,
         }
+        look_up_destroyed(&ctx, &mut http, pause).await;
     }
 }
 
@@ -93,6 +94,15 @@ async fn by_id(ctx: &ClientContext, http: &mut HttpClient, rng: &mut SimRng) {
     };
     let Some((id, topic)) = candidate else { return };
     look_up(ctx, http, &id, topic, REQUEST_TIMEOUT).await;
+}
+
+/// Looks up a message whose entry a fault has destroyed, if there is one. Random lookups seldom
+/// meet these, and a recovery cannot read their ids (rule P8a).
+async fn look_up_destroyed(ctx: &ClientContext, http: &mut HttpClient, pick: u64) {
+    let ids = ctx.findings.lock().log.destroyed_ids();
+    let Some(id) = (pick as usize).checked_rem(ids.len()).map(|at| &ids[at]) else { return };
+    let Some(topic) = ctx.history().published.get(id).map(|message| message.topic) else { return };
+    look_up(ctx, http, id, topic, REQUEST_TIMEOUT).await;
 }
 
 /// Checks the lookup of a stored message. Returns whether the node has answered.

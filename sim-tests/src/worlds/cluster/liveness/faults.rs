@@ -44,9 +44,7 @@ impl Damage {
 
     /// Returns the running machines that hear nothing from the healthy ones.
     pub(super) fn cut_off(&self) -> Vec<Machine> {
-        let deaf = self.victims.iter().filter(|(_, fault)| {
-            matches!(fault, LastingFault::Deaf { .. } | LastingFault::Minority { .. })
-        });
+        let deaf = self.victims.iter().filter(|(_, fault)| fault.cuts_nodes_off());
         deaf.map(|(machine, _)| machine.clone()).collect()
     }
 

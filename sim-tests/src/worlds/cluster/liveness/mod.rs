@@ -11,6 +11,7 @@ mod health;
 mod monitoring;
 mod plan;
 mod probe;
+mod stale_reads;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -60,6 +61,7 @@ pub(super) async fn run(world: &mut World) {
             .violated("Converges", format!("{READY_LIMIT:?} after healing, {why}"));
     }
     let damage = Damage::inflict(world);
+    let since = world.began.elapsed();
     if let Err(detail) = check_progress(world, &damage.healthy).await {
         let healthy: Vec<_> = damage.healthy.iter().map(|machine| machine.number).collect();
         world.findings.violated(
@@ -67,6 +69,7 @@ pub(super) async fn run(world: &mut World) {
             format!("with the healthy machines {}, {detail}", wording::list(healthy)),
         );
     } else {
+        stale_reads::check(world, &damage, since).await;
         monitoring::check(world, &damage).await;
     }
     damage.repair(world);

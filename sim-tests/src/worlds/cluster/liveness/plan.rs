@@ -52,6 +52,11 @@ impl LastingFault {
         }
     }
 
+    /// Whether the fault leaves running nodes that hear nothing from the healthy ones.
+    pub(crate) fn cuts_nodes_off(&self) -> bool {
+        matches!(self, Self::Deaf { .. } | Self::Minority { .. })
+    }
+
     fn sample(rng: &mut SimRng) -> Self {
         let node = rng.range(0, 999);
         let other = rng.range(0, 999);
