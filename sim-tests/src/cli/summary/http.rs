@@ -10,7 +10,7 @@ use crate::worlds::cluster::{HTTP_EVENTS, HttpOptions, Outcome};
 
 /// The number of runs from which a sweep must draw every option, and reach every event. One of them
 /// reads the OpenAPI document.
-const RUNS_FOR_ALL: u64 = 100;
+const RUNS_FOR_ALL: u64 = 200;
 
 #[derive(Default)]
 pub(super) struct HttpSummary {

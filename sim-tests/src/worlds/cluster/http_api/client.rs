@@ -88,6 +88,11 @@ impl Client {
 
     async fn play(&mut self) -> Result<()> {
         self.rebalance().await?;
+        // Otherwise publishes create most topics, which then have one partition and no ranges.
+        for _ in 0..self.rng.range(0, 3) {
+            self.configure_topic().await?;
+            self.settle().await?;
+        }
         for _ in 0..self.plan.steps {
             self.take_step().await?;
             self.settle().await?;
@@ -221,6 +226,7 @@ impl Client {
         self.await_nodes().await?;
         self.collect_arrivals().await?;
         self.learn_assignments().await?;
+        self.release_last_attempts().await?;
         self.renew_sessions().await?;
         if !self.are_leaders_even() {
             self.rebalance().await?;

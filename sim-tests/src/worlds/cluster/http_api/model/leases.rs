@@ -1,6 +1,6 @@
 //! The ends of leases: settlements, timeouts and changes of the owner, and what follows from them.
 
-use super::{Arrival, Message, Model, Pending, Place};
+use super::{Arrival, Cursor, Message, Model, Pending, Place};
 use crate::worlds::cluster::http_api::times::{Window, millis};
 
 /// The time in which a partition learns that a consumer has finished the keys that moved to it.
@@ -70,13 +70,27 @@ impl Model {
         lease.is_some_and(|lease| lease.token == delivery.token)
     }
 
-    /// Whether the manual leaves it open if a late ack counts, as behind another of a group's key.
+    /// Whether a token is of a partition that is about to change its owner.
+    pub(crate) fn is_draining(&self, delivery: &Delivery) -> bool {
+        let consumer = self.consumers.get(&delivery.consumer);
+        consumer.and_then(|it| it.cursors.get(&delivery.place)).is_some_and(Cursor::is_draining)
+    }
+
+    /// Whether a message becomes a dead letter if its current attempt fails.
+    pub(crate) fn is_last_attempt(&self, delivery: &Delivery) -> bool {
+        let limit = self.consumers[&delivery.consumer].settings["max_deliver"].as_u64();
+        self.pending_of(delivery).map(|pending| pending.attempt) >= limit
+    }
+
+    /// Whether the manual leaves it open if a late ack counts: after the release of a first
+    /// attempt, or behind another message of a group's key.
     pub(crate) fn is_late_ack_open(&self, delivery: &Delivery) -> bool {
         let Some(pending) = self.pending_of(delivery) else { return false };
         let Delivery { consumer, place, offset, .. } = delivery;
         let has_earlier = self.in_order_with(consumer, place, *offset).first() < Some(offset);
+        let is_released = pending.attempt == 1 && !pending.is_suspect;
         delivery.member.is_some() && pending.lease.is_none() && pending.may_be_skipped
-            || pending.lease.is_none() && !pending.is_revoked && has_earlier
+            || pending.lease.is_none() && !pending.is_revoked && (is_released || has_earlier)
     }
 
     /// Applies the settlement of a token that `sender` has sent. Returns whether it is accepted.

@@ -80,9 +80,7 @@ impl Topic {
 
     /// Returns the partition of a published message: by its key, its producer or its id.
     pub(crate) fn route(&self, message: &Message) -> usize {
-        let name = message.producer.as_ref().map(|(name, _)| name).or(message.id.as_ref());
-        let routed_by = message.key.as_deref().or(name.map(String::as_bytes)).unwrap_or_default();
-        let hash = IdHash::of(routed_by).slot();
+        let hash = IdHash::of(message.routed_by().unwrap_or_default()).slot();
         if self.has_ranges() {
             let holds =
                 |log: &Log| log.range.is_some_and(|(low, high)| (low..=high).contains(&hash));

@@ -48,6 +48,12 @@ pub(crate) enum Verdict {
 }
 
 impl Message {
+    /// Returns what selects the partition: the key, or else the producer, or else the id.
+    pub(crate) fn routed_by(&self) -> Option<&[u8]> {
+        let name = self.producer.as_ref().map(|(name, _)| name).or(self.id.as_ref());
+        self.key.as_deref().or(name.map(String::as_bytes))
+    }
+
     fn exceeds_limits(&self) -> bool {
         self.id.as_ref().is_some_and(|id| id.len() > 256)
             || self.key.as_ref().is_some_and(|key| key.len() > 4_096)
@@ -159,6 +165,12 @@ impl Model {
         let entry = Entry { delay: draft.delay, scheduled, ..Entry::new(message, window, ttl) };
         let offset = self.store(&(draft.topic.clone(), partition), entry);
         Verdict::Stored { partition, offset, is_duplicate: false }
+    }
+
+    /// Returns the verdict on a publish to a topic that exists, without applying it.
+    pub(crate) fn preview(&self, draft: &Draft, id: &str, window: Window) -> Verdict {
+        let topics = [(draft.topic.clone(), self.topics[&draft.topic].clone())].into();
+        Self { topics, ..Self::default() }.publish(draft, id, window)
     }
 
     /// Applies a valid append to a partition that exists.

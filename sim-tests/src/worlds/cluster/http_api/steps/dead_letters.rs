@@ -4,13 +4,15 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::{FAILED, TOPICS};
-use crate::worlds::cluster::http_api::client::{COMMIT_MS, Client, SLOW_STEP_MS};
+use crate::worlds::cluster::http_api::client::{COMMIT_MS, Client};
 use crate::worlds::cluster::http_api::expectation::{compare, list, text};
 use crate::worlds::cluster::http_api::model::{Arrival, Entry, Message, Place};
 use crate::worlds::cluster::http_api::request::Request;
 use crate::worlds::cluster::http_api::times::{CLOCK_ERROR, Window, now, sleep};
 
 const REDRIVE: &str = "POST /topics/{topic}/redrive";
+/// Time limit for an arrival. One that precedes its topic is sent again after a second.
+const ARRIVAL_MS: u64 = 3_000;
 
 /// What a redrive does with a dead letter.
 #[derive(PartialEq, Eq)]
@@ -25,9 +27,8 @@ enum Fate {
 impl Client {
     /// Reads the messages that the nodes store by themselves, and adopts their ids and offsets.
     pub(crate) async fn collect_arrivals(&mut self) -> Result<()> {
-        let limit = now() + SLOW_STEP_MS;
-        while let Some(Arrival { topic, message, .. }) = self.model.arrivals.first() {
-            ensure!(now() < limit, "'{topic}' has not got {}", message.to_json());
+        while let Some(Arrival { topic, message, since, .. }) = self.model.arrivals.first() {
+            ensure!(now() < since + ARRIVAL_MS, "'{topic}' has not got {}", message.to_json());
             let topic = topic.clone();
             self.model.ensure_topic(&topic);
             self.await_nodes().await?;
@@ -37,6 +38,9 @@ impl Client {
                     .with_context(|| format!("arrivals in {}", place.0))?;
             }
             sleep(COMMIT_MS).await;
+            if !self.model.arrivals.is_empty() {
+                self.model.advance(now() - COMMIT_MS);
+            }
         }
         Ok(())
     }
@@ -146,7 +150,13 @@ impl Client {
         }
         for (offset, seen) in (from..).zip(list(&answer.json, "messages")?) {
             compare(&json!({ "offset": offset }), seen)?;
-            let mut entry = self.take_arrival(place, seen)?;
+            let is_ending = |it: &Window| it.earliest <= now() && !it.has_passed(self.model.now);
+            let is_behind = self.model.timers().iter().any(is_ending);
+            let mut entry = match self.take_arrival(place, seen) {
+                // A lease may have just ended. The message is read again once the model knows.
+                Err(_) if is_behind => break,
+                entry => entry?,
+            };
             entry.check(seen)?;
             self.model.store(place, entry);
         }

@@ -86,7 +86,7 @@ impl Client {
             let sent = delays.iter().map(|delay| span(&mut self.rng, *delay)).collect();
             set("backoff", sent, delays.iter().copied().map(seconds).collect());
         }
-        if self.wants_option() {
+        if self.wants_option() || self.rng.percent(15) {
             let (sent, shown) = self.draw_filter();
             set("filter", sent, shown);
         }

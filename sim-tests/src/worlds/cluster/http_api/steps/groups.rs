@@ -19,6 +19,18 @@ const DEFAULT_SESSION_MS: u64 = 30_000;
 const HEARTBEAT_MS: u64 = 10_000;
 const GROUP: &str = "GET /consumer-groups/{id}";
 const HEARTBEAT: &str = "POST /subscriptions/{id}/heartbeat";
+/// The fields of a group that a request may have, but that have no effect.
+const READ_ONLY: [&str; 9] = [
+    "assignments",
+    "coordinator",
+    "generation",
+    "lag",
+    "leader",
+    "matched",
+    "members",
+    "protocol",
+    "state",
+];
 
 impl Client {
     pub(super) async fn join(&mut self) -> Result<()> {
@@ -172,6 +184,9 @@ impl Client {
         request.refuse_if(self.model.consumers.contains_key(&id), 409);
         let wanted = self.draw_definition(&mut request, &id);
         let settings = self.draw_group_settings(&mut request);
+        if self.wants_option() {
+            READ_ONLY.into_iter().for_each(|name| request.field(name, "ignored"));
+        }
         let Some(answer) = self.send(request).await? else { return Ok(()) };
         ensure!(answer.status == 201, "the status must be 201");
         let id = if id.is_empty() { text(&answer.json, "id")? } else { &id };

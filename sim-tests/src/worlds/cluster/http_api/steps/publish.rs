@@ -1,5 +1,7 @@
 //! Publishes: single messages in JSON or raw, and batches in every layout.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -99,13 +101,37 @@ impl Client {
         };
         let results = results.as_array().filter(|results| results.len() == drafts.len());
         let results = results.context("each message must have one result")?;
-        for (at, (draft, result)) in drafts.iter().zip(results).enumerate() {
+        let mut left = Vec::from_iter(drafts.iter().zip(results));
+        while !left.is_empty() {
+            let (draft, result) = left.remove(self.next_applied(&left, answer.window));
             self.check_result(draft, result, answer.window, format != binary::MEDIA_TYPE)
-                .with_context(|| format!("result {at}, {result}"))?;
+                .with_context(|| format!("the result {result}"))?;
         }
         let is_whole = results.iter().all(|result| result["stored"] == "yes");
         ensure!(answer.status == if is_whole { 200 } else { 207 }, "wrong status for the results");
         Ok(())
+    }
+
+    /// Returns which of a batch's remaining messages was applied next. Once keys have moved,
+    /// only the messages of each key keep their order (rule V6), and the results show the rest.
+    fn next_applied(&self, left: &[(&Draft, &Value)], window: Window) -> usize {
+        let name = &left[0].0.topic;
+        if self.model.topics.get(name).is_none_or(|topic| topic.resizes == 0) {
+            return 0;
+        }
+        let mut keys = BTreeSet::new();
+        let mut fitting = Vec::new();
+        for (at, (draft, seen)) in left.iter().enumerate().filter(|it| it.1.0.topic == *name) {
+            if draft.message.routed_by().is_some_and(|key| !keys.insert(key)) {
+                continue;
+            }
+            let verdict = self.model.preview(draft, seen["id"].as_str().unwrap_or(""), window);
+            if compare_verdict(&verdict, "offset", seen).is_ok() {
+                fitting.push((matches!(verdict, Verdict::Stored { is_duplicate: false, .. }), at));
+            }
+        }
+        // A message that changes nothing goes first, since its result may not fit later.
+        fitting.into_iter().min().map_or(0, |(_, at)| at)
     }
 
     async fn publish_one(&mut self, mut request: Request, draft: &Draft) -> Result<()> {
@@ -142,22 +168,10 @@ impl Client {
         offset_name: &str,
         seen: &Value,
     ) -> Result<()> {
-        let (statuses, stored) = match verdict {
-            Verdict::Stored { partition, offset, is_duplicate } => {
-                if is_duplicate {
-                    self.model.count("duplicates");
-                }
-                let expected = json!({
-                    "stored": "yes", "partition": partition, offset_name: offset,
-                    "duplicate": is_duplicate,
-                });
-                return compare(&expected, seen);
-            }
-            Verdict::Refused(statuses) => (statuses, "no"),
-            Verdict::Passed => (vec![409], "unknown"),
-        };
-        check_problem(seen, &statuses)?;
-        compare(&json!({ "stored": stored }), seen)
+        if matches!(verdict, Verdict::Stored { is_duplicate: true, .. }) {
+            self.model.count("duplicates");
+        }
+        compare_verdict(&verdict, offset_name, seen)
     }
 
     /// Draws what published and appended messages have in common. A field that has a limit seldom
@@ -354,6 +368,22 @@ impl Client {
     fn text_or_integer(&mut self, text: &str) -> Value {
         text.parse::<u64>().ok().filter(|_| self.rng.percent(50)).map_or(text.into(), Value::from)
     }
+}
+
+fn compare_verdict(verdict: &Verdict, offset_name: &str, seen: &Value) -> Result<()> {
+    let (statuses, stored) = match verdict {
+        Verdict::Stored { partition, offset, is_duplicate } => {
+            let expected = json!({
+                "stored": "yes", "partition": partition, offset_name: offset,
+                "duplicate": is_duplicate,
+            });
+            return compare(&expected, seen);
+        }
+        Verdict::Refused(statuses) => (statuses.as_slice(), "no"),
+        Verdict::Passed => ([409].as_slice(), "unknown"),
+    };
+    check_problem(seen, statuses)?;
+    compare(&json!({ "stored": stored }), seen)
 }
 
 /// Whether the model knows the outcome of a request that repeats the id of this message.

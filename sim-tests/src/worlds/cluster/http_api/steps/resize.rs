@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
+use super::TOPICS;
 use super::topic_settings::PARTITIONS_MAX;
 use crate::worlds::cluster::http_api::client::{Client, SLOW_STEP_MS};
 use crate::worlds::cluster::http_api::expectation::{compare, list, number, text};
@@ -12,12 +13,20 @@ use crate::worlds::cluster::http_api::times::now;
 
 impl Client {
     pub(super) async fn resize(&mut self) -> Result<()> {
-        let name = self.draw_own_topic();
+        let mut names = TOPICS.to_vec();
+        let topics = &self.model.topics;
+        names.retain(|name| {
+            topics.get(*name).is_some_and(|it| it.has_ranges() && !it.is_compacted())
+        });
+        let name = match self.choose(names).filter(|_| self.rng.percent(85)) {
+            Some(name) => name.to_owned(),
+            None => self.draw_own_topic(),
+        };
         let from = self.draw_partition(&name);
         let Some(topic) = self.model.topics.get(&name).cloned() else { return Ok(()) };
         let ranges = Vec::from_iter(topic.logs.iter().map(|log| log.range));
         let range = ranges.get(from).copied().flatten();
-        let is_split = ranges.len() < PARTITIONS_MAX && self.rng.percent(60);
+        let is_split = ranges.len() < PARTITIONS_MAX && self.rng.percent(45);
         let route = match is_split {
             true => "POST /topics/{topic}/partitions/{partition}/split",
             false => "POST /topics/{topic}/partitions/{partition}/merge",

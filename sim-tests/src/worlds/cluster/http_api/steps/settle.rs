@@ -3,11 +3,11 @@
 use anyhow::Result;
 use serde_json::{Value, json};
 
-use crate::worlds::cluster::http_api::client::{Client, STEP_MS};
+use crate::worlds::cluster::http_api::client::{COMMIT_MS, Client, STEP_MS};
 use crate::worlds::cluster::http_api::expectation::compare;
 use crate::worlds::cluster::http_api::model::{Delivery, Settlement};
 use crate::worlds::cluster::http_api::request::Request;
-use crate::worlds::cluster::http_api::times::{DAY, span};
+use crate::worlds::cluster::http_api::times::{DAY, sleep, span};
 
 const RELEASE: &str = "POST /subscriptions/{id}/release";
 /// The length to which the error of a nack is cut.
@@ -42,6 +42,9 @@ impl Client {
                 deliveries.push(old);
             }
         }
+        if matches!(settlement, Settlement::Nack { is_rejected: true, .. }) {
+            deliveries.retain(|one| !self.model.is_draining(one));
+        }
         if self.rng.percent(30) {
             deliveries.reverse();
         }
@@ -59,6 +62,23 @@ impl Client {
             }
         }
         self.model.hand_over();
+        Ok(())
+    }
+
+    /// Releases the last attempts in partitions that drain. A change of the owner interrupts a dead
+    /// letter, which then waits for a pull of the new owner. The model does not know when that
+    /// reads it, so the client causes no dead letter during a drain.
+    pub(crate) async fn release_last_attempts(&mut self) -> Result<()> {
+        for pull in self.possible_pulls() {
+            let mut deliveries = self.leases_of(pull.sender());
+            deliveries.retain(|it| self.model.is_draining(it) && self.model.is_last_attempt(it));
+            if !deliveries.is_empty() {
+                let request = Request::new(RELEASE, &[pull.sender()]);
+                self.send_tokens(request, pull.sender(), &deliveries, Settlement::Release).await?;
+                self.model.hand_over();
+                sleep(COMMIT_MS).await;
+            }
+        }
         Ok(())
     }
 

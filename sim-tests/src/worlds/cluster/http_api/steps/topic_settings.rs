@@ -15,7 +15,7 @@ pub(super) const PARTITIONS_MAX: usize = 5;
 const ROUTING: &str = "routing";
 
 impl Client {
-    pub(super) async fn configure_topic(&mut self) -> Result<()> {
+    pub(crate) async fn configure_topic(&mut self) -> Result<()> {
         let name = self.draw_own_topic();
         let old = self.model.topics.get(&name).cloned();
         let is_put = self.rng.percent(if old.is_some() { 50 } else { 90 });
@@ -107,7 +107,7 @@ impl Client {
         if self.rng.percent(percent) {
             given[ROUTING] = self.rng.pick(&["range", "range", "modulo"]).into();
         }
-        if self.rng.percent(12) {
+        if self.rng.percent(if old.is_some_and(Topic::has_ranges) { 40 } else { 12 }) {
             // No limit is so low that a partition splits or merges during the run.
             let limits = [
                 ("min_partitions", json!(1)),
@@ -117,7 +117,7 @@ impl Client {
                 ("sustain", seconds(HOUR)),
                 ("merge_after", seconds(DAY)),
             ];
-            let limits = limits.into_iter().filter(|_| self.rng.percent(50));
+            let limits = limits.into_iter().filter(|_| self.rng.percent(70));
             let limits = Value::from_iter(limits);
             given["auto_split"] = [json!(true), json!(false), limits.clone(), limits]
                 [self.rng.range(0, 3) as usize]
