@@ -191,7 +191,7 @@ impl MirrorHistory {
     }
 
     /// Whether a position is at or after the reported end of its partition, if there is a report.
-    fn is_promoted(&self, position: Position) -> Option<bool> {
+    pub(crate) fn is_promoted(&self, position: Position) -> Option<bool> {
         let (partition, offset) = position;
         Some(offset >= self.report.as_ref()?.partitions.get(&partition)?.end_offset)
     }

@@ -16,6 +16,11 @@ impl SimRng {
         Self(rng)
     }
 
+    /// Returns a new stream, for a task that draws beside this one.
+    pub(crate) fn fork(&mut self) -> Self {
+        Self::new(self.0.next_u64(), 0)
+    }
+
     /// Samples uniformly from `low..=high`.
     pub(crate) fn range(&mut self, low: u64, high: u64) -> u64 {
         assert!(low <= high, "empty range: {low}..={high}");

@@ -52,6 +52,9 @@ pub(super) struct ClusterSummary {
     schemas: WorkloadCounts,
     connectors: WorkloadCounts,
     backups: WorkloadCounts,
+    recovery: WorkloadCounts,
+    memory: WorkloadCounts,
+    waits: WorkloadCounts,
     /// The number of runs with two or more added workloads.
     combined: u64,
     faults: BTreeMap<&'static str, u64>,
@@ -83,6 +86,8 @@ struct WorkloadCounts {
     /// The number of runs that count each event. Some events belong to an optional part.
     runs: BTreeMap<&'static str, u64>,
     totals: BTreeMap<&'static str, u64>,
+    /// Whether each run draws only some of the events.
+    is_drawn: bool,
 }
 
 impl WorkloadCounts {
@@ -92,11 +97,19 @@ impl WorkloadCounts {
         counts.iter().for_each(|&(what, _)| *self.runs.entry(what).or_insert(0) += 1);
     }
 
+    fn add_drawn(&mut self, counts: &[(&'static str, u64)]) {
+        self.is_drawn = true;
+        self.add(counts);
+    }
+
     /// Returns the events that never occurred, although enough seeds ran to expect them.
     fn missing(&self) -> impl Iterator<Item = &'static str> {
         let idle = self.totals.iter().filter(|(_, count)| **count == 0).map(|(what, _)| *what);
         // A part that only some runs have shares their budget of work, so its events are rarer.
-        let needed = |runs: u64| SEEDS_FOR_WORKLOAD * if runs == self.seeds { 1 } else { 4 };
+        let needed = |runs: u64| match self.is_drawn {
+            true => SEEDS_FOR_ALL,
+            false => SEEDS_FOR_WORKLOAD * if runs == self.seeds { 1 } else { 4 },
+        };
         idle.filter(move |what| self.runs[what] >= needed(self.runs[what]))
     }
 }
@@ -189,10 +202,13 @@ impl ClusterSummary {
         self.connectors.add(&outcome.connectors);
         self.schemas.add(&outcome.schemas);
         self.backups.add(&outcome.backups);
+        self.recovery.add_drawn(&outcome.recovery);
+        self.memory.add(&outcome.memory);
+        self.waits.add(&outcome.waits);
         self.combined += u64::from(outcome.workloads >= 2);
     }
 
-    fn workloads(&self) -> [(&'static str, &WorkloadCounts); 9] {
+    fn workloads(&self) -> [(&'static str, &WorkloadCounts); 12] {
         let Self { groups, security, kafka, mqtt, streams, schemas, .. } = self;
         [
             ("groups", groups),
@@ -204,6 +220,9 @@ impl ClusterSummary {
             ("schemas", schemas),
             ("connectors", &self.connectors),
             ("backups", &self.backups),
+            ("recovery", &self.recovery),
+            ("memory", &self.memory),
+            ("timed waits", &self.waits),
         ]
     }
 

@@ -1,10 +1,12 @@
 //! The workload of `--backups` plans: a client that makes and deletes backups over HTTP, and one
-//! that writes a chain of messages meanwhile.
+//! that writes a chain of messages meanwhile. The seed draws the chain's width, the options of each
+//! backup, and the step of a backup or a deletion at which its node fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use madsim::runtime::{Handle, NodeHandle};
 use serde_json::{Value, json};
 use sprawl_core::broker::command::{AppendBatch, Command, PartitionCommand};
@@ -21,23 +23,25 @@ use super::machine::Machine;
 use super::messaging::MessageHistory;
 use super::mqtt::MqttWorkload;
 use super::observer::ClusterObserver;
+use super::steps::{BackupSigns, BackupStep, is_reached};
 use super::world::World;
 use crate::client::HttpResult;
 use crate::invariants::backups::Chain;
 use crate::plan::SimRng;
 
-/// RNG streams of the operator and of the chain's writer.
+/// RNG streams of the operator, of the chain's writer and of the chain's width.
 const OPERATOR_STREAM: u64 = 79_000;
 const WRITER_STREAM: u64 = 79_001;
+const WIDTH_STREAM: u64 = 79_002;
 /// The address of the clients' machine.
 const CLIENTS_IP: [u8; 4] = [10, 0, 1, 9];
-/// The topic of the chain, and its number of partitions.
+/// The topic of the chain, and the choices for its number of partitions.
 pub(super) const CHAIN: &str = "backups.chain";
-const CHAIN_PARTITIONS: u32 = 4;
+const CHAIN_PARTITIONS: [u32; 6] = [1, 2, 3, 4, 4, 6];
 /// The number of complete backups beyond which one is always deleted.
 const KEPT_MAX: u64 = 2;
-/// Percentage of backups whose node is killed or paused, if the plan has faults.
-const AIMED_PERCENT: u64 = 15;
+/// Percentage of operations whose node is killed or paused, if the plan has faults.
+const AIMED_PERCENT: u64 = 30;
 /// The writes of the chain at a step of a cut.
 const BURST: u64 = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -57,8 +61,10 @@ pub(super) struct AcknowledgedWrites {
 #[derive(Clone)]
 pub(super) struct BackupWorkload {
     has_faults: bool,
+    chain_partitions: u32,
     endpoints: Endpoints,
     observer: ClusterObserver,
+    pub(super) signs: BackupSigns,
     messages: MessageHistory,
     kafka: Option<KafkaWorkload>,
     mqtt: Option<MqttWorkload>,
@@ -86,17 +92,23 @@ impl BackupWorkload {
     /// Starts the clients.
     pub(super) fn start(world: &World) -> Self {
         let clients = Handle::current().create_node().name("backups").ip(CLIENTS_IP.into()).build();
+        let rng = |stream| SimRng::new(world.plan.seed, stream);
         let workload = Self {
             has_faults: !world.plan.faults.is_empty(),
+            chain_partitions: rng(WIDTH_STREAM).pick(&CHAIN_PARTITIONS),
             endpoints: world.endpoints.clone(),
             observer: world.observer.clone(),
+            signs: BackupSigns {
+                endpoints: world.endpoints.clone(),
+                observer: world.observer.clone(),
+                store: world.object_store.clone().expect("a plan with backups has a store"),
+            },
             messages: world.messages.clone(),
             kafka: world.kafka.clone(),
             mqtt: world.mqtt.clone(),
             clients,
             state: Arc::default(),
         };
-        let rng = |stream| SimRng::new(world.plan.seed, stream);
         workload.clients.spawn(workload.clone().operate(rng(OPERATOR_STREAM)));
         workload.clients.spawn(workload.clone().write_chain(rng(WRITER_STREAM)));
         world.mqtt.iter().for_each(MqttWorkload::start_sleeper);
@@ -141,25 +153,42 @@ impl BackupWorkload {
             queued: self.mqtt.as_ref().and_then(MqttWorkload::queued),
         };
         self.state().requested.insert(name.clone(), acked_writes);
-        if self.has_faults && rng.percent(AIMED_PERCENT) {
-            tokio::spawn(self.clone().aim_fault(machine.number, rng.range(0, u32::MAX.into())));
-        }
-        let body = json!({"name": name});
-        let result =
-            perform(&self.endpoints, &self.observer, machine.number, "POST", "/backups", body, rng)
-                .await;
+        let body = json!({"name": name, "full": rng.percent(15), "no_archive": rng.percent(30)});
+        let request = ("POST", "/backups", body);
+        let result = self.perform(machine.number, request, &BackupStep::OF_BACKUP, rng).await;
         if result.is_ok() {
             self.state().complete.insert(name);
         }
         result
     }
 
-    async fn aim_fault(self, number: usize, seed: u64) {
-        let mut rng = SimRng::new(seed, OPERATOR_STREAM);
-        sleep(Duration::from_millis(rng.log_range(10, 3_000))).await;
-        let Some(machine) = self.endpoints.aim(|machine| machine.number == number) else { return };
-        self.observer.log_world(&format!("a fault is aimed at machine {number}"));
-        machine.disrupt(rng.range(0, 2), Duration::from_millis(rng.log_range(10, 3_000)));
+    /// Starts an operation, and waits for its outcome. Its node may fail at one of the `steps`.
+    async fn perform(
+        &self,
+        machine: usize,
+        request: (&str, &str, Value),
+        steps: &[BackupStep],
+        rng: &mut SimRng,
+    ) -> Result<(), String> {
+        let Self { endpoints, observer, .. } = self;
+        let (method, path, body) = request;
+        let own = rng.fork();
+        let operation = async {
+            let number = begin(endpoints, observer, machine, method, path, body).await?;
+            await_outcome(endpoints, observer, number, own).await
+        };
+        let operation = operation.shared();
+        let step = rng.pick(steps);
+        if self.has_faults
+            && !endpoints.is_closed()
+            && rng.percent(AIMED_PERCENT)
+            && is_reached(self.signs.await_step(step, rng), operation.clone()).await
+            && let Some(machine) = endpoints.aim(|one| one.number == machine)
+        {
+            observer.log_world(&format!("a fault is aimed at machine {}", machine.number));
+            machine.disrupt(rng.range(0, 2), Duration::from_millis(rng.log_range(10, 3_000)));
+        }
+        operation.await
     }
 
     async fn delete_one(&self, rng: &mut SimRng) {
@@ -173,16 +202,8 @@ impl BackupWorkload {
         self.state().complete.remove(name);
         self.state().requested.remove(name);
         let path = format!("/backups/{name}");
-        let result = perform(
-            &self.endpoints,
-            &self.observer,
-            machine.number,
-            "DELETE",
-            &path,
-            Value::Null,
-            rng,
-        )
-        .await;
+        let request = ("DELETE", path.as_str(), Value::Null);
+        let result = self.perform(machine.number, request, &BackupStep::OF_DELETION, rng).await;
         self.state().deleted += u64::from(result.is_ok());
     }
 
@@ -198,14 +219,14 @@ impl BackupWorkload {
             for _ in 0..if is_cutting { BURST } else { 1 } {
                 number += 1;
                 let view = self.observer.newest_view();
-                let partition = view.partition_number(&topic, number as u32 % CHAIN_PARTITIONS);
-                let leader = partition.and_then(|partition| partition.led_by());
+                let partition = number as u32 % self.chain_partitions;
+                let leader = view.partition_number(&topic, partition).and_then(|it| it.led_by());
                 let mut nodes = self.endpoints.all().into_iter().filter_map(|it| it.handle());
                 let Some(node) = nodes.find(|it| Some(it.identity().disk) == leader) else {
                     continue;
                 };
-                let response =
-                    timeout(RESPONSE_TIMEOUT, node.request(append(&topic, number))).await;
+                let request = append(&topic, partition, number);
+                let response = timeout(RESPONSE_TIMEOUT, node.request(request)).await;
                 let Ok(Response::Command(_)) = response else { break };
                 if self.state().has_ended {
                     return;
@@ -218,7 +239,7 @@ impl BackupWorkload {
     }
 
     async fn create_chain(&self, name: &TopicName, rng: &mut SimRng) {
-        let partitions = Some(CHAIN_PARTITIONS);
+        let partitions = Some(self.chain_partitions);
         let durability = Some(Durability::Leader);
         while !self.observer.newest_view().topics.contains_key(name) {
             sleep(POLL_INTERVAL).await;
@@ -240,20 +261,6 @@ fn pick_server(endpoints: &Endpoints, rng: &mut SimRng) -> Option<Machine> {
     all.retain(|machine| machine.handle().is_some());
     let last = all.len().checked_sub(1)?;
     Some(all.swap_remove(rng.range(0, last as u64) as usize))
-}
-
-/// Starts an operation, and waits for its outcome.
-async fn perform(
-    endpoints: &Endpoints,
-    observer: &ClusterObserver,
-    machine: usize,
-    method: &str,
-    path: &str,
-    body: Value,
-    rng: &mut SimRng,
-) -> Result<(), String> {
-    let number = begin(endpoints, observer, machine, method, path, body).await?;
-    await_outcome(endpoints, observer, number, rng).await
 }
 
 /// Starts an operation, and returns its number.
@@ -281,11 +288,11 @@ pub(super) async fn await_outcome(
     endpoints: &Endpoints,
     observer: &ClusterObserver,
     number: u64,
-    rng: &mut SimRng,
+    mut rng: SimRng,
 ) -> Result<(), String> {
     loop {
         sleep(POLL_INTERVAL).await;
-        let Some(machine) = pick_server(endpoints, rng) else { continue };
+        let Some(machine) = pick_server(endpoints, &mut rng) else { continue };
         let mut http = endpoints.admin_client(machine.number);
         let result = http.get("/backup-operations", RESPONSE_TIMEOUT).await;
         let mut all =
@@ -297,12 +304,11 @@ pub(super) async fn await_outcome(
     }
 }
 
-fn append(topic: &TopicName, number: u64) -> Request {
+fn append(topic: &TopicName, partition: u32, number: u64) -> Request {
     let message =
         ExtendedMessage { payload: Some(number.to_string().into()), ..Default::default() };
     let batch = AppendBatch::new(Source(WRITER_STREAM), vec![message]);
     let topic = topic.clone();
-    let partition = number as u32 % CHAIN_PARTITIONS;
     Request::Command(Box::new(PartitionCommand {
         topic,
         partition,

@@ -18,9 +18,6 @@ pub(crate) struct ConnectorsPlan {
     pub(crate) failure_percent: u64,
     /// Percentage of rounds in which the node of a worker is killed or paused.
     pub(crate) aimed_percent: u64,
-    /// Whether the run ends with redrives of chosen dead letters, under faults of their own.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) chosen_redrives: bool,
     /// Whether a client publishes delayed messages, which two further sinks write.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) reminders: bool,
@@ -37,7 +34,6 @@ impl ClusterPlan {
             pause_ms: rng.log_range(150, 400),
             failure_percent: rng.pick(&[10, 30]),
             aimed_percent: rng.pick(&[0, 5, 10]) * u64::from(!self.faults.is_empty()),
-            chosen_redrives: false,
             reminders: true,
             sink_failovers: false,
         });

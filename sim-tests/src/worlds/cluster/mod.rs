@@ -16,6 +16,7 @@ mod faults;
 mod final_checks;
 mod groups;
 mod groups_plan;
+mod http_api;
 mod kafka;
 mod kafka_plan;
 mod lean;
@@ -25,6 +26,7 @@ mod liveness;
 mod load_reports;
 mod machine;
 mod mass_failure;
+mod memory;
 mod messaging;
 mod metadata_clients;
 pub(crate) mod mirror;
@@ -36,6 +38,7 @@ pub(crate) mod partitions;
 mod phase_trigger;
 mod plan;
 mod protocol_process;
+pub(crate) mod protocols;
 mod recovery;
 mod replicas;
 mod schemas;
@@ -49,11 +52,13 @@ mod segments;
 mod short;
 mod size_reports;
 mod small_limits;
+mod steps;
 mod streams;
 mod streams_plan;
 mod subscribers;
 mod swarm;
 mod sync_trigger;
+mod waits;
 mod workload;
 mod world;
 
@@ -66,6 +71,7 @@ use sprawl_core::testing::raft_model::RaftCounts;
 #[cfg(zoo)]
 pub(crate) use event::CLASSES;
 pub(crate) use event::classes;
+pub(crate) use http_api::{HTTP_EVENTS, HttpOptions};
 pub(crate) use mass_failure::{
     Feature as ProbedFeature, Layout, MassFailurePlan, MassFailureStats, OUTAGE_LIMIT, Placement,
     Recovery, Scenario, Survivors,
@@ -73,7 +79,8 @@ pub(crate) use mass_failure::{
 use messaging::SubscriberCounts;
 use observer::ClusterObserver;
 pub(crate) use plan::{CHAOS_MS, ClusterPlan};
-pub(crate) use swarm::{ADAPTIVE, FEATURES, FeatureSet, SEGMENTS};
+pub(crate) use recovery::RecoveryKind;
+pub(crate) use swarm::{ADAPTIVE, FEATURES, FeatureSet, MEMORY, SEGMENTS};
 use world::World;
 
 use crate::coverage::CoverageCounts;
@@ -133,6 +140,12 @@ pub(crate) struct Outcome {
     pub(crate) connectors: Vec<(&'static str, u64)>,
     /// How often each event of a `--backups` plan occurred.
     pub(crate) backups: Vec<(&'static str, u64)>,
+    /// How many waits of each kind were judged.
+    pub(crate) waits: Vec<(&'static str, u64)>,
+    /// How often each event of a `--memory` plan occurred.
+    pub(crate) memory: Vec<(&'static str, u64)>,
+    /// How often each event of the plan's recovery occurred.
+    pub(crate) recovery: Vec<(&'static str, u64)>,
     /// The number of workloads beside the ordinary one.
     pub(crate) workloads: u64,
     /// Delivery statistics of all subscriptions.
@@ -197,6 +210,13 @@ pub(crate) fn run(plan: &ClusterPlan, options: RunOptions) -> Outcome {
     .0
 }
 
+/// Runs a plan of the HTTP world on this thread.
+pub(crate) fn run_http(plan: &ClusterPlan, options: RunOptions) -> (Outcome, HttpOptions) {
+    let plan = plan.clone();
+    let until = options.until;
+    simulate(plan.seed, options, |findings, observer| http_api::run(plan, findings, observer, until))
+}
+
 /// Runs a mass-failure plan on this thread, including the final checks.
 pub(crate) fn run_mass_failure(
     plan: &MassFailurePlan,
@@ -224,9 +244,7 @@ where
 {
     let (event_log, findings) = options.observers();
     let observer = ClusterObserver::new(findings.clone(), event_log, options.timeline);
-    // The SQL parser looks up the bounds of its thread's stack once. Inside the runtime, madsim
-    // would mistake that for the start of a thread.
-    _ = stacker::remaining_stack();
+    super::prepare_sql_parser();
     let runtime = Runtime::with_seed_and_config(seed, madsim::Config::default());
     let ran = crate::panics::catch(&findings, || {
         runtime.block_on(run_on_own_node(run_world(findings.clone(), observer.clone())))
@@ -247,17 +265,6 @@ mod tests {
     use super::plan::ClusterFault;
     use super::*;
     use crate::worlds::on_new_thread;
-
-    #[test]
-    fn chosen_dead_letters_are_redriven_once_under_faults() {
-        for seed in 1..=3 {
-            let calm = ClusterPlan::of_seed(seed, Some(3), true);
-            let mut plan = calm.healed_after(Duration::from_secs(10)).with_connectors();
-            plan.connectors.as_mut().expect("the plan has connectors").chosen_redrives = true;
-            let outcome = on_new_thread(|| run(&plan, RunOptions::quiet()));
-            assert_eq!(outcome.violations, BTreeMap::new(), "seed {seed}");
-        }
-    }
 
     /// If the wiped node was the metadata leader, its seeds forward its first registration to its
     /// previous, dead identity.

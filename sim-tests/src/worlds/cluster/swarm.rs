@@ -8,6 +8,7 @@ use sprawl_core::digest::Digest;
 
 use super::aimed::AimedFault;
 use super::plan::ClusterPlan;
+use super::waits::WaitsPlan;
 use crate::coverage::marks::all_marks;
 use crate::plan::SimRng;
 
@@ -44,7 +45,7 @@ pub(crate) const FEATURES: &[Feature] = &[
     Feature {
         name: "sizes",
         help: "Report the sizes of partitions, so that the controller balances by stored bytes",
-        percent: 0,
+        percent: 10,
         enable: |plan| ClusterPlan { sizes: true, ..plan },
         is_on: |plan| plan.sizes,
     },
@@ -86,7 +87,7 @@ pub(crate) const FEATURES: &[Feature] = &[
     Feature {
         name: "kafka-defaults",
         help: "Add Kafka clients, and one that changes the cluster's defaults",
-        percent: 0,
+        percent: 8,
         enable: ClusterPlan::with_kafka_defaults,
         is_on: |plan| plan.kafka.as_ref().is_some_and(|one| one.changes_defaults),
     },
@@ -135,7 +136,7 @@ pub(crate) const FEATURES: &[Feature] = &[
     Feature {
         name: "sink-failovers",
         help: "Add the connectors, and promote a sink's standby while it is behind",
-        percent: 0,
+        percent: 8,
         enable: ClusterPlan::with_sink_failovers,
         is_on: |plan| plan.connectors.as_ref().is_some_and(|one| one.sink_failovers),
     },
@@ -245,15 +246,23 @@ pub(crate) const FEATURES: &[Feature] = &[
         enable: ClusterPlan::with_backlog,
         is_on: |plan| plan.backlog.is_some(),
     },
+    Feature {
+        name: MEMORY,
+        help: "Give the nodes a memory limit, and put them under pressure",
+        percent: 20,
+        enable: ClusterPlan::with_memory_pressure,
+        is_on: |plan| plan.memory_limit.is_some(),
+    },
 ];
 
 /// The features that a single node has too.
 pub(crate) const ADAPTIVE: &str = "adaptive";
+pub(crate) const MEMORY: &str = "memory";
 pub(crate) const SEGMENTS: &str = "segments";
 
 /// A set of [`FEATURES`]. The empty set selects the basic plan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct FeatureSet(u32);
+pub(crate) struct FeatureSet(u64);
 
 impl FeatureSet {
     /// Returns the features that meet a condition.
@@ -283,8 +292,9 @@ impl FeatureSet {
 }
 
 impl ClusterPlan {
-    /// Enables features in a basic plan.
-    pub(crate) fn with_features(self, features: FeatureSet) -> Self {
+    /// Enables features in a basic plan, and the checks of waits.
+    pub(crate) fn with_features(mut self, features: FeatureSet) -> Self {
+        self.waits = WaitsPlan::of_seed(self.seed);
         features.iter().fold(self, |plan, feature| (feature.enable)(plan)).within_budget()
     }
 

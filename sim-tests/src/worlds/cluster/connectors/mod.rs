@@ -5,11 +5,10 @@ mod database;
 mod database_operator;
 mod ledger_server;
 mod operator;
-mod redrive_chosen;
 mod redrive_race;
-mod redrive_repeat;
 mod reminders;
 mod systems;
+mod waits;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,6 +20,7 @@ use operator::Operator;
 use reminders::Reminders;
 use sprawl_connectors::{Connector, ConnectorIdentity, set_outside_systems};
 use systems::SystemClient;
+use waits::{PROBED, ProbedDestination};
 
 use super::connectors_plan::ConnectorsPlan;
 use super::endpoints::Endpoints;
@@ -67,8 +67,6 @@ struct WorkloadState {
     is_set_up: bool,
     /// Whether the source has stopped changing, and the systems have stopped failing.
     is_stopped: bool,
-    /// The steps of a long wait that the operator has taken on purpose.
-    waited_steps: u64,
     /// The number of changes in the source, and of those that it has discarded.
     changes: u64,
     confirmed: u64,
@@ -98,7 +96,6 @@ impl ConnectorsWorkload {
             rng: SimRng::new(seed, FIRST_STREAM),
             is_set_up: false,
             is_stopped: false,
-            waited_steps: 0,
             changes: 0,
             confirmed: 0,
             sessions: BTreeMap::new(),
@@ -115,6 +112,9 @@ impl ConnectorsWorkload {
         let open = move |identity: &ConnectorIdentity| -> Box<dyn Connector> {
             if identity.name == SWEPT {
                 return Box::new(DatabaseClient(shared.clone()));
+            }
+            if identity.name == PROBED {
+                return Box::new(ProbedDestination(shared.clone()));
             }
             Box::new(SystemClient::new(shared.clone(), &identity.name))
         };
@@ -153,11 +153,10 @@ impl ConnectorsWorkload {
         self.clients.spawn(Operator::new(self, FIRST_STREAM + 3).drain())
     }
 
-    /// Returns a number that grows only if a sink gets further in a partition than ever, or while
-    /// the operator waits on purpose.
+    /// Returns a number that grows only if a sink gets further in a partition than ever.
     pub(super) fn progress(&self) -> u64 {
         let state = self.state();
-        state.written_below.values().sum::<u64>() + state.reminders.progress() + state.waited_steps
+        state.written_below.values().sum::<u64>() + state.reminders.progress()
     }
 
     /// Describes a change that a destination lacks.

@@ -89,14 +89,10 @@ impl Operator {
 
     /// Redrives until the destinations are complete, and deletes the connectors.
     pub(super) async fn drain(mut self) {
-        if self.shared.plan.chosen_redrives {
-            super::redrive_chosen::redrive_all(self.shared.clone(), super::FIRST_STREAM + 30).await;
-        }
         while self.shared.missing().is_some() {
             self.redrive().await;
             self.next_round().await;
         }
-        super::redrive_repeat::repeat_failed_redrive(&mut self).await;
         for (name, _) in CONNECTORS {
             self.insist("DELETE", &format!("/connectors/{name}"), &Value::Null).await;
         }

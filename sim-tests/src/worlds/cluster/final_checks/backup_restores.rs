@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use serde_json::json;
 use sprawl_core::broker::request::Response;
 use sprawl_core::ids::{Offset, TopicName};
@@ -13,6 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::trouble::Trouble;
 use super::{CONVERGE_LIMIT, DRAIN_LIMIT, running_nodes, wait_until};
+use crate::env::object_store::SimObjectStore;
 use crate::invariants::backups::check_holds;
 use crate::plan::SimRng;
 use crate::worlds::cluster::backups::{
@@ -22,6 +24,7 @@ use crate::worlds::cluster::endpoints::{Endpoints, RestoredCluster};
 use crate::worlds::cluster::machine::{Machine, MachineState};
 use crate::worlds::cluster::messaging::fetch;
 use crate::worlds::cluster::observer::ClusterObserver;
+use crate::worlds::cluster::steps::{BackupSigns, BackupStep, is_reached};
 use crate::worlds::cluster::world::World;
 
 /// RNG stream of the first restore. The others follow.
@@ -33,8 +36,10 @@ const CHAIN_COPY: &str = "backups.copy";
 const OPERATION_LIMIT: Duration = Duration::from_secs(300);
 /// Longest time for which the workloads go on for the last backup.
 const HEALED_ACTIVITY: Duration = Duration::from_secs(15);
-/// Percentage of restores whose node loses power.
-const INTERRUPTED_PERCENT: u64 = 50;
+/// Percentage of restores whose node loses power at one of their steps.
+const INTERRUPTED_PERCENT: u64 = 70;
+/// The longest wait for the step of a restore at which the running cluster gets into trouble.
+const STEP_WAIT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const UNREADABLE_CHAIN: &str = "the chain of the backups workload cannot be read";
 
@@ -44,6 +49,7 @@ struct NewCluster {
     machine: Machine,
     endpoints: Endpoints,
     observer: ClusterObserver,
+    store: SimObjectStore,
 }
 
 /// Starts the last backup, and gives it some time while the workloads still run.
@@ -105,14 +111,15 @@ async fn restore_copy(
         begin(&endpoints, &observer, machine.number, "POST", &path, body).await
     });
     let number = begun.await.expect("the clients are not killed")?;
-    sleep(Duration::from_millis(rng.log_range(10, 1_000))).await;
+    let step = rng.pick(&BackupStep::OF_RESTORE);
+    is_reached(backups.signs.await_step(step, &mut rng), sleep(STEP_WAIT)).await;
     Trouble::start(world, "restore", &mut rng).end(world).await;
 
     let endpoints = world.endpoints.clone();
     let observer = world.observer.clone();
     let ended = backups
         .clients
-        .spawn(async move { await_outcome(&endpoints, &observer, number, &mut rng).await });
+        .spawn(async move { await_outcome(&endpoints, &observer, number, rng).await });
     let ended = timeout(OPERATION_LIMIT, ended).await.map_err(|_| "the restore does not end")?;
     ended.expect("the clients are not killed")?;
     let (_, node) = running_nodes(world).pop().ok_or("no node runs")?;
@@ -137,11 +144,12 @@ pub(super) async fn restore_each(world: &World) {
         let (observer, findings) = world.observer.for_second_cluster("a restored backup");
         // Earlier checks have used the next two numbers.
         let machine = world.new_machine(world.machines.len() + 2 + position, &observer);
-        let machine = machine.bootstrapping().with_object_store(store.with_only_backups(findings));
+        let store = store.with_only_backups(findings);
+        let machine = machine.bootstrapping().with_object_store(store.clone());
         let endpoints = Endpoints::new(world.plan.security.is_some());
         endpoints.add(&machine);
         endpoints.close();
-        let cluster = NewCluster { machine, endpoints, observer };
+        let cluster = NewCluster { machine, endpoints, observer, store };
         let rng = SimRng::new(world.plan.seed, FIRST_STREAM + position as u64);
         let restore = backups.clients.spawn(cluster.clone().restore(name.clone(), rng));
         let result = match timeout(OPERATION_LIMIT, restore).await {
@@ -170,11 +178,21 @@ impl NewCluster {
         let number =
             begin(&self.endpoints, &self.observer, self.machine.number, "POST", &path, json!({}))
                 .await?;
-        if rng.percent(INTERRUPTED_PERCENT) {
-            sleep(Duration::from_millis(rng.log_range(10, 10_000))).await;
-            self.machine.restart(true, RETRY_INTERVAL);
+        let Self { machine, endpoints, observer, store } = self;
+        let signs = BackupSigns { endpoints, observer, store };
+        let outcome = await_outcome(&signs.endpoints, &signs.observer, number, rng.fork()).shared();
+        let step = rng.pick(&BackupStep::OF_RESTORE);
+        if rng.percent(INTERRUPTED_PERCENT)
+            && is_reached(signs.await_step(step, &mut rng), outcome.clone()).await
+        {
+            machine.restart(true, RETRY_INTERVAL);
         }
-        await_outcome(&self.endpoints, &self.observer, number, &mut rng).await
+        outcome.await?;
+        // The power may have failed after the restore had recorded its outcome.
+        while machine.handle().is_none() {
+            sleep(RETRY_INTERVAL).await;
+        }
+        Ok(())
     }
 
     async fn check(

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::task::JoinHandle;
 
-use super::client::{BACKOFF_MS, Client};
+use super::client::{BACKOFF_MS, Client, Target};
 use super::{FIRST_STREAM, INPUT, KafkaWorkload, transactional_id};
 use crate::invariants::backups::check_holds;
 use crate::invariants::kafka::{RECENT, TABLE, TopicPartition};
@@ -56,6 +56,7 @@ impl Client {
         let mut partitions = self.shared.lasting_partitions();
         partitions.retain(|(topic, _)| self.shared.partition_count(topic) > 0);
         if self.shared.has_topics() {
+            self.return_old_producers().await;
             self.await_transactions().await;
             for producer in 0..self.shared.plan.transactional_ids {
                 offsets.insert(producer, self.await_stable_offset(producer).await);
@@ -67,6 +68,15 @@ impl Client {
         let findings = &self.shared.findings;
         check_holds("the record", &due, &present, findings);
         self.shared.state().records.check_restored(&partitions, &present, &offsets, findings);
+    }
+
+    /// Lets the producers of the lost cluster commit. The restore has fenced those whose
+    /// transactions it has only in part, so the checks that follow must still pass (rule BK7).
+    async fn return_old_producers(&mut self) {
+        let commits = self.shared.state().commits.clone();
+        for ((number, ..), request) in commits {
+            self.call(&Target::TransactionCoordinator(transactional_id(number)), &request).await;
+        }
     }
 
     async fn await_stable_offset(&mut self, producer: u64) -> i64 {

@@ -137,6 +137,8 @@ impl Client {
     async fn begin(&mut self, session: &mut Session) -> Option<TransactionIndex> {
         let transaction = self.shared.state().records.add_transaction(session.number);
         self.log(&format!("{transaction:?} of {:?}", session.producer));
+        let key = (session.number, session.producer.id, session.producer.epoch);
+        self.shared.state().commits.insert(key, session.end_request(true));
         let mut partitions = TRANSACTIONAL.to_vec();
         if self.shared.plan.shares_topics {
             let last = self.shared.partition_count(SPLIT).checked_sub(1)?;

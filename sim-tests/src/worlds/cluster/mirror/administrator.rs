@@ -28,7 +28,7 @@ const PROMOTION_GRACE: u64 = 5;
 
 impl Client {
     pub(super) async fn create_topics(&mut self) {
-        for (topic, partitions) in TOPICS {
+        for (topic, partitions) in TOPICS.into_iter().zip([self.world.plan.sizes.partitions, 1]) {
             while !self.world.partitions(Side::Source).contains(&(topic, 0)) {
                 let patch = ConfigPatch { partitions: Some(partitions), ..self.cleanup_of(topic) };
                 let name = topic_name(topic);
@@ -57,7 +57,8 @@ impl Client {
 
     /// Adds a partition to the source's first topic.
     pub(super) async fn grow_topic(&mut self) {
-        let (topic, count) = TOPICS[0];
+        let topic = TOPICS[0];
+        let count = self.world.plan.sizes.partitions;
         while !self.world.partitions(Side::Source).contains(&(topic, count)) {
             let resize = Resize::Grow { partitions: count + 1 };
             self.change_source(ControlRequest::Resize { topic: topic_name(topic), resize }).await;
@@ -77,8 +78,8 @@ impl Client {
         }
     }
 
-    /// Resumes a mirror that has given up before its first contact, or that a purge has overtaken.
-    /// No other failure is justified.
+    /// Resumes a mirror that is paused, that has given up before its first contact, or that a purge
+    /// has overtaken. No other failure is justified.
     pub(super) async fn watch_mirror(mut self) {
         loop {
             self.pause(WATCH_PAUSE_MS).await;
@@ -98,6 +99,8 @@ impl Client {
             } else if topics.chain((!is_promoting).then_some(mirror)).any(has_failed) {
                 let detail = format!("the mirror has stopped: {mirror}");
                 self.world.findings.violated("MirrorCatchesUp", detail);
+            } else if mirror["status"] == "paused" {
+                self.http("/mirrors/dr/resume", Some(&json!({})), RESPONSE_TIMEOUT).await;
             }
         }
     }
@@ -171,7 +174,7 @@ impl Client {
 
 fn parse_report(report: &Value) -> PromotionReport {
     let mut partitions = BTreeMap::new();
-    for (topic, _) in TOPICS {
+    for topic in TOPICS {
         let listed = report["topics"].as_array().into_iter().flatten();
         let listed = listed.filter(|one| one["topic"] == topic);
         for (number, one) in

@@ -91,13 +91,22 @@ impl Client {
         body: Option<&Value>,
         limit: Duration,
     ) -> HttpResult {
+        self.call(side, if body.is_some() { "POST" } else { "GET" }, path, body, limit).await
+    }
+
+    pub(super) async fn call(
+        &mut self,
+        side: Side,
+        method: &str,
+        path: &str,
+        body: Option<&Value>,
+        limit: Duration,
+    ) -> HttpResult {
         let Some(machine) = self.pick_machine(side) else { return HttpResult::NoResponse };
         let mut http = HttpClient::of(format!("{}:{HTTP_PORT}", ip(machine.number)));
-        let result = match body {
-            Some(body) => http.post(path, body, limit).await,
-            None => http.get(path, limit).await,
-        };
-        self.world.log(&format!("{path} on machine {}: {result:?}", machine.number));
+        let body = body.map(Value::to_string).unwrap_or_default();
+        let result = http.request(method, path, &[], body.into(), limit).await;
+        self.world.log(&format!("{method} {path} on machine {}: {result:?}", machine.number));
         result
     }
 

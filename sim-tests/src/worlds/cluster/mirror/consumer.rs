@@ -19,6 +19,8 @@ use crate::invariants::mirrors::{PartitionKey, Position, Side};
 use crate::invariants::wording;
 use crate::time::elapsed;
 
+/// The name of the subscription.
+pub(super) const CONSUMER: &str = "billing";
 /// Mean pause between two acknowledgements.
 const PAUSE_MS: u64 = 400;
 /// Percentage of the messages of a page that are acknowledged.
@@ -55,7 +57,9 @@ impl Client {
 
     /// Acknowledges some messages of the source, until the promotion is requested.
     pub(super) async fn run_consumer(mut self) {
+        let mut has_tokens = false;
         while !self.world.state().history.is_promotion_requested {
+            has_tokens = has_tokens || self.take_tokens().await;
             self.acknowledge_some().await;
             self.pause(PAUSE_MS).await;
         }
@@ -191,5 +195,5 @@ impl Client {
 }
 
 fn consumer_id() -> SubscriptionId {
-    "billing".parse().expect("the subscription id is valid")
+    CONSUMER.parse().expect("the subscription id is valid")
 }

@@ -21,12 +21,16 @@ const QUIET_TIME: Duration = Duration::from_secs(3);
 const FAILBACK_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Client {
-    /// Fails back, keeping diverged messages, and checks both clusters afterwards.
+    /// Fails back, and checks both clusters afterwards.
     pub(super) async fn fail_back_and_check(&mut self) {
         let world = self.world.clone();
         world.state().is_failing_back = true;
         sleep(QUIET_TIME).await;
-        let before = self.read_logs(Side::Source, "").await;
+        let mut before = self.read_logs(Side::Source, "").await;
+        if world.plan.discards {
+            let state = world.state();
+            before.retain(|at, _| state.history.is_promoted(*at) == Some(false));
+        }
         let faults =
             world.plan.has_failback_faults.then(|| tokio::spawn(world.client().inject_faults()));
         let failback = async {
@@ -36,6 +40,7 @@ impl Client {
             }
             self.await_writable().await;
             self.await_reverse_catch_up().await;
+            self.return_publishers().await;
         };
         let outcome = timeout(2 * STEP_LIMIT, failback).await;
         let history = FailbackHistory {
@@ -55,12 +60,13 @@ impl Client {
         }
     }
 
-    /// Repeats the request until it succeeds. It agrees to keep messages only after a refusal.
-    /// An interrupted request is not repeated once it has been accepted.
+    /// Repeats the request until it succeeds. It says what to do with diverged messages only
+    /// after a refusal. An interrupted request is not repeated once it has been accepted.
     async fn fail_back(&mut self) {
         let source = link::start(&self.world.net, self.world.plan.link, NODES..2 * NODES);
-        if let Some(plan) = self.world.plan.interruption
-            && self.interrupt_failback(&source, plan).await
+        let policy = if self.world.plan.discards { "discard" } else { "keep" };
+        if let Some(plan) = self.world.plan.failback_interruption
+            && self.interrupt_failback(json!({"source": source, "diverged": policy}), plan).await
         {
             return;
         }
@@ -71,7 +77,7 @@ impl Client {
             match self.http_to(Side::Source, path, Some(&body), FAILBACK_TIMEOUT).await {
                 HttpResult::Response(200, _) => break,
                 HttpResult::Response(409, refusal) if refusal["diverged"].is_array() => {
-                    diverged = "keep";
+                    diverged = policy;
                 }
                 HttpResult::Response(..) | HttpResult::NoResponse => {}
             }
@@ -101,7 +107,7 @@ impl Client {
             return;
         }
         let status = self.http_to(Side::Source, "/mirrors/dr", None, FAILBACK_TIMEOUT).await;
-        let gap = format!("{}: the source removed offsets", TOPICS[TOPICS.len() - 1].0);
+        let gap = format!("{}: the source removed offsets", TOPICS[TOPICS.len() - 1]);
         if status.ok().and_then(|it| it["error"].as_str()).is_some_and(|it| it.starts_with(&gap)) {
             let path = "/mirrors/dr/resume";
             self.http_to(Side::Source, path, Some(&json!({})), FAILBACK_TIMEOUT).await;
@@ -112,7 +118,7 @@ impl Client {
     /// suffix. It adds nothing to the history of the mirror.
     pub(super) async fn read_logs(&mut self, side: Side, suffix: &str) -> Logs {
         let mut logs = Logs::new();
-        for (topic, _) in TOPICS {
+        for topic in TOPICS {
             let name = topic_name(&format!("{topic}{suffix}"));
             let mut number = 0;
             let mut from = Offset(0);

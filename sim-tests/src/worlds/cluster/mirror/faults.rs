@@ -13,8 +13,8 @@ use crate::invariants::mirrors::Side;
 use crate::worlds::cluster::machine::ip;
 
 /// The longest outage of a node, and of the link.
-const DOWN_MS_MAX: u64 = 4_000;
-const CUT_MS_MAX: u64 = 6_000;
+pub(super) const DOWN_MS_MAX: u64 = 4_000;
+pub(super) const CUT_MS_MAX: u64 = 6_000;
 /// The time that restarted nodes get before the faults count as healed.
 const RESTART_TIME: Duration = Duration::from_secs(1);
 

@@ -20,7 +20,7 @@ use crate::time::elapsed;
 use crate::worlds::cluster::machine::Machine;
 
 /// The only partition of the last topic.
-pub(super) const PARTITION: PartitionKey = (TOPICS[TOPICS.len() - 1].0, 0);
+pub(super) const PARTITION: PartitionKey = (TOPICS[TOPICS.len() - 1], 0);
 /// The number of keys of a compacted topic, and the percentage of its messages that have one.
 const KEYS: u64 = 5;
 const KEYED_PERCENT: u64 = 70;
@@ -104,9 +104,10 @@ impl Client {
             }
             let producer = KafkaProducer { id, epoch: 0 };
             let commits = self.rng.percent(60);
+            self.world.state().transactions = id;
             self.world.state().has_open_transaction = true;
             if self.mark(producer, MarkerKind::Begin).await {
-                self.produce(producer, commits).await;
+                self.produce(Side::Source, producer, commits).await;
                 self.pause(TRANSACTION_MS).await;
             }
             let (kind, event) = match commits {
@@ -130,24 +131,29 @@ impl Client {
         matches!(response, Some(Response::Command(reply)) if *reply == CommandResponse::Marked)
     }
 
-    /// Sends one batch of a transaction to the source's leader.
-    async fn produce(&mut self, producer: KafkaProducer, commits: bool) -> Option<()> {
-        let view = self.world.source.observer.newest_view();
+    /// Sends one batch of a transaction to the leader in a cluster.
+    pub(super) async fn produce(
+        &mut self,
+        side: Side,
+        producer: KafkaProducer,
+        commits: bool,
+    ) -> Option<Response> {
+        let view = self.world.cluster(side).observer.newest_view();
         let partition = view.partition_number(&topic_name(PARTITION.0), PARTITION.1)?;
-        let machines = self.world.source.endpoints.all();
+        let machines = self.world.cluster(side).endpoints.all();
         let mut nodes = machines.iter().filter_map(Machine::handle);
         let leader = nodes.find(|node| node.identity().disk == partition.leader)?;
         let fate = if commits { self.unkeyed_fate(PARTITION.0) } else { Fate::Aborted };
         let mut messages = Vec::new();
         for number in 0..self.rng.range(1, TRANSACTION_MESSAGES_MAX) {
-            let id = format!("t{}-{number}", producer.id);
+            let id = format!("t{}-{}-{number}", self.number, producer.id);
             let message = ExtendedMessage {
                 headers: vec![(ID_HEADER.to_owned(), Some(id.clone().into()))],
                 payload: Some(id.into()),
                 ..ExtendedMessage::default()
             };
             messages.push(message.clone());
-            self.world.state().history.on_attempt(Attempt { side: Side::Source, message, fate });
+            self.world.state().history.on_attempt(Attempt { side, message, fate });
         }
         let batch = ProducerBatch {
             source: Source(self.number),
@@ -161,6 +167,6 @@ impl Client {
         let response = leader.submit_local(LocalRequest::Produce(partition.id, Box::new(batch)));
         let response = timeout(RESPONSE_TIMEOUT, response).await.ok()?;
         self.log(&format!("transaction {}: {response:?}", producer.id));
-        Some(())
+        Some(response)
     }
 }

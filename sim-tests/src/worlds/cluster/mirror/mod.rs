@@ -13,8 +13,10 @@ mod features;
 mod interruption;
 mod link;
 mod local_consumer;
+mod memory;
 mod overtaking;
 mod plan;
+mod returning;
 mod workload;
 
 use std::collections::BTreeMap;
@@ -43,13 +45,11 @@ use crate::trace::RunOptions;
 
 /// The number of nodes in each cluster.
 pub(crate) const NODES: usize = 3;
-/// The mirrored topics in the order of their names, with their initial numbers of partitions.
-const TOPICS: [(&str, u32); 2] = [("orders.eu", 2), ("orders.us", 1)];
+/// The mirrored topics in the order of their names.
+const TOPICS: [&str; 2] = ["orders.eu", "orders.us"];
 /// RNG streams of the network and of the first client.
 const NET_STREAM: u64 = 40_001;
 const CLIENT_STREAM: u64 = 41_000;
-/// The time for which the source is written before the mirror exists.
-const BACKLOG_TIME: Duration = Duration::from_secs(2);
 /// The time for which the clients go on after the promotion.
 const PROMOTED_TIME: Duration = Duration::from_secs(2);
 /// Time limit for each step that runs without faults.
@@ -104,6 +104,11 @@ struct WorldState {
     counts: MirrorCounts,
     clients: u64,
     last_id: u64,
+    /// The number of requests of the source's publishers, and of its transactions.
+    publishes: u64,
+    transactions: u64,
+    /// The tokens of deliveries of the source that were never settled.
+    tokens: Vec<serde_json::Value>,
     is_publishing_paused: bool,
     is_failing_back: bool,
     has_open_transaction: bool,
@@ -154,7 +159,8 @@ impl MirrorWorld {
         // Of this plan, only the settings of the nodes and of their local links are used.
         let nodes = ClusterPlan::of_seed(seed, Some(NODES as u32), true);
         let nodes = if plan.has_segments { nodes.with_segments() } else { nodes };
-        let nodes = Arc::new(ClusterPlan { shards: plan.shards, ..nodes });
+        let memory_limit = plan.memory_limit;
+        let nodes = Arc::new(ClusterPlan { shards: plan.shards, memory_limit, ..nodes });
         let local_link = LinkConfig::reliable(nodes.link.latency_us);
         let net = SimNetwork::new(local_link, SimRng::new(seed, NET_STREAM));
         let (target_observer, target_findings) = observer.for_second_cluster("the target");
@@ -184,6 +190,9 @@ impl MirrorWorld {
         });
         let overtaken_after = self.plan.overtaken_ms.map(Duration::from_millis);
         let purge = overtaken_after.map(|after| tokio::spawn(self.client().overtake_mirror(after)));
+        if self.plan.memory_limit.is_some() {
+            tokio::spawn(self.clone().press_nodes());
+        }
         let injector = self.client();
         let has_local = self.plan.has_local_consumer && promotion.is_none();
         let local_use = has_local.then(|| tokio::spawn(self.client().use_local_consumer()));
@@ -228,6 +237,8 @@ impl MirrorWorld {
             return self.findings.violated("SwitchoverKeepsAcks", detail);
         }
         admin.check_due_times().await;
+        admin.return_tokens().await;
+        admin.return_transaction().await;
         if timeout(3 * STEP_LIMIT, admin.fail_back_and_check()).await.is_err() {
             let detail = "the logs could not be read around the failback".to_owned();
             self.findings.violated("EveryRequestResolves", detail);
@@ -260,7 +271,7 @@ impl MirrorWorld {
             tokio::spawn(self.client().run_reader(side));
         }
         self.start_features();
-        sleep(BACKLOG_TIME).await;
+        sleep(Duration::from_millis(self.plan.sizes.backlog_ms)).await;
         if self.plan.purges {
             admin.purge_source().await;
         }
@@ -332,7 +343,7 @@ impl MirrorWorld {
     /// Returns the partitions in a cluster's newest view, in order.
     fn partitions(&self, side: Side) -> Vec<PartitionKey> {
         let view = self.cluster(side).observer.newest_view();
-        let of_topic = |(topic, _)| {
+        let of_topic = |topic| {
             let count = view.topics.get(&topic_name(topic)).map_or(0, |one| one.partitions.len());
             (0..count as u32).map(move |number| (topic, number))
         };

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::env::net::LinkConfig;
 use crate::plan::{ShrinkableParts, SimRng, check_version};
 use crate::worlds::cluster::small_limits::SmallLimits;
+use crate::worlds::cluster::steps::draw_size;
 
 /// The plan format version. Plans of other versions are rejected.
 const VERSION: u32 = 1;
@@ -13,8 +14,10 @@ const VERSION: u32 = 1;
 const STREAM: u64 = 40_000;
 /// RNG stream of the features that the mirror meets.
 const FEATURES_STREAM: u64 = 40_002;
-/// RNG stream of the interruption.
+/// RNG streams of the interruptions of the switchover and of the failback, and of the sizes.
 const INTERRUPTION_STREAM: u64 = 40_003;
+const FAILBACK_STREAM: u64 = 40_005;
+const SIZES_STREAM: u64 = 40_006;
 /// RNG stream of the share of messages with optional attributes.
 const ATTRIBUTES_STREAM: u64 = 40_004;
 /// Duration of the fault phase, which begins when the mirror is created.
@@ -32,29 +35,115 @@ pub(super) enum PromotionKind {
     PlannedThenForced,
 }
 
-/// The death of a node during a first switchover, and during the failback.
+/// A step of a switchover or of a failback.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Step {
+    /// The request is on its way, and the clusters are compared.
+    Request,
+    /// The catalog has recorded the operation.
+    #[default]
+    Record,
+    /// No cluster is writable, and the last or the diverged messages are copied.
+    Copy,
+    /// The switchover is committed or given up, or the failback has stored its mirror.
+    Decision,
+    /// The first topic has its new writer.
+    Handover,
+}
+
+/// The thing that fails at a step.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Fault {
+    #[default]
+    Node,
+    /// The link between the clusters.
+    Link,
+    /// All nodes of the victim's cluster.
+    Cluster,
+}
+
+/// A request of an administrator during a switchover or a failback.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Administration {
+    /// The same operation again.
+    Repeat,
+    /// A pause of the mirror, which rolls a switchover back.
+    Cancel,
+    ChangeMirror,
+    /// These three change the cluster from which the operation copies.
+    ChangeTopic,
+    Grow,
+    CreateTopic,
+}
+
+/// The fault and the administration during a first switchover, or during the failback.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Interruption {
-    /// The number of changes of both catalogs that precede it, and the time after the last one.
-    pub(super) changes: u64,
+    /// The step of the fault, and the time after the start of that step.
+    #[serde(default)]
+    pub(super) step: Step,
     pub(super) delay_ms: u64,
-    /// Whether it is the node that took the request, instead of any node of both clusters.
+    #[serde(default)]
+    pub(super) fault: Fault,
+    /// Whether the victim is the node that took the request, instead of any node of both clusters.
     pub(super) kills_asked: bool,
     pub(super) down_ms: u64,
-    /// The timeout of the switchover.
+    /// The timeout of a switchover.
     pub(super) timeout_s: u64,
+    pub(super) administration: Option<(Step, Administration)>,
 }
 
 impl Interruption {
-    fn of_seed(seed: u64) -> Option<Self> {
-        let rng = &mut SimRng::new(seed, INTERRUPTION_STREAM);
-        rng.percent(75).then(|| Self {
-            changes: rng.range(1, 4),
-            delay_ms: rng.log_range(1, 1_000) - 1,
+    fn sample(rng: &mut SimRng, may_cancel: bool) -> Option<Self> {
+        use Administration::{Cancel, ChangeMirror, ChangeTopic, CreateTopic, Grow, Repeat};
+        let steps = [Step::Request, Step::Record, Step::Copy, Step::Decision, Step::Handover];
+        let step = rng.pick(&steps);
+        // The last two steps need no round trip between the clusters.
+        let step_ms = if matches!(step, Step::Decision | Step::Handover) { 20 } else { 1_000 };
+        let cancel = if may_cancel { Cancel } else { Repeat };
+        let request = rng.pick(&[Repeat, cancel, ChangeMirror, ChangeTopic, Grow, CreateTopic]);
+        let administration = (rng.pick(&steps), request);
+        rng.percent(85).then(|| Self {
+            step,
+            delay_ms: rng.log_range(1, step_ms) - 1,
+            fault: rng.pick(&[Fault::Node, Fault::Node, Fault::Node, Fault::Link, Fault::Cluster]),
             kills_asked: rng.percent(60),
             down_ms: rng.log_range(200, 15_000),
             timeout_s: rng.pick(&[2, 5, 30]),
+            administration: rng.percent(70).then_some(administration),
         })
+    }
+}
+
+/// The amounts that the mirror has to copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Sizes {
+    /// The initial number of partitions of the first topic. The last topic has one.
+    pub(super) partitions: u32,
+    /// The time for which the source is written before the mirror exists.
+    pub(super) backlog_ms: u64,
+    /// The number of requests after which the source's publishers stop, if they do.
+    pub(super) publishes_max: Option<u64>,
+}
+
+impl Default for Sizes {
+    fn default() -> Self {
+        Self { partitions: 2, backlog_ms: 2_000, publishes_max: None }
+    }
+}
+
+impl Sizes {
+    fn sample(rng: &mut SimRng) -> Self {
+        let backlog_ms = rng.range(500, 3_000);
+        Self {
+            partitions: rng.pick(&[1, 2, 2, 3]),
+            backlog_ms: if rng.percent(20) { 0 } else { backlog_ms },
+            publishes_max: rng.percent(15).then(|| draw_size(rng, 5)),
+        }
     }
 }
 
@@ -84,6 +173,12 @@ pub(crate) struct MirrorPlan {
     pub(super) promotion_ms: Option<u64>,
     pub(super) promotion_kind: PromotionKind,
     pub(super) interruption: Option<Interruption>,
+    pub(super) failback_interruption: Option<Interruption>,
+    /// Whether the failback discards the diverged messages, instead of keeping them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) discards: bool,
+    #[serde(default)]
+    pub(super) sizes: Sizes,
     /// Whether a second fault phase begins with the failback.
     #[serde(default)]
     pub(super) has_failback_faults: bool,
@@ -122,6 +217,9 @@ pub(crate) struct MirrorPlan {
     /// The limits of the nodes that are smaller than in production.
     #[serde(default, skip_serializing_if = "SmallLimits::is_empty")]
     pub(super) limits: SmallLimits,
+    /// The memory limit of each node, in bytes. With one, the nodes come under pressure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) memory_limit: Option<usize>,
 }
 
 impl MirrorPlan {
@@ -158,6 +256,7 @@ impl MirrorPlan {
         let promotion_ms = time(60, PROMOTION_MS_MIN);
         let features = &mut SimRng::new(seed, FEATURES_STREAM);
         let fault_pause_ms = rng.log_range(600, 3_000);
+        let failback = &mut SimRng::new(seed, FAILBACK_STREAM);
         let mut plan = Self {
             version: VERSION,
             seed,
@@ -170,6 +269,9 @@ impl MirrorPlan {
             promotion_ms,
             promotion_kind: rng.pick(&[Planned, Planned, Forced, Forced, PlannedThenForced]),
             interruption: None,
+            failback_interruption: Interruption::sample(failback, false),
+            discards: failback.percent(25),
+            sizes: Sizes::sample(&mut SimRng::new(seed, SIZES_STREAM)),
             has_failback_faults: rng.percent(50),
             shards: features.range(1, 4) as u16,
             has_segments: features.percent(50),
@@ -184,24 +286,29 @@ impl MirrorPlan {
             overtaken_ms: None,
             diverges: features.percent(50),
             limits: SmallLimits::of_mirror(seed),
+            memory_limit: super::memory::limit_of_seed(seed),
             chaos_ms: CHAOS_MS,
             // More than twice as many as a phase draws on average.
             faults: (0..2 * CHAOS_MS / fault_pause_ms + 10).collect(),
         };
-        if plan.promotion_ms.is_none() && features.percent(50) {
+        if plan.sizes.publishes_max.is_some() {
+            plan.has_transactions = false;
+        } else if plan.promotion_ms.is_none() && features.percent(50) {
             plan.overtaken_ms = Some(features.range(0, CHAOS_MS / 2));
             plan.retention_ms = plan.retention_ms.or(Some(4 * CHAOS_MS));
         }
-        let interruption =
-            if plan.promotion_kind == Forced { None } else { Interruption::of_seed(seed) };
-        Self { interruption, ..plan }
+        if plan.promotion_kind != Forced {
+            let rng = &mut SimRng::new(seed, INTERRUPTION_STREAM);
+            plan.interruption = Interruption::sample(rng, true);
+        }
+        plan
     }
 
     /// Checks that this build can run the plan.
     pub(crate) fn validate(&self) -> anyhow::Result<()> {
         check_version(self.version, VERSION)?;
-        if self.fault_pause_ms == 0 || self.shards == 0 {
-            bail!("fault_pause_ms and shards must be at least 1");
+        if self.fault_pause_ms == 0 || self.shards == 0 || self.sizes.partitions == 0 {
+            bail!("fault_pause_ms, shards and partitions must be at least 1");
         }
         Ok(())
     }

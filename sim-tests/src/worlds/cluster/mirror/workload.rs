@@ -31,7 +31,7 @@ const REPEATED_MAX: u64 = 10;
 const FOLLOWER_READ_PERCENT: u64 = 40;
 
 impl Client {
-    /// Publishes and appends without retries, until the run ends.
+    /// Publishes and appends without retries, until the run ends or the plan's size is reached.
     pub(super) async fn run_publisher(mut self, side: Side) {
         loop {
             self.pause(if side == Side::Source { PUBLISH_PAUSE_MS } else { PAUSE_MS }).await;
@@ -40,6 +40,13 @@ impl Client {
             if let Some(partition) = self.pick_partition(side)
                 && !is_paused
             {
+                if side == Side::Source {
+                    let mut state = self.world.state();
+                    if self.world.plan.sizes.publishes_max == Some(state.publishes) {
+                        return;
+                    }
+                    state.publishes += 1;
+                }
                 self.send(side, partition).await;
             }
         }

@@ -10,8 +10,8 @@ use sprawl_core::ids::{ClusterId, Offset, TopicName};
 use sprawl_core::time::WallTime;
 use sprawl_io::archive::{ArchiveClient, ArchiveReadError, ArchivedTopic};
 
-use super::cluster::{Cluster, PAGE, retry};
-use super::{NODES, first_machine};
+use super::cluster::{Cluster, Counts, PAGE, retry};
+use super::first_machine;
 use crate::invariants::kafka::{OUTPUTS, TopicPartition};
 use crate::plan::SimRng;
 use crate::worlds::cluster::ending::Ending;
@@ -51,10 +51,10 @@ pub(in crate::worlds::cluster) async fn check(world: &World) {
         machine.set_state(MachineState::Gone);
         machine.kill(true);
     }
-    let machine = world.new_machine(first_machine(world) + NODES, &observer);
-    let machine = machine.bootstrapping().with_object_store(store);
+    let machine = world.new_machine(first_machine(world), &observer);
+    let machine = machine.bootstrapping().with_object_store(store.clone());
     machine.start();
-    let cluster = Cluster { machines: vec![machine], observer };
+    let cluster = Cluster::new(vec![machine], observer, store, Counts::default());
     let rng = SimRng::new(world.plan.seed, TIME_STREAM);
     let visible = restore_and_read(&cluster, source, rng).await;
     cluster.machines[0].set_state(MachineState::Gone);
