@@ -72,6 +72,8 @@ fn faults_page() -> io::Result<String> {
     page += &faults("plan/mod.rs", &plan::CLASSES, plan::classes())?;
     page += "\n## Cluster faults\n\n";
     page += &faults("worlds/cluster/event.rs", &cluster::CLASSES, cluster::classes())?;
+    page += "\n## With `--memory`\n\n";
+    page += &faults("plan/mod.rs", &[plan::MEMORY_FAULTS], vec![plan::MEMORY_CLASS])?;
     Ok(page)
 }
 

@@ -3,6 +3,7 @@
 
 mod administrator;
 mod http;
+mod memory;
 mod publisher;
 mod reader;
 mod subscriber;
@@ -17,7 +18,8 @@ use sprawl_core::ids::Offset;
 use tokio::sync::Notify;
 
 pub(crate) use administrator::{configure, run_admin};
-pub(crate) use http::{HttpClient, HttpResult};
+pub(crate) use http::{HttpClient, HttpResult, NODE_ADDRESS};
+pub(crate) use memory::{MemoryClient, PressedNode};
 pub(crate) use publisher::{publish, publish_bursts};
 pub(crate) use reader::read;
 pub(crate) use subscriber::subscribe;

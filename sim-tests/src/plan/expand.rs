@@ -100,6 +100,7 @@ pub(super) fn plan(seed: u64, calm: bool) -> NodePlan {
         administrator: None,
         disk: disk_latency(&mut SimRng::new(seed, RngStream::Disk as u64)),
         segments: None,
+        memory_limit: None,
         bucket: {
             let mut rng = SimRng::new(seed, RngStream::ObjectStore as u64);
             ObjectStorePlan::sample(&mut rng, calm, CHAOS_MS, LOCAL_RETENTION_MS_MAX)

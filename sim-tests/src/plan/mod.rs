@@ -4,6 +4,7 @@
 mod classes;
 mod expand;
 mod features;
+mod memory;
 mod object_store;
 mod parts;
 mod rng;
@@ -21,6 +22,9 @@ pub(crate) use classes::{FaultClass, schedule};
 #[cfg(zoo)]
 pub(crate) use expand::CLASSES;
 pub(crate) use expand::classes;
+#[cfg(zoo)]
+pub(crate) use memory::MEMORY_FAULTS;
+pub(crate) use memory::{MEMORY_CLASS, MemoryDraw, MemoryLevel};
 pub(crate) use object_store::ObjectStorePlan;
 pub(crate) use parts::ShrinkableParts;
 pub(crate) use rng::SimRng;
@@ -61,6 +65,9 @@ pub(crate) struct NodePlan {
     /// Set if the node runs the production segment store instead of the model disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) segments: Option<SegmentsPlan>,
+    /// The memory limit of the node, in bytes. Without one, there is no memory pressure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) memory_limit: Option<usize>,
     /// The object store, if the run has one.
     #[serde(default)]
     pub(crate) bucket: Option<ObjectStorePlan>,
@@ -280,6 +287,8 @@ pub(crate) enum FaultKind {
     BadSector { pick: u64 },
     /// The network between the node and its clients is cut for a while.
     Cut { for_ms: u64 },
+    /// The memory pressure of the node, or of some nodes of a cluster, is high or exhausted.
+    Memory { level: MemoryLevel, for_ms: u64 },
 }
 
 impl FaultKind {
@@ -306,6 +315,7 @@ impl FaultKind {
             FaultKind::LostWrite { .. } => "lost write",
             FaultKind::BadSector { .. } => "unreadable sector",
             FaultKind::Cut { .. } => "cut",
+            FaultKind::Memory { .. } => MEMORY_CLASS,
         }
     }
 }

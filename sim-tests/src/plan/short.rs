@@ -72,6 +72,7 @@ impl FaultKind {
             | FaultKind::Pause { for_ms: ms }
             | FaultKind::NoSpace { for_ms: ms }
             | FaultKind::Stall { for_ms: ms }
+            | FaultKind::Memory { for_ms: ms, .. }
             | FaultKind::Cut { for_ms: ms } => {
                 *ms = (*ms * 100 / (SPEEDUP * FAULTS_PERCENT)).max(10)
             }

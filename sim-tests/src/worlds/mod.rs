@@ -11,3 +11,9 @@ pub(crate) fn on_new_thread<T: Send>(run: impl FnOnce() -> T + Send) -> T {
     let ran = std::thread::scope(|scope| scope.spawn(run).join());
     ran.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
+
+/// The SQL parser looks up the bounds of its thread's stack once. Inside a runtime, madsim would
+/// mistake that for the start of a thread.
+fn prepare_sql_parser() {
+    _ = stacker::remaining_stack();
+}

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::coverage::Phase;
 use crate::env::disk::Corruption;
 use crate::env::threads::StorePoint;
-use crate::plan::{FaultClass, SimRng};
+use crate::plan::{FaultClass, MEMORY_CLASS, MemoryLevel, SimRng};
 
 /// A fault or a membership change. A `node` field is a random number, taken modulo the number of
 /// running machines.
@@ -72,6 +72,8 @@ pub(crate) enum Event {
     SyncError { node: u64 },
     /// A disk rejects all writes for a while.
     NoSpace { node: u64, for_ms: u64 },
+    /// The memory of some machines is high or exhausted for a while. Only `--memory` draws this.
+    Memory { draw: u64, level: MemoryLevel, for_ms: u64 },
     /// A disk stalls for most of every two seconds, several times in a row.
     Grey { node: u64, times: u64 },
     /// The links between a partition's leader and its followers are cut.
@@ -176,6 +178,7 @@ impl Event {
             Event::FileGone { .. } => "file gone",
             Event::SyncError { .. } => "sync error",
             Event::NoSpace { .. } => "no space",
+            Event::Memory { .. } => MEMORY_CLASS,
             Event::Grey { .. } => "grey disk",
             Event::CutLeader { .. } => "leader cut from its followers",
             Event::ClockJump { .. } => "clock jump",

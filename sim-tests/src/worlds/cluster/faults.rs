@@ -126,6 +126,7 @@ impl World {
             }
             Event::SyncError { node } => self.pick(node)?.disk().lock().fail_next_sync = true,
             Event::NoSpace { node, for_ms } => self.no_space(&self.pick(node)?, ms(for_ms)),
+            Event::Memory { draw, level, for_ms } => self.press(draw, level, ms(for_ms))?,
             Event::Grey { node, times } => self.stall_disk(self.pick(node)?, times),
             Event::ClockJump { node, by_ms } => self.jump_clock(&self.pick(node)?, by_ms)?,
             Event::CutLeader { .. }

@@ -294,7 +294,7 @@ impl FeatureSet {
 impl ClusterPlan {
     /// Enables features in a basic plan, and the checks of waits.
     pub(crate) fn with_features(mut self, features: FeatureSet) -> Self {
-        self.waits = WaitsPlan::of_seed(self.seed);
+        self.waits = Some(WaitsPlan::of_seed(self.seed));
         features.iter().fold(self, |plan, feature| (feature.enable)(plan)).within_budget()
     }
 

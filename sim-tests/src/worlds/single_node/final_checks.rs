@@ -49,6 +49,10 @@ impl World {
         while self.ctx.history().published.values().any(|message| message.in_flight > 0) {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
+        if let Some(client) = self.memory_client.clone() {
+            let check = self.verifier.spawn(client.verify(vec![self.pressed_node()]));
+            check.await.expect("the verifier is not killed");
+        }
         let read_back = self.read_back().await;
         self.drain(&read_back).await;
         self.ctx.set_phase(RunPhase::Finished);

@@ -12,9 +12,10 @@ use madsim::runtime::{Handle, NodeHandle, Runtime};
 use madsim::task::NodeId;
 
 use crate::client;
-use crate::client::{ClientContext, RunPhase};
+use crate::client::{ClientContext, MemoryClient, NODE_ADDRESS, PressedNode, RunPhase};
 use crate::coverage::CoverageCounts;
 use crate::env::disk::{Corruption, SimDisk};
+use crate::env::memory::SimMemory;
 use crate::env::net;
 use crate::env::net::SimNetwork;
 use crate::env::object_store::SimObjectStore;
@@ -84,6 +85,7 @@ pub(crate) fn run(plan: &NodePlan, options: RunOptions) -> Outcome {
     let (event_log, findings) = options.observers();
     let until = options.until;
     let trace = SimTrace::new(event_log, findings.clone(), options);
+    super::prepare_sql_parser();
     let runtime = Runtime::with_seed_and_config(plan.seed, madsim::Config::default());
     let world = World::run(plan.clone(), findings.clone(), trace.clone(), until);
     let mut outcome =
@@ -98,6 +100,9 @@ pub(crate) fn run(plan: &NodePlan, options: RunOptions) -> Outcome {
 struct World {
     plan: NodePlan,
     disk: SimDisk,
+    memory: SimMemory,
+    /// The client that checks the refusals, if the node has a memory limit.
+    memory_client: Option<MemoryClient>,
     object_store: Option<SimObjectStore>,
     net: SimNetwork,
     process: Process,
@@ -133,8 +138,10 @@ impl World {
             .bucket
             .clone()
             .map(|plan| SimObjectStore::new(plan, store_rng, started_at, findings.clone()));
+        let memory = SimMemory::new(plan.memory_limit, findings.clone());
+        let memory_client = plan.memory_limit.map(|_| MemoryClient::new(findings.clone(), true));
         let process = Process::new(
-            disk.clone(),
+            (disk.clone(), memory.clone()),
             net.clone(),
             object_store.clone(),
             trace.clone(),
@@ -158,6 +165,8 @@ impl World {
         let mut world = Self {
             plan,
             disk,
+            memory,
+            memory_client,
             object_store,
             net,
             process,
@@ -183,6 +192,7 @@ impl World {
 
     fn start_clients(&mut self) {
         let seed = self.plan.seed;
+        let node = self.pressed_node();
         let clients = &mut self.clients;
         let mut client = |name: String| {
             let ip = format!("10.0.1.{}", clients.len() + 1).parse().expect("the address is valid");
@@ -223,6 +233,13 @@ impl World {
                 client::run_admin(self.ctx.clone(), plan, self.plan.topics, has_greedy_client, rng);
             client("administrator".to_owned()).spawn(task);
         }
+        if let Some(memory) = self.memory_client.clone() {
+            client("memory".to_owned()).spawn(memory.run(seed, move || vec![node.clone()]));
+        }
+    }
+
+    fn pressed_node(&self) -> PressedNode {
+        PressedNode { address: NODE_ADDRESS.to_owned(), token: None, memory: self.memory.clone() }
     }
 
     /// Runs the fault phase: injects each fault at its time, and restarts the process if it exits.
@@ -303,6 +320,9 @@ impl World {
             FaultKind::LostWrite { pick } => allowed = self.corrupt(Corruption::Lost, pick),
             FaultKind::BadSector { pick } => allowed = self.corrupt(Corruption::Sector, pick),
             FaultKind::Misdirect { pick } => allowed = self.corrupt(Corruption::Misdirected, pick),
+            FaultKind::Memory { level, for_ms } => {
+                allowed = self.memory.press(level, Duration::from_millis(for_ms)).is_some();
+            }
             FaultKind::Cut { for_ms } => {
                 net.clog_node(id);
                 run_after(for_ms, move || madsim::net::NetSim::current().unclog_node(id));
@@ -355,6 +375,8 @@ impl World {
         self.ctx.trace.log_world("all faults are healed");
         self.outcome.operations = self.ctx.history().operations();
         self.disk.heal();
+        self.memory.heal();
+        self.memory_client.iter().for_each(MemoryClient::stop);
         self.object_store.iter().for_each(SimObjectStore::heal);
         madsim::net::NetSim::current().unclog_node(self.node.id());
         self.run_until(self.started_at.elapsed() + Duration::from_millis(200)).await;
@@ -389,6 +411,10 @@ impl World {
         self.outcome.seen = history.seen;
         self.outcome.acknowledged = history.acknowledged;
         self.outcome.activity = history.activity.clone();
+        self.memory.audit();
+        if let Some(client) = &self.memory_client {
+            self.outcome.activity.extend(client.counts(std::slice::from_ref(&self.memory), &[]));
+        }
         self.outcome.starts = self.process.starts().load(Ordering::Relaxed);
         self.outcome.simulated = self.started_at.elapsed();
         let stored = self.outcome.stored;

@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::join;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka_protocol::messages::{FetchRequest, GroupId, OffsetFetchRequest};
+use sprawl_io::memory::Pressure;
 
 use super::batches::decode_batches;
-use super::client::{Client, Target};
+use super::client::{BACKOFF_MS, Client, Target};
 use super::connection::{text, topic_name};
 use super::{GROUP, INPUT, transactional_id};
 use crate::invariants::kafka::{EVEN_IDS, FetchedRecord, RESULTS, TopicPartition};
@@ -48,6 +50,22 @@ impl Client {
                 positions.insert(partition, page.next);
             }
         }
+    }
+
+    /// While a node's memory is exhausted, sends the same fetch as `rival`. The node starts both,
+    /// but the first response uses up its rate of reads, so it must withhold the other one.
+    pub(super) async fn read_in_pairs(mut self, mut rival: Self) {
+        while self.pause(BACKOFF_MS).await {
+            if self.is_memory_exhausted() {
+                let partition = self.rng.pick(&self.shared.partitions());
+                join(self.fetch(partition, 0), rival.fetch(partition, 0)).await;
+            }
+        }
+    }
+
+    fn is_memory_exhausted(&self) -> bool {
+        let machines = self.shared.endpoints.all();
+        machines.iter().any(|machine| machine.memory.pressure() == Pressure::Exhausted)
     }
 
     /// Fetches the offsets of all groups.
@@ -90,9 +108,11 @@ impl Client {
         let topic = FetchTopic::default()
             .with_topic(topic_name(partition.0))
             .with_partitions(vec![position]);
+        // A fetch that waits for more holds its records, while the memory for them may be taken.
+        let min_bytes = if self.is_memory_exhausted() { 1 << 20 } else { 1 };
         let request = FetchRequest::default()
             .with_max_wait_ms(100)
-            .with_min_bytes(1)
+            .with_min_bytes(min_bytes)
             .with_isolation_level(READ_COMMITTED)
             .with_topics(vec![topic]);
         let response = self.call(&Target::Leader(partition), &request).await?;

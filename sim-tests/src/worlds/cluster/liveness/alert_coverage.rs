@@ -146,7 +146,7 @@ const NOT_SIMULATED: &[(&str, AlertTest)] = &[
         },
     ),
     (
-        "Simulated nodes share the memory of one process",
+        "No lasting fault takes memory",
         AlertTest {
             alert: "MemoryRejections",
             metric: "sprawl_memory_rejections_total",

@@ -42,6 +42,7 @@ pub(super) struct Client {
 pub(super) struct Link {
     shared: MqttWorkload,
     connection: Connection,
+    pub(super) machine: usize,
     pub(super) index: ConnectionIndex,
     pub(super) options: SessionOptions,
     /// The Session Present flag.
@@ -124,6 +125,7 @@ impl Client {
         let mut link = Link {
             shared,
             connection,
+            machine,
             index,
             options,
             is_resumed: false,
