@@ -197,7 +197,7 @@ pub(super) const BUGS: &[PlantedBug] = &[
         .gate(Partitions),
     // A follower keeps its entries from an earlier epoch without checking where its log diverges
     // from the leader's.
-    cluster("earlier-reign-counts", "P3", "FollowerHoldsWhatItReports", &["few-nodes"])
+    cluster("earlier-epoch-counts", "P3", "FollowerHoldsWhatItReports", &["few-nodes"])
         .gate(Partitions),
     // A leader counts responses instead of followers, so a duplicate response counts twice.
     cluster("answers-counted", "P4", "InSyncHoldsCommitted", &["few-nodes"]).gate(Partitions),
@@ -721,9 +721,9 @@ pub(super) const BUGS: &[PlantedBug] = &[
     // A backup takes the partition's state when it reads it, instead of at its cut.
     cluster("state-taken-late", "BK3", "BackupIsConsistent", &["few-nodes", "backups"]),
     // The deletion of a backup also removes the objects that it shares with others.
-    cluster("shared-objects-deleted", "BK4", "BackupRestores", &["few-nodes", "backups"]),
+    cluster("shared-objects-deleted", "BK4", "BackupRestores", &["lean", "recovery-from-backup"]),
     // No node continues a restore whose node has died.
-    cluster("restore-not-resumed", "BK6", "BackupRestores", &["few-nodes", "backups"]),
+    cluster("restore-not-resumed", "BK6", "BackupRestores", &["lean", "recovery-from-backup"]),
     // A new follower of a restored partition replays the log instead of installing a snapshot.
     cluster("restored-log-replayed", "BK8", "ManifestLinear", &["few-nodes", "backups", "overlap"]),
     // A repair asks no replica but the leader.
