@@ -20,8 +20,10 @@ use crate::trace::RunOptions;
 use crate::worlds::cluster::mirror::{self, MirrorCounts, MirrorEvent, MirrorPlan};
 use crate::worlds::cluster::partitions::ageing::{self, AgeingPlan};
 use crate::worlds::cluster::partitions::{self, PartitionsPlan, TaskWorld};
+use crate::worlds::cluster::protocols::{self, ProtocolsPlan};
 use crate::worlds::cluster::{
-    ADAPTIVE, ClusterPlan, FeatureSet, MassFailurePlan, MassFailureStats, SEGMENTS, Scenario,
+    ADAPTIVE, ClusterPlan, FeatureSet, HttpOptions, MEMORY, MassFailurePlan, MassFailureStats,
+    SEGMENTS, Scenario,
 };
 use crate::worlds::gossip::{self, GossipPlan};
 use crate::worlds::storage::{self, StorageEvent, StoragePlan};
@@ -34,6 +36,10 @@ pub(crate) enum WorldKind {
     Node,
     /// A cluster with clients that change its metadata, publish and subscribe.
     Cluster,
+    /// A healthy cluster with one client, which draws HTTP requests.
+    Http,
+    /// Healthy nodes with one client, which draws Kafka requests or MQTT packets.
+    Protocols,
     /// A cluster that loses a third of its nodes.
     Third(Scenario),
     /// Replicated partitions on the state machines alone.
@@ -83,22 +89,25 @@ impl SeedSpec {
     pub(crate) fn validated(self) -> anyhow::Result<Self> {
         for feature in self.features.unwrap_or_default().iter() {
             match (self.kind, feature.name) {
-                (WorldKind::Cluster, _) | (WorldKind::Node, ADAPTIVE | SEGMENTS) => {}
-                (_, name @ (ADAPTIVE | SEGMENTS)) => {
+                (WorldKind::Cluster, _) | (WorldKind::Node, ADAPTIVE | MEMORY | SEGMENTS) => {}
+                (_, name @ (ADAPTIVE | MEMORY | SEGMENTS)) => {
                     bail!("--{name} requires --world node or cluster");
                 }
                 (_, name) => bail!("--{name} requires --world cluster"),
             }
         }
         match (self.kind, self.nodes) {
-            (WorldKind::Mirror | WorldKind::Storage | WorldKind::Gossip, _) => {
-                match self.short || self.calm || self.nodes.is_some() || self.chaos.is_some() {
-                    true => {
-                        Err(anyhow!("this world takes no --short, --profile, --nodes or --chaos"))
-                    }
-                    false => Ok(self),
-                }
+            (
+                WorldKind::Mirror | WorldKind::Protocols | WorldKind::Storage | WorldKind::Gossip,
+                _,
+            ) => match self.short || self.calm || self.nodes.is_some() || self.chaos.is_some() {
+                true => Err(anyhow!("this world takes no --short, --profile, --nodes or --chaos")),
+                false => Ok(self),
+            },
+            (WorldKind::Http, _) if self.short || self.chaos.is_some() => {
+                Err(anyhow!("--world http takes no --short or --chaos"))
             }
+            (WorldKind::Http, _) => self.case().validate().map(|()| self),
             (WorldKind::Ageing, None) if self.chaos.is_none() => Ok(self),
             (WorldKind::Ageing, _) => Err(anyhow!("--world ageing takes no --nodes or --chaos")),
             (WorldKind::Third(_), Some(nodes)) if nodes < 3 => {
@@ -155,6 +164,9 @@ impl SeedSpec {
                 plan.knobs.adaptive |= features.is_some_and(|set| set.contains(ADAPTIVE));
                 let has_segments = features.is_some_and(|set| set.contains(SEGMENTS));
                 plan.segments = has_segments.then(|| SegmentsPlan::of_seed(seed));
+                if features.unwrap_or_else(|| FeatureSet::of_seed(seed)).contains(MEMORY) {
+                    plan = plan.with_memory_pressure(calm);
+                }
                 TestCase::Node(plan)
             }
             WorldKind::Cluster => {
@@ -169,6 +181,9 @@ impl SeedSpec {
                     None => plan,
                 })
             }
+            WorldKind::Http => {
+                TestCase::Cluster(ClusterPlan::of_http_seed(seed, nodes.map(u32::from)))
+            }
             WorldKind::Partitions => {
                 let plan = PartitionsPlan::of_seed(seed, nodes.map(usize::from), calm);
                 TestCase::Partitions(plan.varied())
@@ -178,6 +193,7 @@ impl SeedSpec {
             }
             WorldKind::Ageing => TestCase::Ageing(AgeingPlan::of_seed(seed, short, calm)),
             WorldKind::Mirror => TestCase::Mirror(MirrorPlan::of_seed(seed)),
+            WorldKind::Protocols => TestCase::Protocols(ProtocolsPlan::of_seed(seed)),
             WorldKind::Storage => TestCase::Storage(StoragePlan::of_seed(seed)),
             WorldKind::Gossip => TestCase::Gossip(GossipPlan::new(gossip::Settings::of_seed(seed))),
             WorldKind::Third(scenario) => {
@@ -194,6 +210,8 @@ impl fmt::Display for SeedSpec {
         match self.kind {
             WorldKind::Node => {}
             WorldKind::Cluster => f.write_str(" --world cluster")?,
+            WorldKind::Http => f.write_str(" --world http")?,
+            WorldKind::Protocols => f.write_str(" --world protocols")?,
             WorldKind::Partitions => f.write_str(" --world partitions")?,
             WorldKind::Tasks(world) => write!(f, " --world {}", world.name())?,
             WorldKind::Ageing => f.write_str(" --world ageing")?,
@@ -236,6 +254,7 @@ pub(crate) enum TestCase {
     Partitions(PartitionsPlan),
     Ageing(AgeingPlan),
     Mirror(MirrorPlan),
+    Protocols(ProtocolsPlan),
     Storage(StoragePlan),
     Gossip(GossipPlan),
 }
@@ -244,6 +263,8 @@ pub(crate) enum TestCase {
 pub(crate) enum RunResult {
     Node(single_node::Outcome),
     Cluster(cluster::Outcome),
+    Http(cluster::Outcome, HttpOptions),
+    Protocols(cluster::Outcome),
     Third(cluster::Outcome, MassFailureStats),
     Partitions(cluster::Outcome),
     Tasks(cluster::Outcome, TaskWorld),
@@ -268,6 +289,10 @@ impl TestCase {
             plant();
             match self {
                 Self::Node(plan) => RunResult::Node(single_node::run(plan, options)),
+                Self::Cluster(plan) if plan.http.is_some() => {
+                    let (outcome, drawn) = cluster::run_http(plan, options);
+                    RunResult::Http(outcome, drawn)
+                }
                 Self::Cluster(plan) => RunResult::Cluster(cluster::run(plan, options)),
                 Self::Third(plan) => {
                     let (outcome, stats) = cluster::run_mass_failure(plan, options);
@@ -288,6 +313,7 @@ impl TestCase {
                     let (outcome, peaks) = ageing::run(plan, options);
                     RunResult::Ageing(outcome, peaks)
                 }
+                Self::Protocols(plan) => RunResult::Protocols(protocols::run(plan, options)),
                 Self::Storage(plan) => RunResult::Storage(storage::run(plan, options)),
                 Self::Gossip(plan) => RunResult::Gossip(gossip::run(plan, options)),
             }
@@ -302,6 +328,7 @@ impl TestCase {
             Self::Partitions(plan) => plan.validate(),
             Self::Ageing(plan) => plan.validate(),
             Self::Mirror(plan) => plan.validate(),
+            Self::Protocols(plan) => plan.validate(),
             Self::Storage(plan) => plan.validate(),
             Self::Gossip(plan) => plan.validate(),
             Self::Third(plan) => plan.validate(),
@@ -318,6 +345,7 @@ impl TestCase {
             Self::Partitions(_) => &PartitionsPlan::PARTS,
             Self::Ageing(_) => &AgeingPlan::PARTS,
             Self::Mirror(_) => &MirrorPlan::PARTS,
+            Self::Protocols(_) => &ProtocolsPlan::PARTS,
             Self::Storage(_) => &StoragePlan::PARTS,
             Self::Gossip(_) => &GossipPlan::PARTS,
         }
@@ -332,6 +360,7 @@ impl TestCase {
             Self::Third(_)
             | Self::Ageing(_)
             | Self::Mirror(_)
+            | Self::Protocols(_)
             | Self::Storage(_)
             | Self::Gossip(_) => {}
         }
@@ -348,7 +377,7 @@ impl TestCase {
             }
             Self::Partitions(plan) => plan.faults.retain(|fault| fault.at_ms <= plan.chaos_ms),
             Self::Gossip(plan) => plan.prune_faults(),
-            Self::Ageing(_) | Self::Mirror(_) | Self::Storage(_) => {}
+            Self::Ageing(_) | Self::Mirror(_) | Self::Protocols(_) | Self::Storage(_) => {}
         }
     }
 
@@ -359,6 +388,7 @@ impl TestCase {
             Self::Cluster(plan) => (plan.faults.len(), plan.starts_ms.len()),
             Self::Third(plan) => (plan.struck.len(), plan.cluster.starts_ms.len()),
             Self::Mirror(plan) => (plan.faults.len(), 2 * mirror::NODES),
+            Self::Protocols(plan) => (plan.restarts.len(), plan.nodes),
             Self::Partitions(plan) => (plan.faults.len(), plan.nodes),
             Self::Ageing(_) | Self::Storage(_) => (0, 1),
             Self::Gossip(plan) => plan.size(),
@@ -374,6 +404,7 @@ impl TestCase {
             Self::Partitions(plan) => &mut plan.seed,
             Self::Ageing(plan) => &mut plan.seed,
             Self::Mirror(plan) => &mut plan.seed,
+            Self::Protocols(plan) => &mut plan.seed,
             Self::Storage(plan) => &mut plan.seed,
             Self::Gossip(plan) => &mut plan.settings.seed,
         }
@@ -395,9 +426,11 @@ impl TestCase {
             }
             Self::Ageing(plan) => format!("ageing-{}", plan.seed),
             Self::Mirror(plan) => format!("mirror-{}", plan.seed),
+            Self::Protocols(plan) => format!("protocols-{}", plan.seed),
             Self::Storage(plan) => format!("storage-{}", plan.seed),
             Self::Gossip(plan) => format!("gossip-{}", plan.settings.seed),
             Self::Node(plan) => format!("node-{}", plan.seed),
+            Self::Cluster(plan) if plan.http.is_some() => format!("http-{}", plan.seed),
             Self::Cluster(plan) => format!("cluster-{}", plan.seed),
             Self::Third(plan) => {
                 let nodes = plan.cluster.starts_ms.len();
@@ -423,6 +456,7 @@ fn locate_error(text: &str) -> Option<String> {
         "partitions" => error_of::<PartitionsPlan>(plan),
         "ageing" => error_of::<AgeingPlan>(plan),
         "mirror" => error_of::<MirrorPlan>(plan),
+        "protocols" => error_of::<ProtocolsPlan>(plan),
         "storage" => error_of::<StoragePlan>(plan),
         "gossip" => error_of::<GossipPlan>(plan),
         _ => None,
@@ -438,6 +472,8 @@ impl RunResult {
             | Self::Third(outcome, _)
             | Self::Partitions(outcome)
             | Self::Tasks(outcome, _)
+            | Self::Http(outcome, _)
+            | Self::Protocols(outcome)
             | Self::Ageing(outcome, _)
             | Self::Mirror(outcome, _) => &outcome.violations,
             Self::Storage(outcome) => &outcome.violations,
@@ -461,6 +497,8 @@ impl RunResult {
             | Self::Third(..)
             | Self::Partitions(_)
             | Self::Tasks(..)
+            | Self::Http(..)
+            | Self::Protocols(_)
             | Self::Ageing(..)
             | Self::Gossip(_) => None,
         }
@@ -474,6 +512,8 @@ impl RunResult {
             }
             Self::Node(_)
             | Self::Third(..)
+            | Self::Http(..)
+            | Self::Protocols(_)
             | Self::Ageing(..)
             | Self::Mirror(..)
             | Self::Storage(_)
@@ -488,6 +528,8 @@ impl RunResult {
             Self::Cluster(outcome)
             | Self::Partitions(outcome)
             | Self::Tasks(outcome, _)
+            | Self::Http(outcome, _)
+            | Self::Protocols(outcome)
             | Self::Ageing(outcome, _)
             | Self::Mirror(outcome, _) => outcome.operations,
             Self::Storage(outcome) => outcome.steps,
@@ -503,6 +545,8 @@ impl RunResult {
             // The sweeps of these worlds check their events over many runs.
             Self::Partitions(_)
             | Self::Tasks(..)
+            | Self::Http(..)
+            | Self::Protocols(_)
             | Self::Ageing(..)
             | Self::Mirror(..)
             | Self::Storage(_)
@@ -525,6 +569,8 @@ impl RunResult {
             | Self::Third(outcome, _)
             | Self::Partitions(outcome)
             | Self::Tasks(outcome, _)
+            | Self::Http(outcome, _)
+            | Self::Protocols(outcome)
             | Self::Ageing(outcome, _)
             | Self::Mirror(outcome, _) => &outcome.reached,
             Self::Storage(_) | Self::Gossip(_) => &NONE,
@@ -539,6 +585,8 @@ impl RunResult {
             | Self::Third(outcome, _)
             | Self::Partitions(outcome)
             | Self::Tasks(outcome, _)
+            | Self::Http(outcome, _)
+            | Self::Protocols(outcome)
             | Self::Ageing(outcome, _)
             | Self::Mirror(outcome, _) => (outcome.chain, outcome.events),
             Self::Storage(outcome) => outcome.chain,
@@ -557,6 +605,8 @@ mod tests {
         let kinds = [
             Node,
             Cluster,
+            WorldKind::Http,
+            WorldKind::Protocols,
             Third(Scenario::default()),
             Partitions,
             Ageing,

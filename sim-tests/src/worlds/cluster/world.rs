@@ -14,6 +14,7 @@ use super::groups::GroupWorkload;
 use super::kafka::KafkaWorkload;
 use super::lifecycle::LifecycleWorkload;
 use super::machine::{Machine, MachineState};
+use super::memory::MemoryWorkload;
 use super::messaging::{MessageHistory, SubscriberCounts, Subscribers};
 use super::metadata_clients::MetadataHistory;
 use super::mqtt::MqttWorkload;
@@ -23,6 +24,7 @@ use super::replicas::ReplicaChecker;
 use super::schemas::SchemasWorkload;
 use super::security::SecurityWorkload;
 use super::streams::StreamsWorkload;
+use super::waits::WaitChecks;
 use super::{Outcome, final_checks, load_reports, metadata_clients, size_reports};
 use crate::env::net::{LinkConfig, SimNetwork};
 use crate::env::object_store::SimObjectStore;
@@ -74,6 +76,8 @@ pub(super) struct World {
     pub(super) connectors: Option<ConnectorsWorkload>,
     pub(super) schemas: Option<SchemasWorkload>,
     pub(super) backups: Option<BackupWorkload>,
+    pub(super) waits: Option<WaitChecks>,
+    pub(super) memory: Option<MemoryWorkload>,
     pub(super) replicas: ReplicaChecker,
     pub(super) outcome: Outcome,
     /// Raft members whose disks were destroyed.
@@ -200,6 +204,8 @@ impl World {
             connectors,
             schemas,
             backups: None,
+            waits: None,
+            memory: None,
             replicas,
             outcome: Outcome::default(),
             destroyed: Default::default(),
@@ -336,6 +342,7 @@ impl World {
         self.mqtt.iter().for_each(MqttWorkload::start);
         self.streams.iter().for_each(StreamsWorkload::start);
         self.connectors.iter().for_each(ConnectorsWorkload::start);
+        self.memory = MemoryWorkload::start(self);
         self.schemas.iter().for_each(SchemasWorkload::start);
         self.backups = self.plan.backups.then(|| BackupWorkload::start(self));
     }
@@ -381,6 +388,7 @@ impl World {
 
     fn supervise(&mut self) {
         self.observer.log_cuts(self.machines.len(), || self.net.cut_links());
+        self.watch_health();
         self.upgrade();
         self.roll_out_tls();
         for machine in &self.machines {
@@ -427,6 +435,7 @@ impl World {
         self.outcome.stored_before_healing = self.messages.counts().0;
         self.outcome.healed_while_moving = self.is_address_change_pending();
         self.endpoints.close();
+        self.memory.iter().for_each(MemoryWorkload::stop);
         self.observer.count_marks(false);
         self.deferred_faults.clear();
         self.active_faults.drain(..).for_each(|fault| fault.abort());
@@ -434,6 +443,7 @@ impl World {
         self.object_store.iter().for_each(SimObjectStore::heal);
         for machine in &self.machines {
             machine.disk().heal();
+            machine.memory.heal();
             machine.upgrade();
             match machine.state() {
                 // The process is either paused or dead.
@@ -464,6 +474,7 @@ impl World {
 
     /// Kills all machines, and collects the statistics of the run.
     pub(super) async fn finish(mut self) -> Outcome {
+        self.end_wait_checks();
         if let Some(security) = &self.security {
             security.kill_clients();
             self.outcome.security = security.deployment.counts();
@@ -476,6 +487,7 @@ impl World {
             self.connectors.iter().flat_map(ConnectorsWorkload::finish).collect();
         self.outcome.schemas = self.schemas.iter().flat_map(SchemasWorkload::finish).collect();
         self.outcome.backups = self.backups.iter().flat_map(BackupWorkload::finish).collect();
+        self.outcome.memory = self.memory.iter().flat_map(|one| one.finish(&self)).collect();
         self.outcome.workloads = self.plan.workloads();
         for machine in &self.machines {
             machine.kill(false);

@@ -43,6 +43,7 @@ pub(super) use room_returns::LOCAL_RETENTION_MIN;
 
 use super::ending::Ending;
 use super::machine::Machine;
+use super::memory::MemoryWorkload;
 use super::world::World;
 
 /// Time limit for all nodes to register and reach the same view.
@@ -66,6 +67,8 @@ pub(super) async fn run(world: &mut World) {
     }
     world.writable_at = world.began.elapsed();
     direct_links_return::wait(world).await;
+    MemoryWorkload::verify(world).await;
+    world.begin_wait_checks();
     backup_restores::begin_last_backup(world).await;
     registry_serves::stop_workload(world).await;
     rotation_finishes::stop_workload(world).await;
@@ -76,7 +79,9 @@ pub(super) async fn run(world: &mut World) {
     groups_settle::drain_workload(world).await;
     backup_restores::await_last_backup(world).await;
     operations_finish::await_clients(world).await;
+    world.start_wait_probes();
     no_oscillation::settle(world).await;
+    world.await_wait_probes().await;
     if world.plan.ends_with(Ending::Idle) {
         no_oscillation::stay_idle(world).await;
     }
