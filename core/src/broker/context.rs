@@ -20,7 +20,7 @@ use super::options::ShardOptions;
 use super::range_calls::RangeCalls;
 use super::read_ahead::ReadAhead;
 use super::replication::{Action, SourcePolicy, TransferSlots};
-use super::request::{ReplyTo, Response};
+use super::request::{AckToken, ReplyTo, Response};
 use super::status::{AdaptiveCounters, Counters, QueueCounters};
 use crate::cluster::ClusterClock;
 use crate::cluster::metadata::View;
@@ -217,6 +217,8 @@ pub(crate) struct ShardResources {
     /// Settle requests that no longer wait for a leader handover, each with whether it succeeded
     /// (`false` if the outcome is unknown).
     pub(crate) settlements: VecDeque<(RequestId, bool)>,
+    /// Pulls whose disk reads found nothing to deliver. They go on to the shard's other partitions.
+    pub(in crate::broker) fruitless_pulls: VecDeque<FruitlessPull>,
     next_read: ReadId,
     /// The number of object store operations started so far, which is also the id of the latest.
     archive_operations: u64,
@@ -531,6 +533,17 @@ pub(in crate::broker) struct PendingPull {
     /// Messages that compaction replaced with newer ones of the same key.
     pub(crate) superseded: BTreeSet<Offset>,
     pub(crate) round: PullRound,
+    /// The last token that a group member received from each partition.
+    pub(super) received: Vec<AckToken>,
+}
+
+/// A pull for which one partition has read messages from the disk, but delivered none.
+#[derive(Debug)]
+pub(in crate::broker) struct FruitlessPull {
+    pub(super) reply: ReplyTo,
+    pub(super) subscription: SubscriptionId,
+    pub(super) round: PullRound,
+    pub(super) received: Vec<AckToken>,
 }
 
 impl PendingPull {

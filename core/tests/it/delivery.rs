@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use sprawl_core::broker::ShardOptions;
 use sprawl_core::broker::log::{PublishOptions, PublishRequest};
 use sprawl_core::broker::request::{AckToken, FetchFrom, Request, Response, Routed, Settlement};
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
@@ -12,7 +13,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
 use sprawl_core::time::WallTime;
 
-use crate::harness::{Disk, Node, published, subscription, topic};
+use crate::harness::{Disk, Node, draft, published, subscription, topic};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -195,6 +196,30 @@ fn filter_skips_non_matching_messages() {
     node.sync();
     let mut node = node.crash();
     assert_eq!(offsets(&mut node), [0; 0], "skipped messages are not delivered after a restart");
+}
+
+#[test]
+fn pull_goes_on_to_other_partitions_after_a_disk_read_without_a_match() {
+    for key in ["a", "b", "c", "d"] {
+        let mut node = Node::start(Disk::default());
+        let patch = ConfigPatch { partitions: Some(8), ..ConfigPatch::default() };
+        node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
+        node.sync();
+        let filter = Filter { key: Some(Condition::Exists(true)), headers: Vec::new() };
+        let delivery = DeliveryPatch { filter: Some(filter), ..DeliveryPatch::default() };
+        node.subscribe_to(topic().into(), StartFrom::Earliest, delivery);
+        node.sync();
+        for number in 0..40 {
+            node.publish(&format!("m-{number}"));
+        }
+        let mut wanted = draft("wanted");
+        wanted.envelope.key = Some(key.to_owned());
+        node.publish_draft(wanted, PublishOptions::default());
+        node.sync();
+
+        let mut node = node.crash_with(ShardOptions { cache_bytes: 1, ..ShardOptions::default() });
+        assert_eq!(node.pull().len(), 1, "key {key}");
+    }
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Partition;
-use crate::broker::context::{Context, PendingPull, PullRound, ReadPurpose};
+use crate::broker::context::{Context, FruitlessPull, PendingPull, PullRound, ReadPurpose};
 use crate::broker::delivery::{CompletedRead, ConsumerId, PullOrigin};
 use crate::broker::expansions::PageRequest;
 use crate::broker::log::{CacheRead, Record};
@@ -31,11 +31,11 @@ impl Partition {
         ctx: &mut Context<'_>,
     ) -> bool {
         let until = ctx.now.since_start + SCAN_TIMEOUT;
-        let received = received.iter().find(|token| token.partition == self.log.view.id);
-        let received = received.map(|token| (token.offset, token.attempt));
-        let origin = PullOrigin { member: consumer.member, received, prefetch };
+        let last = received.iter().find(|token| token.partition == self.log.view.id);
+        let last = last.map(|token| (token.offset, token.attempt));
+        let origin = PullOrigin { member: consumer.member, received: last, prefetch };
         let round = PullRound { count_max, read_max: count_max, until, origin };
-        self.pull_rounds(reply, &consumer.subscription, round, ctx)
+        self.pull_rounds(reply, &consumer.subscription, round, received, ctx)
     }
 
     /// Reads growing batches until a message is deliverable or a disk read is needed.
@@ -44,6 +44,7 @@ impl Partition {
         reply: ReplyTo,
         id: &SubscriptionId,
         mut round: PullRound,
+        received: &[AckToken],
         ctx: &mut Context<'_>,
     ) -> bool {
         loop {
@@ -63,6 +64,7 @@ impl Partition {
                 records: Vec::new(),
                 superseded: BTreeSet::new(),
                 round,
+                received: received.to_vec(),
             };
             let Some(pull) = self.read_ranges(Box::new(pull), ctx) else {
                 return true;
@@ -104,16 +106,20 @@ impl Partition {
     }
 
     /// Responds with the messages read, or starts another round if none of them is deliverable.
-    pub(super) fn finish_pull(&mut self, pull: PendingPull, ctx: &mut Context<'_>) {
+    /// If the partition has no more, the pull goes on to the shard's other partitions.
+    pub(super) fn finish_pull(&mut self, mut pull: PendingPull, ctx: &mut Context<'_>) {
         let reply = pull.reply;
         let subscription = pull.subscription.clone();
         let next = pull.round.next();
+        let received = std::mem::take(&mut pull.received);
         if self.try_deliver(pull, ctx) {
             return;
         }
-        let is_late = next.until <= ctx.now.since_start;
-        if is_late || !self.pull_rounds(reply, &subscription, next, ctx) {
+        if next.until <= ctx.now.since_start {
             ctx.respond(reply, Response::Pulled(Vec::new()));
+        } else if !self.pull_rounds(reply, &subscription, next, &received, ctx) {
+            let pull = FruitlessPull { reply, subscription, round: next, received };
+            ctx.resources.fruitless_pulls.push_back(pull);
         }
     }
 

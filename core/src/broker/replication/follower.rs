@@ -210,7 +210,7 @@ impl Replication {
         let commit = ctx.replica.commit();
         let divergence = match replica.damaged() {
             Some(_) => Divergence::Unknown,
-            None if is_planted("earlier-reign-counts") => Divergence::After(replica.last()),
+            None if is_planted("earlier-epoch-counts") => Divergence::After(replica.last()),
             None => match find_divergence(&replica.epochs(), replica.last(), starts) {
                 // Committed entries cannot be truncated, so a snapshot replaces the log.
                 Divergence::After(at) if at < commit && is_overruled => Divergence::Unknown,

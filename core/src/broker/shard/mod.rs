@@ -383,6 +383,7 @@ impl Shard {
         // original, which may make room for a waiting pull.
         loop {
             self.release_settlements(ctx);
+            self.resume_fruitless_pulls(ctx);
             self.log_watches
                 .complete(&self.partitions, &mut self.resources.context(ctx.now, ctx.effects));
             self.deliver_responses(ctx);
@@ -397,6 +398,7 @@ impl Shard {
                 && !has_notified
                 && resources.responses.is_empty()
                 && resources.settlements.is_empty()
+                && resources.fruitless_pulls.is_empty()
                 && !self.log_watches.has_ready()
             {
                 break;

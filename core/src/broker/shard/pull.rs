@@ -21,6 +21,7 @@ use super::placement::Placement;
 use super::pull_state::{ActivePull, Poll, PullSource, PullStep};
 use super::watchers::Watchers;
 use super::{InputContext, Shard};
+use crate::broker::context::FruitlessPull;
 use crate::broker::delivery::ConsumerId;
 use crate::broker::event::{Message, ShardEffect};
 use crate::broker::request::{ReplyTo, Response};
@@ -220,6 +221,18 @@ impl Shard {
                 self.reject(reply, Refused::NotReady, ctx);
             }
             None => self.respond(reply, Response::Pulled(Vec::new()), ctx),
+        }
+    }
+
+    /// Polls this shard again for the pulls whose disk reads found nothing to deliver, as when a
+    /// filter has skipped all of it. Another partition may have messages.
+    pub(super) fn resume_fruitless_pulls(&mut self, ctx: &mut InputContext<'_>) {
+        while let Some(pull) = self.resources.fruitless_pulls.pop_front() {
+            let FruitlessPull { reply, subscription: id, round, received } = pull;
+            let subscription = round.origin.member.map_or_else(|| id.clone(), |one| id.member(one));
+            let prefetch = round.origin.prefetch;
+            let poll = Poll { subscription, count_max: round.count_max, received, prefetch };
+            self.poll_local(reply, &poll, ctx);
         }
     }
 

@@ -472,6 +472,10 @@ impl Kafka {
                 reads.push((at, LocalRequest::Read(*id, read)));
             }
         }
+        // Only a read shows that an offset is beyond the end. Such reads return no bytes, and go
+        // first, so that a response that other partitions fill still has their errors.
+        let is_within = |one: &Progress| one.read.next <= one.read.bounds.end;
+        reads.sort_by_key(|(at, _)| slots[*at].as_ref().is_ok_and(is_within));
         let reads = stream::iter(reads).map(|(at, read)| self.read_slot(at, read));
         let mut pages = reads.buffered(concurrent_reads);
         let mut is_full = false;

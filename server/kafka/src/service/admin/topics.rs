@@ -8,6 +8,7 @@ use sprawl_core::cluster::metadata::{DeletionRule, SettingUpdate, TopicBasis, Vi
 use sprawl_core::cluster::topic::{PARTITIONS_MAX, Resize, Routing, TopicConfig};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, TopicName};
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 use sprawl_server_service::audit::check_resizable;
 use sprawl_server_service::authorization::Need;
 use sprawl_server_service::topics::topic_change::incomplete;
@@ -52,6 +53,10 @@ impl Kafka {
         self.authorize_creation(caller, name)?;
         check_not_reserved(caller.protocol, name)
             .map_err(|error| AdminError::Name(error.to_string()))?;
+        // Below level 11, a plan from outdated defaults needs a second change, which a crash omits.
+        if self.service.view().level < SAFE_DEFAULTS_LEVEL {
+            self.service.sync_catalog().await?;
+        }
         let exists = |view: &View| view.topics.contains_key(name);
         if exists(&*self.view_confirmed_if(exists).await?) {
             return Err(Refused::TopicExists(name.clone()).into());

@@ -322,6 +322,13 @@ impl MqttSession {
         let mut granted = Vec::new();
         let mut with_retained = Vec::new();
         let mut has_system = false;
+        // No delivery has moved the cursors past the messages that No Local left out. Unless they
+        // are saved now, the next connection would pass those messages to the new subscriptions.
+        if let Some(stream) = &mut self.outbound.stream
+            && self.subscriptions.iter().any(|one| one.options.no_local)
+        {
+            stream.cursor.touch();
+        }
         for one in accepted {
             granted.push(one.map(|(subscription, retained)| {
                 self.outbound.stop_filter(&subscription.filter);
