@@ -27,6 +27,8 @@ pub(crate) const FETCH_BYTES_MAX: Limit<usize> =
 
 /// The maximum number of partitions that one fetch reads at once.
 const CONCURRENT_READS_MAX: usize = 4;
+/// The time between two watches of a partition that this node does not serve.
+const UNSERVED_PAUSE: Duration = Duration::from_millis(10);
 
 /// The size of a page of a search by time, in bytes.
 const SEARCH_PAGE_BYTES: Limit<usize> =
@@ -199,6 +201,11 @@ impl Kafka {
         let watcher =
             Watcher { reader, isolation: Isolation::ReadCommitted, accepts_follower: false };
         self.update_bounds(&mut slots, watcher, wait, Instant::now() + wait).await;
+        // A watch of a partition that is not served ends at once. A caller that may not read now,
+        // such as for lack of memory, does not meet that error, and would watch again at once.
+        if slots.iter().any(|slot| matches!(slot, Err(ReadError::Failed(_)))) {
+            sleep_until(Instant::now() + wait.min(UNSERVED_PAUSE)).await;
+        }
         for (end, slot) in ends.values_mut().zip(slots) {
             if let Ok(Progress { read: PartitionRead { bounds, .. }, .. })
             | Err(ReadError::OutOfRange(bounds)) = slot
