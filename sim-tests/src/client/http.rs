@@ -10,8 +10,11 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use serde_json::Value;
+use sprawl_server_formats::duration;
 use sprawl_server_service::net::lazy_flush::LazyFlush;
 use tokio::net::TcpStream;
+
+use crate::invariants::waits::{HTTP_REQUEST, timed};
 
 /// The address of the node's HTTP API.
 pub(crate) const NODE_ADDRESS: &str = "10.0.0.1:9070";
@@ -128,9 +131,11 @@ impl HttpClient {
             request = request.header("authorization", format!("Bearer {token}"));
         }
         for (name, value) in headers {
-            request = request.header(name, value);
+            request = request.header(name, value.as_bytes());
         }
-        let request = request.header("content-type", "application/json");
+        if !headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("content-type")) {
+            request = request.header("content-type", "application/json");
+        }
         let request = request.body(Full::new(body)).ok()?;
         if self.sender.as_ref().is_none_or(SendRequest::is_closed) {
             let stream = TcpStream::connect(address).await.ok()?;
@@ -144,6 +149,13 @@ impl HttpClient {
         }
         let sender = self.sender.as_mut()?;
         sender.ready().await.ok()?;
-        sender.send_request(request).await.ok()
+        let what = || format!("the response to {method} {path}");
+        timed(HTTP_REQUEST, asked_wait(path), what, sender.send_request(request)).await.ok()
     }
+}
+
+/// Returns the time for which a request asks the node to wait for a message.
+fn asked_wait(path: &str) -> Duration {
+    let wait = path.split(['?', '&']).skip(1).find_map(|pair| pair.strip_prefix("wait="));
+    wait.and_then(|text| duration::parse(text).ok()).unwrap_or_default()
 }

@@ -72,6 +72,12 @@ impl SimNetwork {
         self.lock().cut_links()
     }
 
+    /// Returns whether an open connection is stalled, or has been slower than the usual latency
+    /// since the last call.
+    pub(crate) fn take_delayed(&self) -> bool {
+        self.lock().take_delayed()
+    }
+
     /// Cuts all links between two groups of machines, in both directions.
     #[cfg(test)]
     pub(crate) fn partition(&self, some: &[IpAddr], others: &[IpAddr]) {

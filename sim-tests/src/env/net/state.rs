@@ -91,6 +91,8 @@ pub(super) struct NetworkState {
     events: EventQueue<Event>,
     /// The last serial number given to a process.
     last_serial: u64,
+    /// The arrival of the last segment that takes longer than the usual latency.
+    delayed_until: Option<Instant>,
 }
 
 impl NetworkState {
@@ -107,6 +109,7 @@ impl NetworkState {
             connections: Vec::new(),
             events: EventQueue::new(),
             last_serial: 0,
+            delayed_until: None,
         }
     }
 
@@ -121,6 +124,15 @@ impl NetworkState {
 
     pub(super) fn cut_links(&self) -> Vec<(IpAddr, IpAddr)> {
         self.links.iter().filter(|(_, config)| config.cut).map(|(link, _)| *link).collect()
+    }
+
+    pub(super) fn take_delayed(&mut self) -> bool {
+        let was_delayed = self.delayed_until.is_some();
+        self.delayed_until.take_if(|until| *until <= Instant::now());
+        let is_stalled = |ends: &[ConnectionEnd; 2]| {
+            ends.iter().any(|end| end.stall.is_some()) && ends.iter().all(|end| !end.dropped)
+        };
+        was_delayed || self.connections.iter().flatten().any(|connection| is_stalled(&connection.0))
     }
 
     fn link(&self, from: SocketAddr, to: SocketAddr) -> LinkConfig {
@@ -269,6 +281,9 @@ impl NetworkState {
         let mut due = Instant::now() + transmission + link.delay(&mut self.rng);
         if link.sample_loss(&mut self.rng) {
             due += retransmit_delay();
+        }
+        if due > Instant::now() + Duration::from_micros(self.default_link.latency_us.1) {
+            self.delayed_until = self.delayed_until.max(Some(due));
         }
         let Some(end) = self.end(end_id) else { return };
         if end.error.is_some() {

@@ -848,11 +848,11 @@ pub(super) const BUGS: &[PlantedBug] = &[
     // A restored cursor is not cut to the restored end.
     cluster("restored-cursor-beyond-end", "O6", "RecoveryMatchesArchive", &["lean", "recovery"]),
     // A waiting read is woken only by the message after the one that it waits for.
-    cluster("read-wakes-one-message-late", "R1", "DeliveredWithin", &["lean"]),
+    cluster("read-wakes-one-message-late", "R1", "DeliveredWithin", &["lean"]).gate(Own),
     // A waiting pull does not watch other nodes, and so finds their messages only when repeated.
-    cluster("pull-watches-no-node", "S12", "DeliveredWithin", &["lean"]),
+    cluster("pull-watches-no-node", "S12", "DeliveredWithin", &["lean"]).gate(Own),
     // The timer of a redelivery fires two seconds late.
-    cluster("retry-timer-fires-late", "S4", "DeliveredWithin", &["lean"]),
+    cluster("retry-timer-fires-late", "S4", "DeliveredWithin", &["lean"]).gate(Own),
     // A new record does not end the wait of a Kafka fetch.
     cluster("kafka-fetch-not-woken", "Y5", "DeliveredWithin", &["lean", "kafka"]),
     // The end of a transaction does not wake the pulls that wait for its messages.
@@ -862,7 +862,7 @@ pub(super) const BUGS: &[PlantedBug] = &[
     // A notice for an MQTT connection waits for the end of its node's long poll.
     cluster("mqtt-notice-not-urgent", "H3", "DeliveredWithin", &["lean", "mqtt"]),
     // A request for something that does not exist always waits for the timeout of a lagging view.
-    cluster("absence-awaits-timeout", "R1", "AnsweredWithin", &["lean", "schemas"]),
+    cluster("absence-awaits-timeout", "R1", "AnsweredWithin", &["lean", "schemas"]).gate(Own),
     // A node accepts publishes although its memory is exhausted.
     node("exhausted-node-accepts-publishes", "L6", "MemoryLimitHolds", &["memory"]),
     // A node accepts new topics, subscriptions and queries under high memory pressure.

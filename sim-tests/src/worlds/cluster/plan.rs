@@ -203,7 +203,7 @@ pub(crate) struct ClusterPlan {
     /// Older saved plans have this field. It has no effect.
     #[serde(default, rename = "is_strict", skip_serializing)]
     pub(crate) _is_strict: bool,
-    /// Set if the waits in healthy periods are checked. Every seed sets it.
+    /// Set if the waits in healthy periods are checked, as in every seed of this world.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) waits: Option<WaitsPlan>,
     pub(crate) chaos_ms: u64,
@@ -311,7 +311,7 @@ impl ClusterPlan {
             backlog: None,
             is_lean: false,
             _is_strict: false,
-            waits: WaitsPlan::of_seed(seed),
+            waits: None,
             chaos_ms: CHAOS_MS,
             faults: if calm { Vec::new() } else { faults(seed) },
         };

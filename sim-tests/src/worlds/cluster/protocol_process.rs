@@ -6,7 +6,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use sprawl_io::call::ExitReason;
 use sprawl_io::handle::NodeHandle;
 use sprawl_server::serve::{self as server, Listeners};
-use sprawl_server_service::settings::{AdvertisedAddress, Features, Limits, Settings};
+use sprawl_server_service::settings::{
+    AdvertisedAddress, Features, Limits, MonitorSettings, Settings,
+};
 use tokio::net::TcpListener;
 
 use super::plan::ClusterPlan;
@@ -17,6 +19,9 @@ pub(super) const MQTT_PORT: u16 = 1_883;
 
 /// Whether the plan has clients that connect to this process.
 pub(super) fn is_needed(plan: &ClusterPlan) -> bool {
+    if plan.memory_limit.is_some() || plan.http.is_some() {
+        return true;
+    }
     let is_monitored = !plan.lasting.is_empty();
     let uses_http =
         is_monitored || plan.streams.is_some() || plan.schemas.is_some() || plan.backups;
@@ -46,8 +51,12 @@ pub(super) async fn serve_clients(
     plan: &ClusterPlan,
     host: IpAddr,
     entropy: [u8; 32],
-    features: Features,
+    mut features: Features,
 ) -> Infallible {
+    if plan.waits.is_some() || plan.http.is_some() && plan.starts_ms.len() > 1 {
+        // Through the monitor, a node asks the others whether its view lags.
+        features.monitor = Some(MonitorSettings::default());
+    }
     let mut listeners = Listeners::new(bind(HTTP_PORT).await);
     if plan.kafka.is_some() {
         let address = AdvertisedAddress { host: host.to_string(), port: KAFKA_PORT };

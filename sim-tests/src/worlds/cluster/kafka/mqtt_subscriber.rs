@@ -5,18 +5,17 @@ use std::net::SocketAddr;
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use rmqtt_codec::MqttPacket;
 use rmqtt_codec::types::QoS;
-use rmqtt_codec::v3::{Codec, Connect, ConnectAckReason, Packet, SubscribeReturnCode};
+use rmqtt_codec::v3::{Connect, ConnectAckReason, Packet, SubscribeReturnCode};
 use sprawl_server_mqtt::MqttRule;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_util::codec::{Decoder, Encoder};
 
 use super::batches::{MQTT_PREFIX, record_id};
 use super::client::{BACKOFF_MS, Client};
 use crate::invariants::kafka::{Reader, SPLIT};
+use crate::worlds::cluster::mqtt::connection::Connection;
 use crate::worlds::cluster::protocol_process::MQTT_PORT;
 
 /// Time without a packet after which the client tries another node.
@@ -27,29 +26,14 @@ pub(in crate::worlds::cluster) fn mqtt_rule() -> MqttRule {
     format!("{MQTT_PREFIX}#={SPLIT}").parse().expect("the rule is valid")
 }
 
-struct Connection {
-    stream: TcpStream,
-    codec: Codec,
-    received: BytesMut,
+async fn send(link: &mut Connection, packet: Packet) -> Option<()> {
+    link.send_packet(MqttPacket::V3(packet)).await
 }
 
-impl Connection {
-    async fn send(&mut self, packet: Packet) -> Option<()> {
-        let mut bytes = BytesMut::new();
-        self.codec.encode(packet, &mut bytes).expect("the packet is valid");
-        self.stream.write_all(&bytes).await.ok()?;
-        self.stream.flush().await.ok()
-    }
-
-    async fn receive(&mut self) -> Option<Packet> {
-        loop {
-            let decoded = self.codec.decode(&mut self.received);
-            if let Some((packet, _)) = decoded.expect("the broker's packet is valid") {
-                return Some(packet);
-            }
-            let read = timeout(IDLE_TIMEOUT, self.stream.read_buf(&mut self.received));
-            read.await.ok()?.ok().filter(|bytes| *bytes > 0)?;
-        }
+async fn receive(link: &mut Connection) -> Option<Packet> {
+    match timeout(IDLE_TIMEOUT, link.receive_packet()).await.ok()?? {
+        MqttPacket::V3(packet) => Some(packet),
+        MqttPacket::V5(_) | MqttPacket::Version(_) => unreachable!("the codec has a version"),
     }
 }
 
@@ -65,8 +49,7 @@ impl Client {
 
     async fn run_mqtt_connection(&mut self) -> Option<()> {
         let address = SocketAddr::new(self.pick_host()?, MQTT_PORT);
-        let stream = timeout(IDLE_TIMEOUT, TcpStream::connect(address)).await.ok()?.ok()?;
-        let mut link = Connection { stream, codec: Codec::default(), received: BytesMut::new() };
+        let mut link = Connection::open(address, false).await?;
         let connect = Connect {
             clean_session: false,
             client_id: "kafka-subscriber".into(),
@@ -74,9 +57,9 @@ impl Client {
             password: self.shared.token.map(Bytes::from),
             ..Connect::default()
         };
-        link.send(Packet::Connect(Box::new(connect))).await?;
+        send(&mut link, Packet::Connect(Box::new(connect))).await?;
         loop {
-            match link.receive().await? {
+            match receive(&mut link).await? {
                 Packet::ConnectAck(ack)
                     if ack.return_code != ConnectAckReason::ConnectionAccepted =>
                 {
@@ -84,8 +67,11 @@ impl Client {
                 }
                 Packet::ConnectAck(_) if self.shared.state().mqtt_subscribed_at.is_none() => {
                     let topic_filters = vec![(format!("{MQTT_PREFIX}#").into(), QoS::AtLeastOnce)];
-                    link.send(Packet::Subscribe { packet_id: NonZeroU16::MIN, topic_filters })
-                        .await?;
+                    send(
+                        &mut link,
+                        Packet::Subscribe { packet_id: NonZeroU16::MIN, topic_filters },
+                    )
+                    .await?;
                 }
                 Packet::SubscribeAck { status, .. } => {
                     if status.contains(&SubscribeReturnCode::Failure) {
@@ -102,7 +88,7 @@ impl Client {
                     self.on_received(Reader::Mqtt, record_id(&publish.payload));
                     self.shared.count("MQTT deliveries", 1);
                     if let Some(packet_id) = publish.packet_id {
-                        link.send(Packet::PublishAck { packet_id }).await?;
+                        send(&mut link, Packet::PublishAck { packet_id }).await?;
                     }
                 }
                 _ => {}

@@ -4,13 +4,14 @@
 //! every run exercises every feature.
 
 mod client;
-mod connection;
+pub(super) mod connection;
 mod device;
 mod fleet;
 pub(super) mod probes;
 mod publisher;
 mod sleeper;
 mod subscriber;
+mod waits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,6 +21,7 @@ use rmqtt_codec::types::QoS;
 
 use client::Client;
 use fleet::FleetState;
+pub(super) use waits::await_delivery_and_takeover;
 
 use super::endpoints::Endpoints;
 use super::mqtt_plan::MqttPlan;
