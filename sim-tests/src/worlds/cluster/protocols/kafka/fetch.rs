@@ -244,12 +244,6 @@ impl Client {
         let request = &mut query.request;
         request.isolation_level = self.rng.percent(50).into();
         request.max_bytes = if self.rng.percent(35) { self.draw_limit() } else { i32::MAX };
-        let is_beyond = |(address, position): (&Address, &Position)| {
-            self.model.log(*address).is_ok_and(|log| position.offset > log.end())
-        };
-        if query.positions.iter().any(is_beyond) {
-            request.max_bytes = i32::MAX;
-        }
         request.min_bytes = self.rng.pick(&[0, 1, 1, 200, UNREACHED_BYTES]);
         request.max_wait_ms = self.rng.pick(&[0, 0, 20, 400]);
         let is_led = |address: &Address| {

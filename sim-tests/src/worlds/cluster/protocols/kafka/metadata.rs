@@ -54,6 +54,7 @@ impl Client {
                 };
                 ensure!(partition.leader_epoch >= log.epoch, "a leader epoch of {name} has fallen");
                 log.leader = partition.leader_id.0;
+                log.replicas = partition.replica_nodes.iter().map(|id| id.0).collect();
                 log.epoch = partition.leader_epoch;
             }
         }
@@ -202,6 +203,7 @@ impl Client {
             let epoch = if version >= TOPIC_IDS_VERSION { log.epoch } else { -1 };
             let is_right = partition.error_code == 0
                 && (partition.leader_id.0, partition.leader_epoch) == (log.leader, epoch)
+                && replicas == log.replicas
                 && replicas.len() == copies
                 && replicas.contains(&log.leader)
                 && replicas.iter().all(|id| self.brokers.contains_key(id))

@@ -53,6 +53,7 @@ pub(super) struct Topic {
 #[derive(Default)]
 pub(super) struct Log {
     pub(super) leader: i32,
+    pub(super) replicas: BTreeSet<i32>,
     pub(super) epoch: i32,
     pub(super) start: i64,
     /// The records from offset 0 on, including the deleted ones.

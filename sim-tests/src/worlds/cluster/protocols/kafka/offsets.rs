@@ -73,6 +73,7 @@ impl Client {
         let records = self.model.log(address).into_iter().flat_map(|log| &log.records);
         match pick_from(&mut self.rng, records).filter(|_| self.rng.percent(50)) {
             Some(stored) => (stored.record.timestamp + self.rng.pick(&[-1, 0, 0, 1])).max(0),
+            None if self.rng.percent(40) => LATEST,
             None if self.rng.percent(15) => self.rng.pick(&[0, i64::MAX]),
             None => {
                 let known = QUESTIONS.into_iter().filter(|(_, first)| version >= *first);

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, Result, ensure};
 use kafka_protocol::ResponseError::{
     self, InvalidProducerEpoch, InvalidProducerIdMapping, InvalidTransactionTimeout,
-    InvalidTxnState, OperationNotAttempted, ProducerFenced, TransactionalIdNotFound,
+    InvalidTxnState, NotLeaderOrFollower, OperationNotAttempted, ProducerFenced,
+    TransactionalIdNotFound,
 };
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::describe_producers_request::TopicRequest;
@@ -350,12 +351,12 @@ impl Client {
             topic.partitions.iter().map(|one| Answer::named(&topic.name, one.partition_index, one))
         });
         for (address, answer) in addresses.iter().zip(match_up(&addresses, answers)?) {
-            // Any broker answers, and not only the leader.
-            let errors = Vec::from_iter(self.model.log(*address).err());
-            if !check_code(address, answer.error_code, &errors)? {
-                continue;
-            }
-            let log = self.model.log(*address)?;
+            let log = self.model.log(*address);
+            let is_elsewhere = log.is_ok_and(|log| !log.replicas.contains(&broker));
+            let errors = Vec::from_iter(log.err().or(is_elsewhere.then_some(NotLeaderOrFollower)));
+            check_code(address, answer.error_code, &errors)?;
+            // A follower answers too, but may lag.
+            let Some(log) = log.ok().filter(|log| log.leader == broker) else { continue };
             for (id, state) in &log.producers {
                 let found = answer.active_producers.iter().find(|one| one.producer_id.0 == *id);
                 let found = found.with_context(|| format!("{address:?} lacks producer {id}"))?;

@@ -91,8 +91,6 @@ pub(super) struct Session {
     /// Whether its connection has resumed it, or has asked for an expiry.
     pub(super) is_persistent: bool,
     pub(super) subscriptions: BTreeMap<&'static str, Subscription>,
-    /// Whether No Local has kept one of the client's own messages from it.
-    pub(super) has_skipped: bool,
     /// The will, and its delay in seconds.
     pub(super) will: Option<(Message, u32)>,
     /// The deliveries that have not come yet, in the order of their messages.
@@ -251,10 +249,6 @@ impl Model {
                 owed.is_optional |= message.retain && owed.message.topic == message.topic;
             }
             let copies = session.copies(client, &message);
-            let mut own = session.subscriptions.iter().filter(|(_, it)| it.options.no_local);
-            session.has_skipped |= message.publisher == *client
-                && copies.iter().all(|copy| copy.qos == QoS::AtMostOnce)
-                && own.any(|(filter, _)| matches(filter, message.topic));
             session.owed.extend(copies);
         }
         for (filter, backlog) in &mut self.shares {

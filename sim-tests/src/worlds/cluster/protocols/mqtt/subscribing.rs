@@ -44,10 +44,6 @@ const NO_SUBSCRIPTION_EXISTED: u8 = 0x11;
 
 impl Client {
     pub(super) async fn subscribe(&mut self, client: &'static str) -> Result<()> {
-        let session = self.model.session(client);
-        if session.has_skipped && session.is_persistent {
-            return self.unsubscribe(client).await;
-        }
         // The specification leaves open what a change does to the messages that are waiting.
         self.catch_up(client).await?;
         let is_v5 = self.link(client).is_v5;
