@@ -36,6 +36,10 @@ pub(super) enum WorldSelection {
     Cluster,
     /// A single node, then a cluster
     Both,
+    /// Drawn HTTP requests to healthy nodes, compared with a model of the manual
+    Http,
+    /// Drawn Kafka requests and MQTT packets to healthy nodes, compared with models
+    Protocols,
     /// A cluster that loses a third of its nodes
     Third,
     /// Replicated partitions with their controller, repair and tiering, without drivers; very fast
@@ -56,6 +60,8 @@ impl WorldSelection {
         match self {
             Self::Node => vec![WorldKind::Node],
             Self::Cluster => vec![WorldKind::Cluster],
+            Self::Http => vec![WorldKind::Http],
+            Self::Protocols => vec![WorldKind::Protocols],
             Self::Both => vec![WorldKind::Node, WorldKind::Cluster],
             Self::Ageing => vec![WorldKind::Ageing],
             Self::Partitions => vec![WorldKind::Partitions],

@@ -21,6 +21,10 @@ enum WorldArg {
     Node,
     /// A cluster with clients that change its metadata, publish and subscribe
     Cluster,
+    /// Drawn HTTP requests to healthy nodes, compared with a model of the manual
+    Http,
+    /// Drawn Kafka requests and MQTT packets to healthy nodes, compared with models
+    Protocols,
     /// A cluster that loses a third of its nodes
     Third,
     /// Replicated partitions with their controller, repair and tiering, without drivers; very fast
@@ -95,6 +99,8 @@ impl SeedOptions {
         let kind = match self.world {
             WorldArg::Node => WorldKind::Node,
             WorldArg::Cluster => WorldKind::Cluster,
+            WorldArg::Http => WorldKind::Http,
+            WorldArg::Protocols => WorldKind::Protocols,
             WorldArg::Partitions => WorldKind::Partitions,
             WorldArg::Coordinator => WorldKind::Tasks(TaskWorld::Coordinator),
             WorldArg::Sessions => WorldKind::Tasks(TaskWorld::Sessions),

@@ -2,11 +2,13 @@
 
 mod ageing;
 mod cluster;
+mod http;
 mod marks;
 mod mass_failure;
 mod matrix;
 mod node;
 mod partitions;
+mod protocols;
 mod recovery;
 mod tasks;
 
@@ -33,6 +35,8 @@ pub(super) struct Summary {
     clusters: cluster::ClusterSummary,
     partitions: partitions::PartitionsSummary,
     ageing: ageing::AgeingSummary,
+    http: http::HttpSummary,
+    protocols: protocols::ProtocolsSummary,
     tasks: BTreeMap<TaskWorld, TaskSummary>,
     cluster_marks: MarkSummary,
     partition_marks: MarkSummary,
@@ -59,6 +63,8 @@ impl Summary {
             clusters: Default::default(),
             partitions: Default::default(),
             ageing: Default::default(),
+            http: Default::default(),
+            protocols: Default::default(),
             tasks: BTreeMap::new(),
             cluster_marks: MarkSummary::new(&cluster_marks()),
             partition_marks: MarkSummary::new(PARTITION_MARKS),
@@ -92,6 +98,8 @@ impl Summary {
                 self.partitions.add(outcome);
                 self.partition_marks.add(outcome);
             }
+            RunResult::Http(outcome, options) => self.http.add(outcome, options),
+            RunResult::Protocols(outcome) => self.protocols.add(outcome),
             RunResult::Ageing(outcome, peaks) => self.ageing.add(outcome, peaks),
             RunResult::Tasks(outcome, world) => {
                 self.tasks.entry(*world).or_insert_with(|| TaskSummary::new(*world)).add(outcome);
@@ -120,6 +128,12 @@ impl Summary {
         if self.partitions.seeds() > 0 {
             codes.push(self.partitions.report(elapsed));
             codes.push(self.partition_marks.report(self.requires_marks));
+        }
+        if self.http.seeds() > 0 {
+            codes.push(self.http.report(elapsed, self.requires_marks));
+        }
+        if self.protocols.seeds() > 0 {
+            codes.push(self.protocols.report(elapsed));
         }
         if self.ageing.seeds() > 0 {
             codes.push(self.ageing.report(elapsed));

@@ -84,6 +84,8 @@ impl BugSearch<'_> {
             }
             SearchWorld::Sessions => violates(WorldKind::Tasks(TaskWorld::Sessions)),
             SearchWorld::Job => violates(WorldKind::Tasks(TaskWorld::Job)),
+            SearchWorld::Http => violates(WorldKind::Http),
+            SearchWorld::Protocols => violates(WorldKind::Protocols),
             SearchWorld::Storage => violates(WorldKind::Storage),
             SearchWorld::Mirror => violates(WorldKind::Mirror),
             SearchWorld::Twice => {
@@ -110,6 +112,8 @@ impl BugSearch<'_> {
             | SearchWorld::Storage
             | SearchWorld::Sessions
             | SearchWorld::Job
+            | SearchWorld::Http
+            | SearchWorld::Protocols
             | SearchWorld::Ageing
             | SearchWorld::Mirror => return None,
         };

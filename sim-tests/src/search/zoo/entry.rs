@@ -96,6 +96,22 @@ pub(super) const fn ageing(
     PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Ageing, gate: None }
 }
 
+pub(super) const fn http(
+    name: &'static str,
+    rule: &'static str,
+    invariant: &'static str,
+) -> PlantedBug {
+    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Http, gate: None }
+}
+
+pub(super) const fn protocols(
+    name: &'static str,
+    rule: &'static str,
+    invariant: &'static str,
+) -> PlantedBug {
+    PlantedBug { name, rule, invariant, needs: &[], world: SearchWorld::Protocols, gate: None }
+}
+
 pub(super) const fn mirror(
     name: &'static str,
     rule: &'static str,

@@ -52,6 +52,8 @@ impl PlantedBug {
         let world = match self.world {
             SearchWorld::Node => "node",
             SearchWorld::Cluster => "cluster",
+            SearchWorld::Http => "http",
+            SearchWorld::Protocols => "protocols",
             SearchWorld::Third => "third",
             SearchWorld::Partitions => "partitions",
             SearchWorld::Coordinator => "coordinator",
@@ -78,6 +80,10 @@ pub(crate) enum SearchWorld {
     Node,
     /// A cluster.
     Cluster,
+    /// A healthy cluster that gets drawn HTTP requests.
+    Http,
+    /// Healthy nodes that get drawn Kafka requests or MQTT packets.
+    Protocols,
     /// A cluster that loses a random third of its nodes.
     Third,
     /// Replicated partitions on the state machines alone.

@@ -14,13 +14,13 @@ pub(super) const SPECIAL_BUGS: &[PlantedBug] = &[
     // A nack with an `error` loses its `delay`.
     http("nack-with-error-drops-delay", "–", "HttpMatchesManual"),
     // A fetch session leaves out a partition whose bounds have changed, if it has no records.
-    protocols("fetch-session-hides-bounds", "–", "KafkaMatchesModel"),
+    protocols("fetch-session-hides-bounds", "–", "KafkaMatchesModel").gate(Own),
     // ListOffsets gives a reader of committed records the end of the log, past open transactions.
     protocols("latest-offset-ignores-isolation", "Y5", "KafkaMatchesModel"),
     // A topic alias that an MQTT client sets again keeps its first topic.
-    protocols("mqtt-alias-keeps-first-topic", "–", "MqttMatchesModel"),
+    protocols("mqtt-alias-keeps-first-topic", "–", "MqttMatchesModel").gate(Own),
     // A message that exceeds an MQTT client's Maximum Packet Size keeps its place in the window.
-    protocols("mqtt-oversized-holds-window", "–", "MqttMatchesModel"),
+    protocols("mqtt-oversized-holds-window", "–", "MqttMatchesModel").gate(Own),
     // A gossip member refutes a suspicion without raising its incarnation.
     gossip("refutes-without-raise", "G2", "NoFalseFailed", &[]),
     // A failure report for an old incarnation overrides a newer incarnation.

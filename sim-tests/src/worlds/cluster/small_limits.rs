@@ -68,6 +68,36 @@ const OF_MIRRORS: &[Limit] = &[
     MirrorChangeTopics,
     MirrorDecompressBytes,
 ];
+/// The limits of the Kafka and MQTT front ends, and of their reads, that change no answer but the
+/// size of a fetch.
+const OF_PROTOCOLS: &[Limit] = &[
+    LogReadMessages,
+    CreateTimeBlockBytes,
+    CreateTimeBlocks,
+    KafkaPipeline,
+    KafkaFetchBytes,
+    KafkaSharedBytes,
+    KafkaEagerFrameBytes,
+    KafkaSmallFrameBytes,
+    KafkaOffsetReads,
+    KafkaSearchPageBytes,
+    MqttStepRows,
+    MqttBacklogPage,
+    MqttOutputBytes,
+    MqttRequests,
+    MqttReadSpan,
+    MqttListedBlocks,
+    MqttInterestFilters,
+    MqttMarkBytes,
+    MqttReadBytes,
+    MqttAheadMessages,
+    MqttBatchBytes,
+    MqttOwnFilters,
+    RetainedScan,
+    RetainedPage,
+    RetainedPageBytes,
+    RetainedAllowanceBytes,
+];
 /// Room for the long polls of idle consumers, which could otherwise keep a busy one out for good.
 const IDLE_PULLS: u64 = 8;
 /// The latency and the loss from which a link makes few round trips per second.
@@ -202,6 +232,13 @@ impl SmallLimits {
     pub(super) fn of_mirror(seed: u64) -> Self {
         let mut limits = Self::of_seed(seed, super::mirror::NODES as u64);
         limits.0.retain(|limit, _| OF_MIRRORS.contains(limit));
+        limits
+    }
+
+    /// Returns those of a seed's limits under which the models of the protocols hold.
+    pub(super) fn of_protocols(seed: u64) -> Self {
+        let mut limits = Self::of_seed(seed, 1);
+        limits.0.retain(|limit, _| OF_PROTOCOLS.contains(limit));
         limits
     }
 

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::connection::{text, topic_name};
 use crate::invariants::kafka::{FetchedRecord, SPLIT, TopicPartition};
 
-pub(super) const COMPRESSIONS: [Compression; 5] = [
+pub(in crate::worlds::cluster) const COMPRESSIONS: [Compression; 5] = [
     Compression::None,
     Compression::Gzip,
     Compression::Snappy,
@@ -150,7 +150,7 @@ pub(super) fn decode_batches(mut batches: Bytes, from: i64) -> (Vec<FetchedRecor
     (records, next)
 }
 
-fn compress(plain: &[u8], compression: Compression) -> Vec<u8> {
+pub(in crate::worlds::cluster) fn compress(plain: &[u8], compression: Compression) -> Vec<u8> {
     const FITS: &str = "compression into memory succeeds";
     match compression {
         Compression::None => plain.to_vec(),
@@ -174,7 +174,7 @@ fn compress(plain: &[u8], compression: Compression) -> Vec<u8> {
     }
 }
 
-fn decompress(packed: &Bytes, compression: Compression) -> Bytes {
+pub(in crate::worlds::cluster) fn decompress(packed: &Bytes, compression: Compression) -> Bytes {
     const VALID: &str = "the records decompress";
     let mut plain = Vec::new();
     match compression {
