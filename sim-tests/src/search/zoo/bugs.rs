@@ -852,7 +852,7 @@ pub(super) const BUGS: &[PlantedBug] = &[
     // A waiting pull does not watch other nodes, and so finds their messages only when repeated.
     cluster("pull-watches-no-node", "S12", "DeliveredWithin", &["lean"]).gate(Own),
     // The timer of a redelivery fires two seconds late.
-    cluster("retry-timer-fires-late", "S4", "DeliveredWithin", &["lean"]).gate(Own),
+    cluster("retry-timer-fires-late", "S4", "DeliveredWithin", &["lean"]),
     // A new record does not end the wait of a Kafka fetch.
     cluster("kafka-fetch-not-woken", "Y5", "DeliveredWithin", &["lean", "kafka"]),
     // The end of a transaction does not wake the pulls that wait for its messages.
