@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use sprawl_io::archive::objects::{LISTED_MAX, ObjectError, ObjectFuture, ObjectS
 use sprawl_io::encryption::is_encrypted_object;
 use tokio::time::Instant;
 
+use crate::invariants::claims::{StoreProbe, StoredObjects};
 use crate::invariants::security::check_stored;
 use crate::invariants::{Findings, ObjectState, TierChecker};
 use crate::limits::Limit;
@@ -40,10 +41,6 @@ pub(crate) struct SimObjectStore {
     must_encrypt: bool,
     inner: Arc<Mutex<StoreState>>,
 }
-
-/// Read access to the store for a checker. It is weak, because the store holds the checkers.
-#[derive(Debug)]
-pub(crate) struct StoreProbe(Weak<Mutex<StoreState>>);
 
 #[derive(Debug)]
 struct StoreState {
@@ -75,9 +72,9 @@ pub(crate) enum BackupRequest {
     Removal,
 }
 
-impl StoreProbe {
-    pub(crate) fn get(&self, name: &str) -> Option<Bytes> {
-        self.0.upgrade()?.lock().unwrap_or_else(PoisonError::into_inner).objects.get(name).cloned()
+impl StoredObjects for StoreState {
+    fn object(&self, name: &str) -> Option<Bytes> {
+        self.objects.get(name).cloned()
     }
 }
 
@@ -129,7 +126,8 @@ impl SimObjectStore {
 
     /// Returns the archive configuration for a starting node.
     pub(crate) fn archive(&self, must_encrypt: bool) -> Archive {
-        self.findings.lock().claims.backups.store = Some(StoreProbe(Arc::downgrade(&self.inner)));
+        let store = Arc::downgrade(&self.inner);
+        self.findings.lock().claims.backups.store = Some(StoreProbe(store));
         let ms = Duration::from_millis;
         let options = ArchiveOptions {
             segment_bytes: self.plan.segment_bytes,

@@ -15,7 +15,6 @@ mod faults;
 mod recovery;
 mod segments;
 mod storage;
-mod synced;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -36,9 +35,9 @@ use encryption::DiskEncryption;
 pub(crate) use faults::Corruption;
 use segments::SegmentDisk;
 pub(crate) use storage::SimStorage;
-pub(crate) use synced::{DiskProbe, SyncedLog};
 
 use super::volume::{SimVolume, VolumeImage};
+use crate::invariants::claims::{DiskProbe, SyncedLog, SyncedLogs};
 use crate::invariants::{FeatureLevels, Findings, check_directory_format};
 use crate::plan::{DiskLatency, SimRng};
 
@@ -272,6 +271,12 @@ impl SimDisk {
         state.load_data_keys();
     }
 
+    /// Returns the access through which the checker of claims reads this disk.
+    pub(crate) fn probe(&self) -> DiskProbe {
+        let state = Arc::downgrade(&self.state);
+        DiskProbe(state)
+    }
+
     pub(crate) fn lock(&self) -> MutexGuard<'_, DiskState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -339,6 +344,12 @@ impl DiskState {
     /// Returns the used bytes and the capacity, if the capacity is limited.
     fn usage(&self) -> Option<(usize, usize)> {
         self.capacity.map(|capacity_bytes| (self.durable.log_bytes(), capacity_bytes))
+    }
+}
+
+impl SyncedLogs for DiskState {
+    fn synced_log(&self, partition: PartitionId) -> Option<&SyncedLog> {
+        self.durable.synced.get(&partition)
     }
 }
 

@@ -10,6 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use sprawl_core::cluster::topic::Durability;
 use sprawl_core::ids::{Offset, TopicName};
+use sprawl_core::tasks::mqtt::SESSIONS_TOPIC;
+use sprawl_core::wire;
 
 use super::Claims;
 use super::log::{Content, Entry};
@@ -27,8 +29,6 @@ pub(crate) enum Confirmation {
     Accepted(Offset),
     /// A subscription of a persistent MQTT session.
     Subscribed { client: String, filter: String },
-    /// A message in the outbox of an MQTT session.
-    MqttMessage { topic: String, payload: Bytes },
 }
 
 /// The time at which each change was last confirmed.
@@ -72,27 +72,33 @@ impl Claims {
     pub(crate) fn check_confirmed(&self, confirmation: &Confirmation, sent: Duration) {
         if !self.confirmations.has(confirmation, sent) {
             let detail = format!("a front end confirms {confirmation:?}, which is not committed");
-            self.violations.record("ReplyFollowsCommit", detail);
+            self.violated("ReplyFollowsCommit", detail);
         }
     }
 
     /// Checks the PUBACK or PUBREC of a message that was first sent at `sent`. It must be in a
     /// topic at that topic's durability level, or in the committed outbox of its session.
     pub(crate) fn check_mqtt_message(&self, topic: &str, payload: &Bytes, sent: Duration) {
-        let queued =
-            Confirmation::MqttMessage { topic: topic.to_owned(), payload: payload.clone() };
-        if self.confirmations.has(&queued, sent) {
-            return;
-        }
         let is_same =
             |it: &Content| it.key.as_deref() == Some(topic.as_bytes()) && it.payload == payload;
+        // A row of the outbox is the encoded message. After a failover, a node confirms a resent
+        // message by its stored packet id, so no reply of the task need have named it.
+        let is_queued = |row: &Content| {
+            wire::decode(&row.payload).is_ok_and(|it| is_same(&Content::of_message(&it)))
+        };
         let is_stored = self.logs.by_id.iter().any(|(partition, log)| {
+            let known = self.view.partitions.get(partition);
+            let has_sessions = known.is_some_and(|it| it.topic.as_str() == SESSIONS_TOPIC);
             let has_message = |entry: &Entry| {
-                entry.appended_at >= sent
-                    && entry.messages(*partition).iter().any(is_same)
+                let mut messages = entry.messages(*partition).iter();
+                if has_sessions {
+                    return entry.is_committed && messages.any(is_queued);
+                }
+                messages.any(is_same)
                     && self.lack_of(*partition, entry, Durability::Leader, &self.view).is_none()
             };
-            log.forgotten_until >= Some(sent) || log.entries.values().any(has_message)
+            let mut recent = log.entries.values().filter(|entry| entry.appended_at >= sent);
+            log.forgotten_until >= Some(sent) || recent.any(has_message)
         });
         if !is_stored {
             let payload = String::from_utf8_lossy(payload);
@@ -100,7 +106,7 @@ impl Claims {
                 "a front end acknowledges the MQTT message '{payload}' of {topic}, but no topic \
                  or session has stored it"
             );
-            self.violations.record("AckMeansDurable", detail);
+            self.violated("AckMeansDurable", detail);
         }
     }
 }

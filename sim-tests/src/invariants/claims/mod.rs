@@ -6,7 +6,7 @@
 //! Each layer's claims are checked against the layer below, and the lowest is the simulated disk:
 //!
 //! ```text
-//! disks       what each disk has synced (`SyncedLog`), and each node has passed to its writer
+//! `synced`    what each disk has synced
 //! `replicas`  the writer's notices, a replica's reports, ISR proposals, and each commit
 //! `log`       the entries that leaders have appended, and those whose commit was found true
 //! `responses` a shard's responses, at every hop of a request
@@ -25,6 +25,7 @@ mod log;
 mod objects;
 mod replicas;
 mod responses;
+mod synced;
 mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,11 +43,12 @@ pub(crate) use clients::Confirmation;
 use clients::Confirmations;
 use log::Logs;
 use objects::Backups;
+pub(crate) use objects::{StoreProbe, StoredObjects};
 use responses::{Caller, Promise};
+pub(crate) use synced::{DiskProbe, SyncedLog, SyncedLogs};
 use tasks::{TaskPromise, TaskRequests};
 
 use super::{TierChecker, Violations};
-use crate::env::disk::DiskProbe;
 
 /// The checker of one cluster's claims.
 #[derive(Debug, Default)]
@@ -126,7 +128,7 @@ impl Claims {
                 self.locations.insert(shard.node().0, machine);
                 if view.version > self.view.version {
                     self.view = view.clone();
-                    self.backups.on_view(view, &self.violations);
+                    self.check_backup(view);
                 }
             }
             ShardInput::Stored(writes) => self.check_stored(machine, writes),
@@ -142,7 +144,20 @@ impl Claims {
             ShardInput::Received { from, message: Message::Forward { id, request } } => {
                 self.on_request(machine, shard, Caller::Sibling(*from, *id), request);
             }
-            _ => {}
+            ShardInput::NewView(_)
+            | ShardInput::Timed(_)
+            | ShardInput::ControllerLost(_)
+            | ShardInput::Received { .. }
+            | ShardInput::Called { .. }
+            | ShardInput::Replicated { .. }
+            | ShardInput::LogEndsAsked { .. }
+            | ShardInput::ReadDone { .. }
+            | ShardInput::Sought { .. }
+            | ShardInput::DiskSpace(_)
+            | ShardInput::DiskFailed
+            | ShardInput::Woke
+            | ShardInput::Latencies(_)
+            | ShardInput::TaskDone { .. } => {}
         }
     }
 
@@ -155,15 +170,10 @@ impl Claims {
     ) {
         // A follower's report concerns its log at that point of the step.
         for effect in effects {
-            match effect {
-                ShardEffect::Store(store) => self.on_store(machine, shard, store),
-                ShardEffect::Tell { partition, message, .. } => {
-                    self.on_replica_message(machine, *partition, message);
-                }
-                ShardEffect::Archive { partition, number, work, .. } => {
-                    self.on_archive_work(machine, (*partition, *number), work);
-                }
-                _ => {}
+            if let ShardEffect::Store(store) = effect {
+                self.on_store(machine, shard, store);
+            } else if let ShardEffect::Tell { partition, message, .. } = effect {
+                self.on_replica_message(machine, *partition, message);
             }
         }
         self.bind_command(machine, shard, effects);
@@ -189,7 +199,20 @@ impl Claims {
                 ShardEffect::Report(Report::LogEnds { ends, .. }) => {
                     self.check_log_ends(machine, &ends.ends);
                 }
-                _ => {}
+                ShardEffect::Archive { partition, number, work, .. } => {
+                    self.on_archive_work(machine, (*partition, *number), work);
+                }
+                ShardEffect::Store(_)
+                | ShardEffect::Tell { .. }
+                | ShardEffect::Read { .. }
+                | ShardEffect::Scan { .. }
+                | ShardEffect::Seek { .. }
+                | ShardEffect::Recall { .. }
+                | ShardEffect::Erase { .. }
+                | ShardEffect::Send { .. }
+                | ShardEffect::Call { .. }
+                | ShardEffect::Report(_)
+                | ShardEffect::Task(_) => {}
             }
         }
     }
@@ -204,7 +227,11 @@ impl Claims {
         Some((number, self.machines.get(&number)?))
     }
 
-    fn violated(&self, invariant: &'static str, partition: PartitionId, detail: &str) {
-        self.violations.record(invariant, format!("partition {partition}: {detail}"));
+    fn violated(&self, invariant: &'static str, detail: String) {
+        self.violations.record(invariant, detail);
     }
+}
+
+fn in_partition(partition: PartitionId, detail: &str) -> String {
+    format!("partition {partition}: {detail}")
 }

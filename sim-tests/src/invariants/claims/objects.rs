@@ -1,18 +1,28 @@
 //! UploadedMeansStored and CompleteBackupIsStored.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, PoisonError, Weak};
 
+use bytes::Bytes;
 use sprawl_core::broker::command::{BackupProgress, BackupTarget};
 use sprawl_core::broker::event::{ArchiveDone, ArchiveWork};
 use sprawl_core::cluster::backups::{Operation, OperationKind};
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::ids::{Offset, PartitionId};
 
-use super::{Claims, TierChecker, Violations};
-use crate::env::object_store::StoreProbe;
+use super::{Claims, TierChecker, in_partition};
 
 /// The length of the name of a backup's object within its folder: `OPERATION-ID`.
 const DATA_NAME_BYTES: usize = 33;
+
+/// An object store whose contents a checker can read.
+pub(crate) trait StoredObjects: Send {
+    fn object(&self, name: &str) -> Option<Bytes>;
+}
+
+/// Read access to the object store. It is weak, because the store holds the checkers.
+#[derive(Debug)]
+pub(crate) struct StoreProbe(pub(crate) Weak<Mutex<dyn StoredObjects>>);
 
 /// The backups that were reported as complete.
 #[derive(Debug, Default)]
@@ -61,14 +71,17 @@ impl Claims {
                 segments.iter().map(|segment| segment.name(cluster, partition)).collect()
             }
             ArchiveDone::Done => Vec::from_iter(checkpoint.map(|origin| origin.name())),
-            _ => return,
+            ArchiveDone::State(_)
+            | ArchiveDone::Unread(_)
+            | ArchiveDone::Unseen(_)
+            | ArchiveDone::Seen(_) => return,
         };
         if let Some(name) = names.iter().find(|name| !tiers.was_stored(name)) {
             let detail = format!(
                 "machine {machine} reports {name} as uploaded, but the cluster's object store has \
                  never had it"
             );
-            self.violated("UploadedMeansStored", partition, &detail);
+            self.violated("UploadedMeansStored", in_partition(partition, &detail));
         }
     }
 
@@ -87,32 +100,20 @@ impl Claims {
                 "machine {machine} reports the log as archived up to entry {index}, but no \
                  uploaded checkpoint covers that entry"
             );
-            self.violated("UploadedMeansStored", of, &detail);
+            self.violated("UploadedMeansStored", in_partition(of, &detail));
         }
     }
 
-    /// Checks that a node deletes an object of a complete backup only after its summary.
-    pub(crate) fn on_object_removed(&mut self, name: &str) {
-        let complete = &mut self.backups.complete;
-        complete.remove(name);
-        if let Some((summary, _)) = complete.iter().find(|(_, objects)| objects.contains(name)) {
-            let detail = format!("{name} is deleted, although the backup {summary} needs it");
-            self.violations.record("CompleteBackupIsStored", detail);
-        }
-    }
-}
-
-impl Backups {
     /// Checks a backup in the first view that shows it as complete, unless a later operation has
     /// begun, which may delete it.
-    pub(super) fn on_view(&mut self, view: &View, violations: &Violations) {
-        let Some(store) = &self.store else { return };
+    pub(super) fn check_backup(&mut self, view: &View) {
+        let Some(store) = &self.backups.store else { return };
         let Some(Operation { number, kind, backup, outcome, .. }) = Operation::all(view).last()
         else {
             return;
         };
-        let Some(outcome) = outcome.filter(|_| number > self.ended) else { return };
-        self.ended = number;
+        let Some(outcome) = outcome.filter(|_| number > self.backups.ended) else { return };
+        self.backups.ended = number;
         let is_own = backup.location.is_none() && view.cluster == Some(backup.cluster);
         if !is_own || !outcome.is_success() || !matches!(kind, OperationKind::Backup { .. }) {
             return;
@@ -130,9 +131,25 @@ impl Backups {
         if let Some(missing) = objects.iter().find(|name| store.get(name).is_none()) {
             let detail =
                 format!("backup {} is reported as complete, but {missing} is missing", backup.name);
-            violations.record("CompleteBackupIsStored", detail);
+            self.violated("CompleteBackupIsStored", detail);
         }
-        self.complete.insert(summary, objects);
+        self.backups.complete.insert(summary, objects);
+    }
+
+    /// Checks that a node deletes an object of a complete backup only after its summary.
+    pub(crate) fn on_object_removed(&mut self, name: &str) {
+        let complete = &mut self.backups.complete;
+        complete.remove(name);
+        if let Some((summary, _)) = complete.iter().find(|(_, objects)| objects.contains(name)) {
+            let detail = format!("{name} is deleted, although the backup {summary} needs it");
+            self.violated("CompleteBackupIsStored", detail);
+        }
+    }
+}
+
+impl StoreProbe {
+    fn get(&self, name: &str) -> Option<Bytes> {
+        self.0.upgrade()?.lock().unwrap_or_else(PoisonError::into_inner).object(name)
     }
 }
 

@@ -8,9 +8,8 @@ use sprawl_core::cluster::message::LogEnd;
 use sprawl_core::cluster::metadata::{IsrChange, IsrState, Partition, View};
 use sprawl_core::ids::{DiskId, EntryIndex, Epoch, PartitionId};
 
-use super::Claims;
 use super::log::id_of;
-use crate::env::disk::SyncedLog;
+use super::{Claims, SyncedLog, in_partition};
 
 /// A follower's report to the leader of `epoch`.
 struct ProgressReport {
@@ -31,7 +30,7 @@ impl Claims {
                     "the writer of machine {machine} reports write {number} as stored, but the \
                      disk has not synced it"
                 );
-                self.violated("StoredMeansSynced", partition, &detail);
+                self.violated("StoredMeansSynced", in_partition(partition, &detail));
             }
         }
     }
@@ -82,7 +81,14 @@ impl Claims {
             ReplicaMessage::AppendAnswer { epoch, durable, last, lacks, .. } => {
                 ProgressReport { epoch, durable, received: last, lacks }
             }
-            _ => return,
+            ReplicaMessage::MatchAnswer { .. }
+            | ReplicaMessage::Append { .. }
+            | ReplicaMessage::Lacks { .. }
+            | ReplicaMessage::Older { .. }
+            | ReplicaMessage::Install { .. }
+            | ReplicaMessage::InstallAnswer { .. }
+            | ReplicaMessage::Unmatched { .. }
+            | ReplicaMessage::Stale { .. } => return,
         };
         let Some(own) = self.machines.get(&machine) else { return };
         let log = self.logs.by_id.get(&partition);
@@ -94,7 +100,7 @@ impl Claims {
         if let Some(untruth) = own.disk.inspect(partition, judge).flatten() {
             let detail =
                 format!("machine {machine} tells the leader of epoch {} {untruth}", report.epoch);
-            self.violated("FollowerHoldsWhatItReports", partition, &detail);
+            self.violated("FollowerHoldsWhatItReports", in_partition(partition, &detail));
         }
     }
 
@@ -110,7 +116,7 @@ impl Claims {
                     "machine {machine} tells the controller that entry {last} of epoch {epoch} is \
                      durable, but its disk has not synced it"
                 );
-                self.violated("FollowerHoldsWhatItReports", partition, &detail);
+                self.violated("FollowerHoldsWhatItReports", in_partition(partition, &detail));
             }
         }
     }
@@ -144,7 +150,7 @@ impl Claims {
                  ISR and has not synced it",
                 entry.index, entry.epoch
             );
-            self.violated("InSyncHoldsCommitted", partition, &detail);
+            self.violated("InSyncHoldsCommitted", in_partition(partition, &detail));
         } else if let Some(log) = self.logs.by_id.get_mut(&partition) {
             log.commit(entry, replica);
         }
@@ -171,7 +177,7 @@ impl Claims {
             let detail = format!(
                 "machine {machine} proposes machine {number} for the ISR, which has not {missing}"
             );
-            self.violated(invariant, partition, &detail);
+            self.violated(invariant, in_partition(partition, &detail));
         }
     }
 

@@ -21,7 +21,7 @@ use sprawl_core::ids::{
 };
 
 use super::log::{Content, Entry, control_record, id_of, strength};
-use super::{Claims, Confirmation};
+use super::{Claims, Confirmation, in_partition};
 
 /// The sender of a request, with the id that the response carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -111,10 +111,11 @@ impl Claims {
     pub(super) fn bind_command(&mut self, machine: usize, shard: &Shard, effects: &[ShardEffect]) {
         let Some(process) = self.process(machine) else { return };
         let Some((caller, change)) = process.command.take() else { return };
-        let mut records = effects.iter().flat_map(|effect| match effect {
-            ShardEffect::Store(store) if store.partition == change.partition => &store.records[..],
-            _ => &[],
+        let stores = effects.iter().filter_map(|effect| {
+            let ShardEffect::Store(store) = effect else { return None };
+            (store.partition == change.partition).then_some(store)
         });
+        let mut records = stores.flat_map(|store| &store.records);
         let found = records.find(|it| control_record(it).is_some_and(|it| change.kind.causes(&it)));
         if let Some(record) = found {
             let promise = Promise::Recorded(change.partition, id_of(record));
@@ -147,10 +148,11 @@ impl Claims {
             (Promise::Appended(batch), Response::Command(response)) => {
                 self.check_appended(sender, &batch, response);
             }
-            (
-                Promise::Recorded(partition, entry),
-                Response::Command(_) | Response::Trimmed { .. },
-            ) => self.check_recorded(machine, partition, entry),
+            (Promise::Recorded(partition, entry), response) => {
+                if matches!(response, Response::Command(_) | Response::Trimmed { .. }) {
+                    self.check_recorded(machine, partition, entry);
+                }
+            }
             (Promise::Archived(partition), Response::Command(response)) => {
                 if let CommandResponse::Backup(progress) = &**response
                     && shard.replica(partition).is_some()
@@ -233,7 +235,7 @@ impl Claims {
         };
         let detail =
             format!("{sender} acknowledges {name} at {topic}/{number}/{offset}, but {reason}");
-        self.violations.record(invariant, detail);
+        self.violated(invariant, detail);
     }
 
     /// Looks for an acknowledged message. Returns its entry if only its receipt justifies that.
@@ -302,7 +304,7 @@ impl Claims {
                  {record:?}",
                 id.index
             );
-            self.violated("ReplyFollowsCommit", partition, &detail);
+            self.violated("ReplyFollowsCommit", in_partition(partition, &detail));
         }
     }
 
@@ -317,12 +319,13 @@ impl Claims {
         let Some(replica) = shard.replica(partition) else { return };
         self.confirmations.add(Confirmation::Accepted(offset));
         // A rewind may have committed together with the acknowledgement.
-        let acknowledges = |entry: &Entry| match control_record(&entry.record) {
-            Some(ControlRecord::Progress { subscription: other, acked }) => {
-                other == *subscription
-                    && acked.iter().any(|(first, end)| (*first..*end).contains(&offset))
-            }
-            _ => false,
+        let acknowledges = |entry: &Entry| {
+            let record = control_record(&entry.record);
+            let Some(ControlRecord::Progress { subscription: other, acked }) = record else {
+                return false;
+            };
+            other == *subscription
+                && acked.iter().any(|(first, end)| (*first..*end).contains(&offset))
         };
         let mut entries = self.logs.by_id.get(&partition).into_iter().flat_map(|it| &it.entries);
         if replica.is_acknowledged(subscription, offset) == Some(false)
@@ -332,7 +335,7 @@ impl Claims {
                 "machine {machine} confirms that {subscription} has accepted offset {offset}, but \
                  no committed entry says so"
             );
-            self.violated("ReplyFollowsCommit", partition, &detail);
+            self.violated("ReplyFollowsCommit", in_partition(partition, &detail));
         }
     }
 
@@ -350,7 +353,7 @@ impl Claims {
                  end at {}",
                 log.committed_end
             );
-            self.violated("ReplyFollowsCommit", partition, &detail);
+            self.violated("ReplyFollowsCommit", in_partition(partition, &detail));
         }
     }
 }
@@ -398,7 +401,12 @@ impl Promise {
                 }
                 _ => None,
             },
-            _ => None,
+            Request::Fetch { .. }
+            | Request::Trim { .. }
+            | Request::Pull { .. }
+            | Request::Settle { .. }
+            | Request::Await { .. }
+            | Request::Describe => None,
         }
     }
 }
@@ -438,24 +446,21 @@ impl Batch {
 
 impl Change {
     fn of(request: &Request, view: &View) -> Option<Self> {
-        let (topic, number, kind) = match request {
-            Request::Trim { topic, partition, .. } => (topic, *partition, ChangeKind::Trim),
-            Request::Command(command) => {
-                let kind = match &command.command {
-                    Command::Marker { marker, .. } => ChangeKind::Marker(*marker),
-                    Command::Cursor(command)
-                    | Command::Mirror(MirrorCommand::Cursor { command, .. })
-                        if command.action != CursorAction::Report =>
-                    {
-                        ChangeKind::Cursor(command.subscription.clone())
-                    }
-                    _ => return None,
-                };
-                (&command.topic, command.partition, kind)
+        if let Request::Trim { topic, partition, .. } = request {
+            let partition = view.partition_number(topic, *partition)?.id;
+            return Some(Self { partition, kind: ChangeKind::Trim });
+        }
+        let Request::Command(request) = request else { return None };
+        let kind = match &request.command {
+            Command::Marker { marker, .. } => ChangeKind::Marker(*marker),
+            Command::Cursor(command) | Command::Mirror(MirrorCommand::Cursor { command, .. })
+                if command.action != CursorAction::Report =>
+            {
+                ChangeKind::Cursor(command.subscription.clone())
             }
             _ => return None,
         };
-        Some(Self { partition: view.partition_number(topic, number)?.id, kind })
+        Some(Self { partition: view.partition_number(&request.topic, request.partition)?.id, kind })
     }
 }
 

@@ -24,7 +24,7 @@ use sprawl_core::tasks::transactions::{
 use sprawl_core::tasks::{TaskEffect, TaskHost, TaskInput};
 use sprawl_core::wire::decode_any;
 
-use super::{Claims, Confirmation};
+use super::{Claims, Confirmation, in_partition};
 
 /// A call that awaits its reply.
 #[derive(Debug)]
@@ -114,7 +114,7 @@ impl Claims {
                  the call is committed",
                 call.kind.describe()
             );
-            self.violated("ReplyFollowsCommit", partition, &detail);
+            self.violated("ReplyFollowsCommit", in_partition(partition, &detail));
         }
         if !is_success {
             return;
@@ -176,16 +176,10 @@ impl TaskRequests {
         let newest = self.updates.entry((update.client.clone(), update.epoch)).or_default();
         let is_first = *newest < update.sequence;
         *newest = (*newest).max(update.sequence);
-        let confirmation = |operation| match operation {
-            Operation::Subscribe(new) => Some(Confirmation::Subscribed {
-                client: update.client.clone(),
-                filter: new.filter.as_str().to_owned(),
-            }),
-            Operation::Publish { message, .. } => Some(Confirmation::MqttMessage {
-                topic: message.topic.to_string(),
-                payload: message.payload,
-            }),
-            _ => None,
+        let confirmation = |operation| {
+            let Operation::Subscribe(new) = operation else { return None };
+            let filter = new.filter.as_str().to_owned();
+            Some(Confirmation::Subscribed { client: update.client.clone(), filter })
         };
         let confirms = update.operations.into_iter().filter_map(confirmation).collect();
         Some(Call { kind: CallKind::SessionUpdate, is_first, confirms })

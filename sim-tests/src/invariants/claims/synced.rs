@@ -4,13 +4,11 @@
 //! if a fault has since destroyed the entry and the node has not noticed yet.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Mutex, PoisonError, Weak};
 
 use sprawl_core::broker::log::WriteBatch;
 use sprawl_core::broker::replication::message::EntryId;
 use sprawl_core::ids::{EntryIndex, Epoch, PartitionId};
-
-use super::{DiskState, SimDisk};
 
 /// The synced writes of one partition on one disk.
 #[derive(Clone, Debug, Default)]
@@ -26,14 +24,19 @@ pub(crate) struct SyncedLog {
     pub(crate) newest_write: Option<u64>,
 }
 
-/// Read access to a disk for a checker. It is weak, because the disk holds the checkers.
-#[derive(Clone, Debug)]
-pub(crate) struct DiskProbe(Weak<Mutex<DiskState>>);
+/// A disk that keeps such a record of each partition.
+pub(crate) trait SyncedLogs: Send {
+    fn synced_log(&self, partition: PartitionId) -> Option<&SyncedLog>;
+}
+
+/// Read access to a disk. It is weak, because the disk holds the checkers.
+#[derive(Debug)]
+pub(crate) struct DiskProbe(pub(crate) Weak<Mutex<dyn SyncedLogs>>);
 
 impl SyncedLog {
     /// Returns the record of an erased log. The erasure makes all earlier writes obsolete, so the
     /// writer may drop them, and still report them.
-    pub(super) fn erased() -> Self {
+    pub(crate) fn erased() -> Self {
         Self { newest_write: Some(u64::MAX), ..Self::default() }
     }
 
@@ -75,12 +78,6 @@ impl SyncedLog {
     }
 }
 
-impl SimDisk {
-    pub(crate) fn probe(&self) -> DiskProbe {
-        DiskProbe(Arc::downgrade(&self.state))
-    }
-}
-
 impl DiskProbe {
     /// Inspects the record of a partition. Returns `None` if the disk no longer exists.
     pub(crate) fn inspect<R>(
@@ -90,7 +87,7 @@ impl DiskProbe {
     ) -> Option<R> {
         let disk = self.0.upgrade()?;
         let disk = disk.lock().unwrap_or_else(PoisonError::into_inner);
-        Some(inspect(disk.durable.synced.get(&partition).unwrap_or(&SyncedLog::default())))
+        Some(inspect(disk.synced_log(partition).unwrap_or(&SyncedLog::default())))
     }
 }
 
