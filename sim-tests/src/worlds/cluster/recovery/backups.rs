@@ -67,9 +67,10 @@ enum Administration {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Destination {
     WholeCluster,
-    TopicOfNewCluster,
+    /// A new cluster, which gets one topic.
+    TopicElsewhere,
     /// The cluster that made the backup, after the topic was deleted.
-    TopicOfSameCluster,
+    TopicInPlace,
 }
 
 /// Returns the events of this scenario.
@@ -105,10 +106,10 @@ impl Scenario {
 
         let destination = rng.pick(&[
             Destination::WholeCluster,
-            Destination::TopicOfNewCluster,
-            Destination::TopicOfSameCluster,
+            Destination::TopicElsewhere,
+            Destination::TopicInPlace,
         ]);
-        let cluster = if destination == Destination::TopicOfSameCluster {
+        let cluster = if destination == Destination::TopicInPlace {
             original.control(ControlRequest::DeleteTopic { name: topic_name() }).await?;
             original
         } else {
