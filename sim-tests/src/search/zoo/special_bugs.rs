@@ -10,9 +10,9 @@ use super::entry::{
 /// The bugs of all other worlds.
 pub(super) const SPECIAL_BUGS: &[PlantedBug] = &[
     // A publish with `deliver_at` loses its `expected_offset`.
-    http("scheduled-publish-drops-condition", "A2", "HttpMatchesManual"),
+    http("scheduled-publish-drops-condition", "A2", "HttpMatchesManual").gate(Own),
     // A nack with an `error` loses its `delay`.
-    http("nack-with-error-drops-delay", "–", "HttpMatchesManual"),
+    http("nack-with-error-drops-delay", "–", "HttpMatchesManual").gate(Own),
     // A fetch session leaves out a partition whose bounds have changed, if it has no records.
     protocols("fetch-session-hides-bounds", "–", "KafkaMatchesModel").gate(Own),
     // ListOffsets gives a reader of committed records the end of the log, past open transactions.

@@ -164,7 +164,9 @@ impl Model {
             && cursor.pending.keys().all(|offset| *offset >= cursor.ranked_from);
         let mut has_ranked = false;
         for other in others.iter().filter(|other| other.place == *place).map(|other| other.offset) {
-            let is_older = other < *offset && is_new(other) && is_new(*offset);
+            // A message whose high priority is no longer tracked waits among the normal ones.
+            let is_demoted = other < cursor.ranked_from && priority(other) > NORMAL_PRIORITY;
+            let is_older = other < *offset && is_new(other) && is_new(*offset) && !is_demoted;
             let is_ahead = match priority(other).cmp(&priority(*offset)) {
                 std::cmp::Ordering::Equal => is_older,
                 order => {

@@ -4,9 +4,10 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use crate::worlds::cluster::http_api::client::Client;
-use crate::worlds::cluster::http_api::expectation::{compare, list};
-use crate::worlds::cluster::http_api::model::matches_pattern;
+use crate::worlds::cluster::http_api::expectation::{between, compare, list};
+use crate::worlds::cluster::http_api::model::{Entry, matches_pattern};
 use crate::worlds::cluster::http_api::request::Request;
+use crate::worlds::cluster::http_api::times::now;
 
 impl Client {
     pub(super) async fn ask_for_consequences(&mut self) -> Result<()> {
@@ -76,9 +77,13 @@ impl Client {
         let removed = count(&answer.json, "messages")?;
         let topic = &self.model.topics[&name];
         let retained = places.iter().flat_map(|(_, partition)| topic.logs[*partition].retained());
-        let expected = retained.filter(|(offset, _)| *offset < below).count();
+        let (below, above): (Vec<_>, Vec<_>) = retained.partition(|(offset, _)| *offset < below);
+        // New limits also remove messages whose TTL has ended, unless the node already has.
+        let has_expired = |entry: &Entry| change == Some("update") && entry.has_expired(now());
+        let expired = above.iter().filter(|(_, entry)| has_expired(entry)).count();
+        let expected = between(below.len() as u64, (below.len() + expired) as u64);
         // The node estimates the count of a compacted topic.
-        if topic.was_compacted { Ok(()) } else { compare(&expected.into(), &removed.into()) }
+        if topic.was_compacted { Ok(()) } else { compare(&expected, &removed.into()) }
     }
 }
 
