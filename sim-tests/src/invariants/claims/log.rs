@@ -87,13 +87,10 @@ impl Logs {
 }
 
 impl Log {
-    /// Adds an entry that its leader has passed to its disk. A repair passes old entries again.
+    /// Adds an entry that its leader has passed to its disk. That leader may be deposed already.
     pub(super) fn append(&mut self, record: &Record) {
-        let id = id_of(record);
-        if id <= self.committed {
-            return;
-        }
-        self.entries.entry(id).or_insert_with(|| Entry {
+        // A repair passes old entries again.
+        self.entries.entry(id_of(record)).or_insert_with(|| Entry {
             record: record.clone(),
             appended_at: elapsed(),
             durability: self.durability,
@@ -134,7 +131,7 @@ impl Log {
         if std::mem::replace(&mut self.durability, durability) == durability {
             return;
         }
-        for (_, entry) in self.entries.range_mut(self.committed..) {
+        for entry in self.entries.values_mut().filter(|entry| !entry.is_committed) {
             if strength(durability) < strength(entry.durability) {
                 entry.durability = durability;
             }
@@ -235,6 +232,14 @@ mod tests {
         assert!(content("b", Some(7), "x").is_stored_as(&stored, true));
         assert!(!content("b", Some(8), "x").is_stored_as(&stored, true));
         assert!(!content("b", None, "x").is_stored_as(&stored, false));
+    }
+
+    #[test]
+    fn deposed_leader_appends_behind_the_commit_of_its_successor() {
+        let committed = EntryId { epoch: Epoch(2), index: EntryIndex(2) };
+        let mut log = Log { committed, ..Log::default() };
+        log.append(&sealed(1, 2, 0, draft("a", None, "x")));
+        assert!(log.entries.values().any(|entry| entry.covers(Offset(0))));
     }
 
     #[test]

@@ -21,7 +21,7 @@ pub(super) const BUGS: &[PlantedBug] = &[
     // A backup is reported as complete while its summary is still being uploaded.
     cluster("backup-completes-before-summary", "BK4", "CompleteBackupIsStored", &["backups"]),
     // A Kafka producer's `acks=all` counts as `acks=1`.
-    cluster("acks-all-ignores-replicas", "Q1", "AckMeansDurable", &["weak-topic"]),
+    cluster("acks-all-ignores-replicas", "Q1", "AckMeansDurable", &["kafka", "weak-topic"]),
     // PUBACK is sent when the message arrives.
     cluster("mqtt-puback-on-arrival", "H15", "AckMeansDurable", &["mqtt"]),
     // PUBREC is sent when the message arrives.
