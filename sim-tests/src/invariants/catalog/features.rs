@@ -116,9 +116,6 @@ pub(super) const KAFKA: &[Invariant] = &[
     // visible on the same connection. Changes of topics are visible at the end, and a re-created
     // topic is empty. Topics follow a change of the cluster's defaults, unless they have their own
     // value. Checked: kafka-admin and kafka-defaults, each change, and at the end.
-    // Exempt: In a rolling upgrade, the inherited values of a topic whose creation had an unknown
-    // outcome. Feature level 10 cannot store the defaults of its plan, so the node corrects them in
-    // a second step.
     safety("AdminChangeIsKept"),
     // Within 60 s of the end of the workload, a subscription, a persistent MQTT session and a SQL
     // job have every committed record of a topic that is split and merged. Checked: final check

@@ -8,7 +8,6 @@ use sprawl_core::cluster::topic::RETENTION_DEFAULT;
 use super::administrator::{TOPIC_RESOURCE, configs_request};
 use super::client::{Client, Target};
 use crate::invariants::kafka::TopicState;
-use crate::worlds::cluster::machine::Machine;
 
 pub(super) const COUNTED: [&str; 2] = ["created topics", "changed defaults"];
 
@@ -55,13 +54,8 @@ impl Client {
 
         // The next node may not know the new defaults yet.
         self.forget(&Target::Any);
-        self.has_unknown_attempt = false;
         self.create(LATER).await?;
-        // At feature level 10, that node corrects the topic in a second step, which a crash omits.
-        let may_be_old = self.shared.endpoints.all().iter().any(Machine::has_rolling_upgrade);
-        if !may_be_old || !self.has_unknown_attempt {
-            self.expect(LATER, false, has_config("retention.ms", &new_ms)).await;
-        }
+        self.expect(LATER, false, has_config("retention.ms", &new_ms)).await;
         Some(())
     }
 }

@@ -483,11 +483,6 @@ impl Machine {
         self.lock().is_old
     }
 
-    /// Whether the cluster begins at the feature level of the previous release.
-    pub(super) fn has_rolling_upgrade(&self) -> bool {
-        !self.plan.upgrades_ms.is_empty()
-    }
-
     pub(super) fn is_decommissioning(&self) -> bool {
         self.lock().decommissioning
     }
