@@ -16,7 +16,7 @@ use sprawl_core::broker::request::{FetchFrom, Request};
 use sprawl_core::broker::tombstone_copies::may_need_copies;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::error::Refused;
-use sprawl_core::ids::{Offset, PartitionId, Source, TopicName};
+use sprawl_core::ids::{IdHash, Offset, PartitionId, Source, TopicName};
 use sprawl_core::key_order::KeyOrder;
 use sprawl_core::stray_keys::{self, StrayKeys};
 use tokio::time::timeout;
@@ -92,8 +92,8 @@ impl<'a> Tombstones<'a> {
             }
             let view = self.service.view();
             let topic = &publish.topic;
-            // The publish may find a topic that this view lacks.
-            if (may_need_copies(&view, topic) || !view.topics.contains_key(topic))
+            // The publish may find a topic, or a growth, that this view lacks.
+            if view.topics.get(topic).is_none_or(|found| found.config.compaction)
                 && let Some(copy) = stray_keys::tombstone_copy(publish, self.service.cluster_time())
             {
                 let source = publish.source.client();
@@ -139,6 +139,12 @@ impl<'a> Tombstones<'a> {
         topic: &TopicName,
         tombstones: &[StoredTombstone],
     ) -> Result<(), ServiceError> {
+        // A view that lacks the key's move would take its old partition for its own.
+        let view = self.service.view();
+        if view.topics.contains_key(topic) && !tombstones.iter().all(|one| is_expected(&view, one))
+        {
+            self.service.sync_catalog().await?;
+        }
         let view = self.service.view();
         if !may_need_copies(&view, topic) {
             return Ok(());
@@ -297,6 +303,13 @@ impl<'a> Tombstones<'a> {
         };
         Ok(contents)
     }
+}
+
+/// Whether a tombstone is stored in the partition that a view gives its key.
+fn is_expected(view: &View, (tombstone, (home, _)): &StoredTombstone) -> bool {
+    let key = tombstone.copy.key.as_deref().unwrap_or_default();
+    let expected = view.partition_for(&tombstone.topic, Some(key), || IdHash::of(key).slot());
+    expected == view.partition_number(&tombstone.topic, *home).map(|found| found.id)
 }
 
 impl StrayKeyCache {

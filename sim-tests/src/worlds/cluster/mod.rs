@@ -214,7 +214,9 @@ pub(crate) fn run(plan: &ClusterPlan, options: RunOptions) -> Outcome {
 pub(crate) fn run_http(plan: &ClusterPlan, options: RunOptions) -> (Outcome, HttpOptions) {
     let plan = plan.clone();
     let until = options.until;
-    simulate(plan.seed, options, |findings, observer| http_api::run(plan, findings, observer, until))
+    simulate(plan.seed, options, |findings, observer| {
+        http_api::run(plan, findings, observer, until)
+    })
 }
 
 /// Runs a mass-failure plan on this thread, including the final checks.
