@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 use tokio::sync::oneshot;
 
 use crate::halt::HaltCause;
+use crate::sync::watch::WatchSender;
 
 /// A request with the channel for its response.
 #[derive(Debug)]
@@ -64,4 +65,25 @@ pub(crate) async fn describe(shards: &ShardSenders) -> Option<Vec<ShardStatus>> 
         all.push(*status);
     }
     Some(all)
+}
+
+/// Halts the node, unless it is already stopping. Returns whether it did.
+pub(crate) fn halt(stop: &WatchSender<Option<ExitReason>>, cause: HaltCause) -> bool {
+    stop.set_if(Option::is_none, Some(ExitReason::Halted(cause)))
+}
+
+#[cfg(test)]
+mod tests {
+    use sprawl_core::cluster::message::JoinError;
+
+    use super::*;
+
+    #[test]
+    fn first_reason_to_stop_is_kept() {
+        let cause = HaltCause::from(JoinError::Retired);
+        let stop = WatchSender::new(None);
+        assert!(halt(&stop, cause.clone()));
+        assert!(!halt(&stop, HaltCause::TaskPageLost));
+        assert_eq!(stop.subscribe().get(), Some(ExitReason::Halted(cause)));
+    }
 }

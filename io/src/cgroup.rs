@@ -7,8 +7,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::memory::scale;
-
 /// Cgroup v1 reports "no limit" as a number above this.
 const UNLIMITED: u64 = 1 << 60;
 
@@ -68,12 +66,6 @@ pub fn memory() -> Option<CgroupMemory> {
 #[must_use]
 pub fn cpu() -> Option<CgroupCpu> {
     cpu_under(Path::new("/"))
-}
-
-/// Scales a default buffer size down in proportion to a memory limit below 2 GiB.
-#[must_use]
-pub fn scaled(default_bytes: usize) -> usize {
-    scale(default_bytes, memory().map(|memory| memory.limit))
 }
 
 fn memory_under(root: &Path) -> Option<CgroupMemory> {
@@ -205,12 +197,6 @@ mod tests {
         let limit = |bytes| read(groups, mounts, &[("cg/memory/memory.limit_in_bytes", bytes)]);
         assert_eq!(limit("4096\n"), Some((4_096, 0)));
         assert_eq!(limit("9223372036854771712\n"), None);
-    }
-
-    #[test]
-    fn sizes_shrink_only_below_two_gibibytes() {
-        let limits = [None, Some(8 << 30), Some(256 << 20)];
-        assert_eq!(limits.map(|limit| scale(64 << 20, limit)), [64 << 20, 64 << 20, 8 << 20]);
     }
 
     #[test]

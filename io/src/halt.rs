@@ -3,9 +3,7 @@
 use sprawl_core::cluster::event::Halt;
 use sprawl_core::cluster::message::JoinError;
 
-use crate::call::ExitReason;
 use crate::peer::Refusal;
-use crate::sync::watch::WatchSender;
 
 /// The reason why a node halted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,24 +34,5 @@ pub enum HaltCause {
 impl From<JoinError> for HaltCause {
     fn from(error: JoinError) -> Self {
         Self::Rejected(Halt::Refused(error))
-    }
-}
-
-/// Halts the node, unless it is already stopping. Returns whether it did.
-pub(crate) fn halt(stop: &WatchSender<Option<ExitReason>>, cause: HaltCause) -> bool {
-    stop.set_if(Option::is_none, Some(ExitReason::Halted(cause)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn first_reason_to_stop_is_kept() {
-        let cause = HaltCause::from(JoinError::Retired);
-        let stop = WatchSender::new(None);
-        assert!(halt(&stop, cause.clone()));
-        assert!(!halt(&stop, HaltCause::TaskPageLost));
-        assert_eq!(stop.subscribe().get(), Some(ExitReason::Halted(cause)));
     }
 }

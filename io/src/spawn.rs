@@ -70,7 +70,8 @@ async fn halt_on_panic(stop: WatchSender<Option<ExitReason>>, task: impl Future<
 
     use futures_util::FutureExt as _;
 
-    use crate::halt::{HaltCause, halt};
+    use crate::call::halt;
+    use crate::halt::HaltCause;
 
     // The process exits after a panic, so half-updated state is never observed.
     if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {

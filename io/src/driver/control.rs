@@ -18,10 +18,10 @@ use sprawl_core::wire;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{LoopIo, MachineRunner, Responders};
-use crate::call::{Call, ExitReason};
+use crate::call::{Call, ExitReason, halt};
 use crate::clock::Clock;
 use crate::cluster_time::ClusterTime;
-use crate::halt::{HaltCause, halt};
+use crate::halt::HaltCause;
 use crate::peer::{Incoming, KnownBoots, Lane, Network, Peer, Responder};
 use crate::raft::{Decision, PendingJoin, RaftHandle};
 use crate::sync::watch::{WatchReceiver, WatchSender};

@@ -15,9 +15,9 @@ use sprawl_core::zoo::is_planted;
 use tokio::sync::mpsc;
 
 use super::{INPUTS_MAX, MachineRunner};
-use crate::call::{ExitReason, ShardSenders, enqueue};
+use crate::call::{ExitReason, ShardSenders, enqueue, halt};
 use crate::clock::Clock;
-use crate::halt::{HaltCause, halt};
+use crate::halt::HaltCause;
 use crate::inspect::{Inspection, Inspector};
 use crate::memory::{Pressure, Saving, note, pressure};
 use crate::spawn::spawn;

@@ -180,7 +180,8 @@ pub fn table_allowance(wanted: usize) -> usize {
     allowed / CROWDED_DIVISOR
 }
 
-pub(crate) fn scale(bytes: usize, limit: Option<u64>) -> usize {
+/// Like [`scaled`], for another limit than that of this process.
+pub fn scale(bytes: usize, limit: Option<u64>) -> usize {
     let limit = limit.map_or(FULL_SIZE_LIMIT, |limit| limit.min(FULL_SIZE_LIMIT));
     (bytes as u128 * u128::from(limit) / u128::from(FULL_SIZE_LIMIT)) as usize
 }
@@ -344,6 +345,12 @@ fn initial_limit() -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sizes_shrink_only_below_two_gibibytes() {
+        let limits = [None, Some(8 << 30), Some(256 << 20)];
+        assert_eq!(limits.map(|limit| scale(64 << 20, limit)), [64 << 20, 64 << 20, 8 << 20]);
+    }
 
     #[test]
     fn pressure_rises_at_three_quarters_and_nine_tenths() {

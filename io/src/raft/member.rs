@@ -36,9 +36,9 @@ use super::{
     AppliedState, BadMetadata, BootstrapConfig, CHANGES_MAX, JOIN_REQUESTS_MAX, PROPOSALS_MAX,
     PendingJoin, Raft, RaftHandle, StoredState, stored, type_config,
 };
-use crate::call::ExitReason;
+use crate::call::{ExitReason, halt};
 use crate::clock::Clock;
-use crate::halt::{HaltCause, halt};
+use crate::halt::HaltCause;
 use crate::join::JoinRequest;
 use crate::peer::{Inbound, Incoming, Lane, Network};
 use crate::storage::Cell;

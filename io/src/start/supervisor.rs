@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 
-use crate::call::ExitReason;
+use crate::call::{ExitReason, halt};
 use crate::contacts;
 use crate::data_dir::Directory;
-use crate::halt::{HaltCause, halt};
+use crate::halt::HaltCause;
 use crate::membership::Membership;
 use crate::peer::Refusal;
 use crate::storage::Disk;

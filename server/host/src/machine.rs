@@ -22,7 +22,8 @@ const BLOCK_BYTES: u64 = 512;
 /// Returns the default of `--memory-max-size`, scaled to the cgroup memory limit.
 #[must_use]
 pub fn default_cache_bytes() -> usize {
-    cgroup::scaled(ShardOptions::default().cache_bytes)
+    let limit = cgroup::memory().map(|memory| memory.limit);
+    sprawl_io::memory::scale(ShardOptions::default().cache_bytes, limit)
 }
 
 /// Statistics of the host that this process runs on.

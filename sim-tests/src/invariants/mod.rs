@@ -188,8 +188,9 @@ impl Findings {
     /// Checks a shard after it has handled an input, and before its effects are performed.
     pub(crate) fn on_shard_step(&self, machine: usize, shard: &Shard, effects: &[ShardEffect]) {
         self.lock().claims.on_shard_effects(machine, shard, effects);
-        let times = (elapsed(), self.clock_tolerance());
-        self.lock().watched.on_step(shard, effects, times, &self.violations);
+        let now = elapsed();
+        let tolerance = self.clock_tolerance();
+        self.lock().watched.on_step(shard, effects, now, tolerance, &self.violations);
         BoundsHold::on_step(shard, self);
         for replica in shard.touched() {
             self.tiers(|tiers| tiers.on_step(replica.manifest(), replica.segments()));

@@ -60,14 +60,24 @@ impl ExitCause {
         }
     }
 
+    fn of_refusal(refusal: &JoinError) -> Self {
+        match refusal {
+            JoinError::Level(_) => Self::UnsupportedLevel,
+            JoinError::Copied(_) => Self::DiskInUse,
+            JoinError::NameTaken(..) | JoinError::HoldsAlone(..) => Self::NameInUse,
+            JoinError::OtherCluster(..)
+            | JoinError::Retired
+            | JoinError::OldBoot { .. }
+            | JoinError::Full
+            | JoinError::Range
+            | JoinError::NameNeeded(_) => Self::Fatal,
+        }
+    }
+
     fn of_halt(cause: &HaltCause) -> Self {
         match cause {
             HaltCause::Rejected(halt) if RETIRED.contains(halt) => Self::Retired,
-            HaltCause::Rejected(Halt::Refused(JoinError::Level(_))) => Self::UnsupportedLevel,
-            HaltCause::Rejected(Halt::Refused(JoinError::Copied(_))) => Self::DiskInUse,
-            HaltCause::Rejected(Halt::Refused(
-                JoinError::NameTaken(..) | JoinError::HoldsAlone(..),
-            )) => Self::NameInUse,
+            HaltCause::Rejected(Halt::Refused(refusal)) => Self::of_refusal(refusal),
             _ => Self::Fatal,
         }
     }

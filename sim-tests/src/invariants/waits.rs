@@ -51,8 +51,14 @@ const fn request(name: &'static str) -> WaitKind {
 }
 
 const fn event(name: &'static str, commits: u32, client_hops: u32) -> WaitKind {
-    let invariant = "DeliveredWithin";
-    WaitKind { name, invariant, commits, client_hops, store_requests: 0, backoff: Duration::ZERO }
+    WaitKind {
+        name,
+        invariant: "DeliveredWithin",
+        commits,
+        client_hops,
+        store_requests: 0,
+        backoff: Duration::ZERO,
+    }
 }
 
 /// An event about a message that may have moved to the object store meanwhile.

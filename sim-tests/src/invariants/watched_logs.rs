@@ -79,7 +79,8 @@ impl WatchedLogs {
         &mut self,
         shard: &Shard,
         effects: &[ShardEffect],
-        (now, tolerance): (Duration, Duration),
+        now: Duration,
+        tolerance: Duration,
         violations: &Violations,
     ) {
         for effect in effects {

@@ -141,7 +141,7 @@ impl World {
         let memory = SimMemory::new(plan.memory_limit, findings.clone());
         let memory_client = plan.memory_limit.map(|_| MemoryClient::new(findings.clone(), true));
         let process = Process::new(
-            (disk.clone(), memory.clone()),
+            process::Hardware { disk: disk.clone(), memory: memory.clone() },
             net.clone(),
             object_store.clone(),
             trace.clone(),

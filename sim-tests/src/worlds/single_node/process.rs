@@ -45,9 +45,15 @@ pub(super) struct Process {
     exit: Arc<Mutex<Option<String>>>,
 }
 
+/// The parts of the machine that outlive a process.
+pub(super) struct Hardware {
+    pub(super) disk: SimDisk,
+    pub(super) memory: SimMemory,
+}
+
 impl Process {
     pub(super) fn new(
-        (disk, memory): (SimDisk, SimMemory),
+        Hardware { disk, memory }: Hardware,
         net: SimNetwork,
         object_store: Option<SimObjectStore>,
         trace: SimTrace,

@@ -86,6 +86,8 @@ fn bounded(source: &Source) -> Vec<String> {
     }
     for (at, call) in source.code.match_indices("mpsc::channel(") {
         let bound = source.code[at + call.len()..].split(')').next().unwrap_or("").trim();
+        // A small limit is read with `get`.
+        let bound = bound.trim_end_matches(".get(");
         if bound != "1" && !bound.ends_with("_MAX") && !bound.ends_with("_max") {
             found.push(
                 source.violation(

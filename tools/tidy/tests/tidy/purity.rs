@@ -89,6 +89,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/broker/command/task.rs", None),
     ("core/src/broker/log/addressed.rs", None),
     ("core/src/broker/log/archive_horizon.rs", Some("ArchiveHorizon")),
+    ("core/src/broker/log/lost_ids.rs", Some("LostIds")),
     ("core/src/broker/log/message.rs", None),
     ("core/src/cluster/metadata/catalog.rs", None),
     ("core/src/streams/accumulator.rs", None),

@@ -91,11 +91,13 @@ impl RecoveryKind {
         matches!(self, Self::LostQuorum | Self::NewCluster)
     }
 
-    fn invariant(self) -> &'static str {
+    fn report(self, findings: &Findings, detail: String) {
         match self {
-            Self::LostQuorum | Self::NewCluster => "RecoveryMatchesArchive",
-            Self::Backup => "BackupRestores",
-            Self::Redrives => "RedrivenOnce",
+            Self::LostQuorum | Self::NewCluster => {
+                findings.violated("RecoveryMatchesArchive", detail)
+            }
+            Self::Backup => findings.violated("BackupRestores", detail),
+            Self::Redrives => findings.violated("RedrivenOnce", detail),
         }
     }
 
@@ -126,7 +128,7 @@ pub(super) async fn run(world: &mut World) {
     world.outcome.recovery = counts.into_iter().collect();
     if let Err(problem) = result {
         let detail = format!("in the {} scenario, {problem}", wording::in_words(&kind));
-        world.findings.violated(kind.invariant(), detail);
+        kind.report(&world.findings, detail);
     }
 }
 
