@@ -29,6 +29,14 @@ pub(crate) enum HttpResult {
 }
 
 impl HttpResult {
+    /// Returns the status and the body, if there was a response.
+    pub(crate) fn parts(&self) -> Option<(u16, &Value)> {
+        match self {
+            HttpResult::Response(status, body) => Some((*status, body)),
+            HttpResult::NoResponse => None,
+        }
+    }
+
     /// Returns the body of a 200 response.
     pub(crate) fn ok(&self) -> Option<&Value> {
         match self {

@@ -371,7 +371,7 @@ impl MemoryClient {
         let response = node.client().request(method, path, &[], body, TIMEOUT).await;
         let pressure = node.memory.steady_since(sent);
         let request = format!("{method} {path} at {}", node.address);
-        let is_refused = check_response(&request, work, pressure, &response, &self.findings);
+        let is_refused = check_response(&request, work, pressure, response.parts(), &self.findings);
         let is_relieved = work == Work::Relief && response.ok().is_some();
         self.count(RELIEF, u64::from(is_relieved && pressure == Some(Pressure::Exhausted)));
         Reply { response, pressure, is_refused }

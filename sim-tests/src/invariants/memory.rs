@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use serde_json::Value;
 use sprawl_io::memory::{Pressure, Saving};
 
 use super::Findings;
-use crate::client::HttpResult;
 use crate::time::format_time;
 
 /// The part that all errors for lack of memory have in their detail.
@@ -72,24 +72,24 @@ pub(crate) fn check_response(
     request: &str,
     work: Work,
     pressure: Option<Pressure>,
-    response: &HttpResult,
+    response: Option<(u16, &Value)>,
     findings: &Findings,
 ) -> bool {
-    let HttpResult::Response(status, body) = response else { return false };
-    if (200..300).contains(status) {
+    let Some((status, body)) = response else { return false };
+    if (200..300).contains(&status) {
         check_accepted(request, work, pressure, findings);
     }
     if !body["detail"].as_str().is_some_and(is_lack_of_memory) {
         return false;
     }
-    let is_documented = *status == 503
+    let is_documented = status == 503
         && body["type"] == "urn:sprawl:problem:overloaded"
         && (work != Work::Publish || body["stored"] == "no");
     if !is_documented {
-        findings.violated("MemoryLimitHolds", format!("{request} got {response}"));
+        findings.violated("MemoryLimitHolds", format!("{request} got {status} {body}"));
     }
     if work == Work::Relief {
-        findings.violated("ReliefIsNeverRefused", format!("{request} got {response}"));
+        findings.violated("ReliefIsNeverRefused", format!("{request} got {status} {body}"));
     }
     true
 }
