@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use sprawl_core::broker::request::{Request, Response};
+use sprawl_core::broker::request::{Request, Response, Settlement};
 use sprawl_core::broker::status::ShardStatus;
 use sprawl_core::error::Refused;
-use sprawl_core::ids::ShardId;
+use sprawl_core::ids::{ShardId, SubscriptionId};
 use tokio::sync::mpsc;
 use tokio::sync::oneshot;
 
@@ -41,15 +41,51 @@ pub(crate) fn enqueue(
     entry: ShardId,
     request: Request,
 ) -> impl Future<Output = Response> + use<> {
-    let (reply, pending_response) = oneshot::channel();
-    let sent = shards[usize::from(entry.0)].try_send(Call { request, reply });
+    let shard = &shards[usize::from(entry.0)];
+    let (reply, receiver) = oneshot::channel();
+    let mut pending = PendingResponse { receiver, pulled_from: None };
+    if let Request::Pull { subscription, .. } = &request {
+        pending.pulled_from = Some((subscription.clone(), shard.clone()));
+    }
+    let sent = shard.try_send(Call { request, reply });
     async move {
         match sent {
-            Ok(()) => pending_response.await.unwrap_or(Response::Unknown),
+            Ok(()) => pending.receive().await,
             Err(mpsc::error::TrySendError::Full(_)) => {
                 Response::Refused(Refused::Overloaded("too many requests are waiting"))
             }
             Err(mpsc::error::TrySendError::Closed(_)) => Response::Refused(Refused::NotReady),
+        }
+    }
+}
+
+/// The caller's end of a request to a shard.
+///
+/// A pull may be cancelled after the shard has answered it. Its messages are then released, or
+/// the other consumers would wait for their leases. The shard releases those of a later answer.
+struct PendingResponse {
+    receiver: oneshot::Receiver<Response>,
+    pulled_from: Option<(SubscriptionId, mpsc::Sender<Call<Request, Response>>)>,
+}
+
+impl PendingResponse {
+    async fn receive(&mut self) -> Response {
+        (&mut self.receiver).await.unwrap_or(Response::Unknown)
+    }
+}
+
+impl Drop for PendingResponse {
+    fn drop(&mut self) {
+        let Some((subscription, shard)) = self.pulled_from.take() else { return };
+        self.receiver.close();
+        if let Ok(Response::Pulled(unread)) = self.receiver.try_recv()
+            && !unread.is_empty()
+        {
+            let tokens = unread.iter().map(|message| message.token).collect();
+            let request = Request::Settle { subscription, tokens, settlement: Settlement::Release };
+            let (reply, _) = oneshot::channel();
+            // If the inbox is full, the leases expire.
+            let _ = shard.try_send(Call { request, reply });
         }
     }
 }
@@ -74,9 +110,58 @@ pub(crate) fn halt(stop: &WatchSender<Option<ExitReason>>, cause: HaltCause) -> 
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use futures_util::FutureExt as _;
+    use sprawl_core::broker::log::{Body, ControlRecord, Header, Record, Timing};
+    use sprawl_core::broker::request::{AckToken, Delivered};
     use sprawl_core::cluster::message::JoinError;
+    use sprawl_core::ids::{EntryIndex, Epoch, Offset, PartitionId};
+    use sprawl_core::time::WallTime;
 
     use super::*;
+
+    const TOKEN: AckToken = AckToken { partition: PartitionId(1), offset: Offset(7), attempt: 1 };
+
+    /// Returns a pull that its shard has answered with one message, and the shard's inbox.
+    fn answered_pull() -> (impl Future<Output = Response>, mpsc::Receiver<Call<Request, Response>>)
+    {
+        let header = Header {
+            epoch: Epoch(1),
+            index: EntryIndex(1),
+            offset: TOKEN.offset,
+            time: WallTime(1),
+            is_message: false,
+            timing: Timing::default(),
+        };
+        let body = Body::Note(ControlRecord::Trim { below: Offset(0) });
+        let record = Record::seal(TOKEN.partition, header, &body);
+        let topic = "jobs".parse().expect("a valid name");
+        let message = Delivered { topic, partition: 0, record, token: TOKEN };
+        let (shard, mut inbox) = mpsc::channel(1);
+        let subscription = "workers".parse().expect("a valid name");
+        let request = Request::pull_after(subscription, 1, Duration::ZERO, Vec::new());
+        let pull = enqueue(&ShardSenders::from([shard]), ShardId(0), request);
+        let call = inbox.try_recv().expect("the pull is enqueued");
+        call.reply.send(Response::Pulled(vec![message])).expect("the caller waits");
+        (pull, inbox)
+    }
+
+    #[test]
+    fn pull_that_is_dropped_unread_releases_its_messages() {
+        let (pull, mut inbox) = answered_pull();
+        drop(pull);
+        let request = inbox.try_recv().expect("a release is enqueued").request;
+        let Request::Settle { tokens, settlement, .. } = request else { panic!("{request:?}") };
+        assert_eq!((tokens, settlement), (vec![TOKEN], Settlement::Release));
+    }
+
+    #[test]
+    fn pull_that_is_read_keeps_its_leases() {
+        let (pull, mut inbox) = answered_pull();
+        assert!(matches!(pull.now_or_never(), Some(Response::Pulled(_))));
+        assert!(inbox.try_recv().is_err());
+    }
 
     #[test]
     fn first_reason_to_stop_is_kept() {

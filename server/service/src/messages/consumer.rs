@@ -43,7 +43,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The maximum number of partitions in which a member's stream pipelines its pulls.
 const PIPELINED_PARTITIONS_MAX: Limit<usize> = Limit::new(1_024, "pipelined-partitions", &[1, 2]);
 
-pub(super) type PendingPull = BoxFuture<'static, Result<Vec<Delivered>, ServiceError>>;
+type PendingPull = BoxFuture<'static, Result<Vec<Delivered>, ServiceError>>;
 
 /// Leased messages. Each is redelivered unless it is acknowledged in time.
 pub struct Deliveries {
@@ -89,9 +89,9 @@ struct MemberStream {
     received: BTreeMap<PartitionId, AckToken>,
     /// The deliveries that the stream will not pass on to its client.
     unsent: Vec<AckToken>,
-    /// Passes the unsent deliveries and the pull in flight to the keepalive task, which releases
-    /// them. `Drop` cannot wait for that itself.
-    on_close: oneshot::Sender<(Vec<AckToken>, Option<PendingPull>)>,
+    /// Passes the unsent deliveries to the keepalive task, which releases them. `Drop` cannot wait
+    /// for that itself.
+    on_close: oneshot::Sender<Vec<AckToken>>,
 }
 
 impl Messages<'_> {
@@ -273,7 +273,8 @@ impl Consumer {
     /// Cancels the started pull of a prefetching consumer, and releases what it has leased.
     pub fn cancel_prefetch(&mut self) {
         if let Some(prefetcher) = &mut self.prefetcher {
-            prefetcher.cancel_pull(self.pull.take());
+            self.pull = None;
+            prefetcher.on_pull_cancelled();
         }
     }
 
@@ -441,14 +442,14 @@ impl Consumer {
 
     fn stop(&mut self) {
         self.cancel_prefetch();
+        // The node releases what a dropped pull has leased.
+        self.pull = None;
         if let Some(MemberStream { unsent, on_close, .. }) = self.member.take() {
             // An error means that the task has ended with its runtime.
-            let _ = on_close.send((unsent, self.pull.take()));
-            return;
+            let _ = on_close.send(unsent);
+        } else {
+            self.keepalive.abort();
         }
-        // Both steps can wake other tasks, so their order is part of a simulation's trace.
-        self.pull = None;
-        self.keepalive.abort();
     }
 }
 
@@ -493,16 +494,13 @@ async fn keep_alive(service: Service, id: SubscriptionId) {
 async fn keep_alive_and_release(
     service: Service,
     id: SubscriptionId,
-    closed: oneshot::Receiver<(Vec<AckToken>, Option<PendingPull>)>,
+    closed: oneshot::Receiver<Vec<AckToken>>,
 ) {
-    let (mut tokens, pull) = tokio::select! {
+    let tokens = tokio::select! {
         biased;
-        leftovers = closed => leftovers.unwrap_or_default(),
+        unsent = closed => unsent.unwrap_or_default(),
         () = keep_alive(service.clone(), id.clone()) => return,
     };
-    // The node itself releases the messages of a pull that is dropped before its response.
-    let unread = pull.and_then(|pull| pull.now_or_never()?.ok()).unwrap_or_default();
-    tokens.extend(unread.iter().map(|one| one.token));
     if !tokens.is_empty() {
         service.messages().release(&id, tokens).await;
     }

@@ -21,7 +21,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use sprawl_core::broker::request::{
     AckToken, Delivered, PrefetchOptions, Request, Settlement, StreamId,
 };
@@ -29,7 +28,7 @@ use sprawl_core::ids::{Offset, PartitionId, SubscriptionId};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::consumer::{CREDIT_MAX, PULL_MAX, PendingPull};
+use super::consumer::{CREDIT_MAX, PULL_MAX};
 use crate::{Service, ServiceError, response};
 
 /// The pause between the first pulls of a stream, in which other streams take their turns.
@@ -78,10 +77,9 @@ pub(super) struct Prefetcher {
 }
 
 /// Leases that a stream gives up when it is suspended or closed.
-enum Leftover {
-    /// A pull, whose response may have arrived without being read.
-    Pull(PendingPull),
-    Tokens(Vec<AckToken>, Settlement),
+struct Leftover {
+    tokens: Vec<AckToken>,
+    settlement: Settlement,
 }
 
 impl Prefetcher {
@@ -225,17 +223,14 @@ impl Prefetcher {
     }
 
     pub(super) fn abandon(&self, tokens: impl Iterator<Item = AckToken>) {
-        let _ = self.leftovers.send(Leftover::Tokens(tokens.collect(), Settlement::Release));
+        let tokens = tokens.collect();
+        let _ = self.leftovers.send(Leftover { tokens, settlement: Settlement::Release });
     }
 
-    pub(super) fn cancel_pull(&mut self, pull: Option<PendingPull>) {
-        // The cancelled pull is polled once more, so it must not share the flag.
+    pub(super) fn on_pull_cancelled(&mut self) {
         self.is_idle = None;
         self.waiting_since = None;
         self.gave_up = Arc::default();
-        if let Some(pull) = pull {
-            let _ = self.leftovers.send(Leftover::Pull(pull));
-        }
     }
 
     /// Leaves the leases of the messages sent so far to the client.
@@ -246,8 +241,9 @@ impl Prefetcher {
 
 impl Drop for Prefetcher {
     fn drop(&mut self) {
-        let held = self.held.values().copied().collect();
-        let _ = self.leftovers.send(Leftover::Tokens(held, Settlement::Disconnect(self.stream)));
+        let tokens = self.held.values().copied().collect();
+        let settlement = Settlement::Disconnect(self.stream);
+        let _ = self.leftovers.send(Leftover { tokens, settlement });
     }
 }
 
@@ -283,14 +279,7 @@ async fn end_leases(
     subscription: SubscriptionId,
     mut queue: mpsc::UnboundedReceiver<Leftover>,
 ) {
-    while let Some(leftover) = queue.recv().await {
-        let (tokens, settlement) = match leftover {
-            Leftover::Tokens(tokens, settlement) => (tokens, settlement),
-            Leftover::Pull(pull) => {
-                let unread = pull.now_or_never().and_then(Result::ok).unwrap_or_default();
-                (unread.iter().map(|one| one.token).collect(), Settlement::Release)
-            }
-        };
+    while let Some(Leftover { tokens, settlement }) = queue.recv().await {
         if !tokens.is_empty() {
             let request =
                 Request::Settle { subscription: subscription.clone(), tokens, settlement };

@@ -118,7 +118,6 @@ impl ModelClient for Client {
         let newcomer = absent.unwrap_or_else(|| self.rng.pick(&CLIENTS));
         let Some(client) = connected else { return self.connect(newcomer).await };
         match step {
-            Step::Connect if self.may_strand_will(newcomer) => self.disconnect(newcomer).await,
             Step::Connect => self.connect(newcomer).await,
             Step::ConnectOnce => self.connect_once(client).await,
             Step::Disconnect => self.disconnect(client).await,
@@ -151,13 +150,6 @@ impl Client {
     pub(super) fn new(stage: &Stage, rng: SimRng) -> Self {
         let links = BTreeMap::new();
         Self { stage: stage.clone(), rng, model: Model::default(), links, drawn: 0 }
-    }
-
-    /// Whether a takeover could publish a will to a share while the replaced connection still pulls
-    /// from it. If that ends just as it gets the message, the others wait for the share's lease.
-    fn may_strand_will(&self, client: &str) -> bool {
-        let session = self.model.sessions.get(client);
-        session.is_some_and(|it| it.is_connected && it.will.is_some() && it.has_shares())
     }
 
     fn link(&mut self, client: &str) -> &mut Link {
