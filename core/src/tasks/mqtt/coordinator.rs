@@ -229,7 +229,14 @@ impl SessionCoordinator {
                 ))
             }
             SessionRequest::DescribeSession(client) => {
-                sessions.find(&client).map(|one| describe(one, ctx)).ok_or(SessionError::NotFound)
+                if ctx.check_writable().is_ok() {
+                    sessions.run_due_timers(&client, ctx);
+                }
+                // While the task may not write, an expired session still has its rows.
+                let now = ctx.now.since_start;
+                let found =
+                    sessions.find(&client).filter(|one| one.expires_at.is_none_or(|at| now < at));
+                found.map(|one| describe(one, ctx)).ok_or(SessionError::NotFound)
             }
             SessionRequest::DeleteSession(client) => sessions.delete(&client, ctx).map(done),
             SessionRequest::Statistics(_) => {

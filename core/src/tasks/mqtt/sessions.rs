@@ -279,6 +279,17 @@ impl Sessions {
             .min()
     }
 
+    /// Ends a session or publishes its will if that is due. A busy task may get a request for the
+    /// session before `on_timer` reaches it.
+    pub(super) fn run_due_timers(&mut self, client: &str, ctx: &mut TaskContext<'_>) {
+        let wakeup = self.find(client).and_then(Session::wakeup);
+        if wakeup.is_some_and(|at| at <= ctx.now.since_start)
+            && let Some(session) = self.take_client(client)
+        {
+            self.put_back(session, ctx);
+        }
+    }
+
     pub(super) fn find(&self, client: &str) -> Option<&Session> {
         self.by_id.get(self.by_client.get(client)?).map(Box::as_ref)
     }

@@ -160,8 +160,6 @@ pub(super) const MQTT: &[Invariant] = &[
     // left at the end. Checked: mqtt-fleet, each CONNACK, and the final list.
     // Exempt: An error of 250 ms in the sessions world. In a cluster, the plan's clock jumps and
     // drift, and the deadlines of clients that connect before it has recovered.
-    // Exempt: In the sessions world, a description of a session that is due to expire. A busy task
-    // may answer before it runs the timer.
     // Exempt: 2 s more if the links lose or delay at least 3 % of their packets, as they still do
     // after healing.
     liveness("SessionExpires"),

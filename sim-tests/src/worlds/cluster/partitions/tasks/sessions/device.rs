@@ -309,7 +309,10 @@ impl<'a> Device<'a> {
 
     async fn stay_away(&mut self) {
         match self.rng.range(0, 9) {
-            0..=2 => self.await_timers().await,
+            0..=2 => {
+                self.await_timers().await;
+                self.describe().await;
+            }
             3..=5 => self.run.pause(1_000, &mut self.rng).await,
             6 if self.plan.transient_percent > 0 => self.delete().await,
             _ => {}
@@ -319,7 +322,7 @@ impl<'a> Device<'a> {
     /// Waits for all that the task must do by itself soon after a connection has ended.
     async fn await_timers(&mut self) {
         let since = self.run.cluster.now();
-        while let Some(found) = self.describe().await
+        while let Some(found) = self.find_in_list().await
             && let Some((_, old)) = self.away.as_ref().filter(|(_, old)| !old.is_open)
         {
             let (invariant, problem) = if found.connection.is_some() {
@@ -335,8 +338,24 @@ impl<'a> Device<'a> {
             if !self.run.keep_waiting(since, invariant, problem).await {
                 return;
             }
+            if found.connection.is_some() {
+                self.describe().await;
+            }
             self.run.cluster.sleep(3 * RETRY_PAUSE).await;
         }
+    }
+
+    /// Looks the session up in the list. Unlike a description, that runs none of its timers.
+    async fn find_in_list(&self) -> Option<SessionSummary> {
+        let request = SessionRequest::ListSessions {
+            partition: PARTITION,
+            prefix: self.client.clone(),
+            after: None,
+            count_max: 1,
+        };
+        let reply = self.run.call(&request).await;
+        let SessionReply::Sessions(page) = reply else { panic!("unexpected reply: {reply:?}") };
+        page.into_iter().find(|session| session.client == self.client)
     }
 
     /// Reads and checks the session while the client is away.

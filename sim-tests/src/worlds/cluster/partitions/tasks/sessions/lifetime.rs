@@ -71,11 +71,10 @@ impl Departure {
             cluster.violated("SessionSurvives", format!("connection {number} ended without cause"));
         }
         self.on_ended_by(asked.latest);
-        // A busy task may answer before it runs a timer that is due, so presence proves nothing.
         if found.is_none() {
             cluster.count("session expired");
-            self.absence.on_returned(client, asked, false, &cluster.findings());
         }
+        self.absence.on_returned(client, asked, found.is_some(), &cluster.findings());
     }
 
     /// Checks the reply to a connect without a clean start, which took effect within `returned`.
