@@ -192,8 +192,8 @@ pub(super) const MQTT: &[Invariant] = &[
     // connection still acts. Checked: mqtt, each will, and each such packet.
     safety("WillOnlyAfterFailure"),
     // The will of a connection that ended without DISCONNECT arrives, unless it has a delay and the
-    // session may have resumed. Checked: mqtt, final check.
-    // Exempt: In the sessions world, the wills of a seed that withholds their grant.
+    // session may have resumed. A will that lacks its grant arrives if the grant comes before the
+    // session ends or resumes, and otherwise never. Checked: mqtt, final check.
     liveness("WillIsPublished"),
     // A will waits for its delay or the end of its session, and a resumption before that cancels
     // it. After recovery, it arrives within 5 s of being due. Checked: mqtt-fleet, each will.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use sprawl_core::broker::request::{Request, Response};
 use sprawl_core::cluster::metadata::{Change, View};
-use sprawl_core::ids::{Boot, DiskId, TopicName};
+use sprawl_core::ids::{Boot, ChangeIndex, DiskId, TopicName};
 use sprawl_core::tasks::Table;
 use sprawl_core::time::WallTime;
 use tokio::sync::oneshot;
@@ -153,6 +153,15 @@ impl Cluster {
     /// Appends a change to the metadata log, whatever the faults.
     pub(super) async fn commit(&self, change: Change) {
         self.with_world(|world| world.metadata.append(change)).await;
+    }
+
+    /// Returns whether every running shard has this version of the metadata, and is not paused.
+    pub(super) async fn is_known_everywhere(&self, version: ChangeIndex) -> bool {
+        self.with_world(move |world| {
+            let mut processes = world.nodes.iter().filter_map(|node| node.process.as_ref());
+            processes.all(|process| process.held.is_none() && process.view.version >= version)
+        })
+        .await
     }
 
     /// Returns the committed table of the loaded task with the newest leader epoch.

@@ -210,7 +210,7 @@ impl<'a> Device<'a> {
         }
         if let Some((session, mut old)) = self.away.take() {
             if connect.clean_start {
-                old.on_will_due(returned.earliest, run);
+                old.on_will_due(returned.earliest, returned.earliest, run);
             } else {
                 old.on_returned(&self.client, returned, found.session_present, run);
             }
@@ -390,7 +390,7 @@ impl<'a> Device<'a> {
                 );
             }
         }
-        old.on_will_due(began, run);
+        old.on_will_due(began, began, run);
         self.check_fenced(&old).await;
     }
 

@@ -1,5 +1,6 @@
 //! The owner of the wills, and the grant without which they wait (rule Z11).
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use sprawl_core::cluster::access::{
@@ -8,7 +9,7 @@ use sprawl_core::cluster::access::{
 };
 use sprawl_core::cluster::metadata::Change;
 
-use super::{Cluster, SessionsPlan};
+use super::{Cluster, RETRY_PAUSE, Run, SessionsPlan};
 
 impl SessionsPlan {
     pub(super) fn will_owner(&self) -> Option<Box<Owner>> {
@@ -30,9 +31,29 @@ impl SessionsPlan {
     }
 }
 
-/// Lets every principal publish, after `delay`.
-pub(super) async fn grant_after(delay: Duration, cluster: Cluster) {
-    cluster.sleep(delay).await;
+impl Run {
+    /// Gives the owner of the wills its grant, and notes the time by which all tasks know of it.
+    pub(super) async fn grant_wills(self: Rc<Self>) {
+        let cluster = &self.cluster;
+        cluster.sleep(self.plan.wills_allowed_from()).await;
+        grant_publishing(cluster).await;
+        cluster.sleep(RETRY_PAUSE).await;
+        let version = cluster.view().version;
+        while !cluster.is_known_everywhere(version).await {
+            cluster.sleep(RETRY_PAUSE).await;
+        }
+        // Each shard has yet to pass the view on to its task host.
+        self.grant_known_at.set(Some(cluster.now() + RETRY_PAUSE));
+    }
+
+    /// Whether the task certainly lets the owner of the wills publish at this time.
+    pub(super) fn has_will_grant(&self, time: Duration) -> bool {
+        !self.plan.may_abandon_wills() || self.grant_known_at.get().is_some_and(|at| at <= time)
+    }
+}
+
+/// Lets every principal publish.
+async fn grant_publishing(cluster: &Cluster) {
     let grant = Grant {
         actions: [Action::Publish].into_iter().collect(),
         topics: vec![">".parse().expect("a pattern")],

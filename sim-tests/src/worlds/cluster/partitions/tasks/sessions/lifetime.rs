@@ -93,17 +93,23 @@ impl Departure {
         }
         let due = self.absence.will_due();
         if !is_present || self.absence.will_delay.is_zero() || due.latest < returned.earliest {
-            self.on_will_due(due.earliest, run);
+            self.on_will_due(due.earliest, returned.earliest, run);
         } else if returned.latest < due.earliest {
             run.cluster.count("will cancelled");
             self.expect_will(Window::NEVER, run);
         }
     }
 
-    /// Notes that the will is published when it is due, or else at `forced` or later.
-    pub(super) fn on_will_due(&self, forced: Duration, run: &Run) {
+    /// Notes that the will is published when it is due, or else at `forced` or later. A request
+    /// that was sent at `sent` has since ended or resumed the session, unless that had expired.
+    pub(super) fn on_will_due(&self, forced: Duration, sent: Duration, run: &Run) {
+        // A will waits for its grant only until its session ends or resumes (rule Z11).
+        if run.cluster.now() < run.plan.wills_allowed_from() {
+            return self.expect_will(Window::NEVER, run);
+        }
         self.expect_will(Window::starting(self.absence.will_due().earliest.min(forced)), run);
-        if self.has_will && !run.plan.may_abandon_wills() {
+        let waits_until = self.absence.expires().earliest.min(sent);
+        if self.has_will && run.has_will_grant(waits_until) {
             run.connections.borrow_mut().on_failed(self.index());
         }
     }

@@ -190,6 +190,8 @@ struct Run {
     nodes: RefCell<Nodes>,
     connections: RefCell<ConnectionHistory>,
     healed_at: Cell<Option<Duration>>,
+    /// The time from which every task knows of the grant for the wills.
+    grant_known_at: Cell<Option<Duration>>,
 }
 
 impl Run {
@@ -201,9 +203,6 @@ impl Run {
             config.partitions = PARTITION + 1;
         }
         cluster.commit(Change::create_topic(sessions_topic(), config)).await;
-        if plan.will_grant_ms.is_some() {
-            cluster.spawn(grants::grant_after(plan.wills_allowed_from(), cluster.clone()));
-        }
         let ends = ledger.ends();
         let run = Rc::new(Self {
             plan,
@@ -212,7 +211,11 @@ impl Run {
             nodes: RefCell::default(),
             connections: RefCell::default(),
             healed_at: Cell::new(None),
+            grant_known_at: Cell::new(None),
         });
+        if run.plan.will_grant_ms.is_some() {
+            run.cluster.spawn(run.clone().grant_wills());
+        }
         for end in ends {
             run.cluster.spawn(run.clone().follow_log(end));
         }
