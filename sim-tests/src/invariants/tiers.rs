@@ -83,6 +83,11 @@ pub(crate) struct TierChecker {
     view: Arc<View>,
     objects: BTreeMap<String, ObjectState>,
     newest: BTreeMap<PartitionId, NewestManifest>,
+    /// The partitions that an unclean election has returned to an earlier manifest. Like
+    /// `internal`, this keeps deleted partitions, whose replicas run until they get the view.
+    unclean: BTreeSet<PartitionId>,
+    /// The partitions of internal topics.
+    internal: BTreeSet<PartitionId>,
     violations: Vec<InvariantViolation>,
 }
 
@@ -101,17 +106,32 @@ impl TierChecker {
 
     /// Updates the metadata view, and forgets the manifests that no longer bind.
     pub(crate) fn on_view(&mut self, view: &Arc<View>) {
-        if view.version >= self.view.version {
-            self.newest.retain(|id, _| !is_exempt(view, *id));
-            self.view = view.clone();
+        if view.version < self.view.version {
+            return;
         }
+        for partition in view.partitions.values() {
+            if view.settings.unclean_epoch(partition).is_some() {
+                self.unclean.insert(partition.id);
+                self.newest.remove(&partition.id);
+            } else {
+                self.unclean.remove(&partition.id);
+            }
+            if partition.topic.is_internal() {
+                self.internal.insert(partition.id);
+            } else {
+                self.internal.remove(&partition.id);
+            }
+        }
+        self.view = view.clone();
     }
 
     /// Records the new state of an object, and checks that a deleted one is not referenced.
     pub(crate) fn on_object(&mut self, name: &str, state: ObjectState) {
         self.objects.insert(name.to_owned(), state);
-        let names =
-            |newest: &&NewestManifest| newest.segments.iter().any(|(_, named)| named == name);
+        let names = |newest: &&NewestManifest| {
+            !self.view.partitions.has_deleted(newest.manifest.partition)
+                && newest.segments.iter().any(|(_, named)| named == name)
+        };
         if state == ObjectState::Removed
             && let Some(newest) = self.newest.values().find(names)
         {
@@ -129,12 +149,23 @@ impl TierChecker {
 
     /// Checks that the messages below `end`, which a disk has evicted, are in the object store.
     pub(crate) fn on_evict(&mut self, partition: PartitionId, end: Offset) {
+        // An internal topic evicts nothing. Its log is cut by compaction, which keeps the
+        // survivors on the disk (rule K1).
+        if self.internal.contains(&partition) {
+            return;
+        }
         let Some(NewestManifest { manifest, segments, .. }) = self.newest.get(&partition) else {
             return;
         };
+        let is_deleted = self.view.partitions.has_deleted(partition);
         let mut safe = manifest.start;
         for (segment, name) in segments {
-            if segment.start <= safe && self.objects.get(name) == Some(&ObjectState::Stored) {
+            let is_uploaded = match self.objects.get(name) {
+                Some(ObjectState::Stored) => true,
+                Some(ObjectState::Removed) => is_deleted,
+                Some(ObjectState::Lost) | None => false,
+            };
+            if segment.start <= safe && is_uploaded {
                 safe = segment.end;
             }
         }
@@ -155,7 +186,7 @@ impl TierChecker {
     ) {
         let Manifest { partition, applied, version, .. } = manifest;
         let Some(cluster) = self.view.cluster else { return };
-        if is_exempt(&self.view, partition) {
+        if self.unclean.contains(&partition) {
             return;
         }
         let named = |(segment, home): (Segment, Option<RemotePartition>)| {
@@ -223,7 +254,9 @@ impl TierChecker {
                 );
                 self.violated("StaleUploaderRefused", partition, &detail);
             }
-            if self.objects.get(name) == Some(&ObjectState::Removed) {
+            if self.objects.get(name) == Some(&ObjectState::Removed)
+                && !self.view.partitions.has_deleted(partition)
+            {
                 let detail =
                     format!("an entry that references the deleted object {name} was committed");
                 self.violated("NoReferencedObjectDeleted", partition, &detail);
@@ -249,15 +282,6 @@ impl TierChecker {
         }
         self.on_evict(partition, local_start.offset);
     }
-}
-
-/// Whether a partition's manifests are not checked. Internal topics are compacted in their own logs
-/// and never archived, and an unclean election returns to an earlier manifest.
-fn is_exempt(view: &View, id: PartitionId) -> bool {
-    let known = view.partitions.get(&id);
-    view.partitions.has_deleted(id)
-        || known
-            .is_some_and(|it| it.topic.is_internal() || view.settings.unclean_epoch(it).is_some())
 }
 
 #[cfg(test)]

@@ -594,7 +594,6 @@ const ARCHIVE: &[Invariant] = &[
     // gap or overlap. Checked: each step.
     // Exempt: A partition after an unclean election, in all checks of committed prefixes and
     // manifests. It has given up committed entries (P4h).
-    // Exempt: Internal topics and deleted partitions, in all checks of manifests.
     safety("ManifestLinear"),
     // The local log starts at exactly the index and offset at which a segment ends. Checked: each
     // manifest change.
