@@ -635,8 +635,8 @@ const ARCHIVE: &[Invariant] = &[
     // text. Checked: each completion and deletion.
     safety("CompleteBackupIsStored"),
     // A restored backup has every message, committed record, MQTT session and queued MQTT message
-    // that was acknowledged before its request. Checked: the same check.
-    // Exempt: Kafka records in the compacted topic, and in the one with a short retention.
+    // that was acknowledged before its request. Of a compacted topic it has that record of each key
+    // or a later one, and of a trimmed topic all from its first offset. Checked: the same check.
     safety("BackupHoldsAcknowledged"),
     // Of a chain of writes to several partitions, each sent after the response to the last, a
     // backup has a prefix. Writes that the live cluster has lost, as `durability: leader` allows,

@@ -328,6 +328,34 @@ impl RecordHistory {
         }
     }
 
+    /// Whether a restored backup may lack a record. `present` has the backup's records, and
+    /// `recent_start` is the first offset of its trimmed topic.
+    pub(crate) fn is_cleaned_up(
+        &self,
+        id: u64,
+        present: &BTreeSet<u64>,
+        recent_start: i64,
+    ) -> bool {
+        let record = &self.records[id as usize];
+        if record.partition.0 == RECENT {
+            return record.offset.is_some_and(|offset| offset < recent_start);
+        }
+        if record.partition.0 != TABLE {
+            return false;
+        }
+        let has_key =
+            |one: &&ProducedRecord| one.partition == record.partition && one.key == record.key;
+        let kept = present.iter().filter_map(|id| self.records.get(*id as usize));
+        if let Some(newest) = kept.filter(has_key).map(|one| one.offset).max() {
+            return newest > record.offset;
+        }
+        // Only a tombstone that has outlived its retention leaves a key without any record.
+        let deletes = |one: &ProducedRecord| {
+            one.is_tombstone && self.is_due(one) && one.offset >= record.offset
+        };
+        self.may_drop_tombstones && self.records.iter().filter(has_key).any(deletes)
+    }
+
     /// Checks that the absence of a committed record from the final log has a reason.
     fn check_missing(
         &self,
@@ -418,6 +446,21 @@ mod tests {
         for (ids, offset) in [(&[0][..], 1), (&[0, 1], -1), (&[], 1)] {
             assert_eq!(check(ids, offset), ["TransactionIsAtomic"]);
         }
+    }
+
+    #[test]
+    fn backup_may_lack_only_superseded_and_trimmed_records() {
+        let (mut history, transaction) = written(&[(TABLE, 0), (TABLE, 0), (RECENT, 0)]);
+        history.on_committed(transaction);
+        assert!(history.is_cleaned_up(0, &BTreeSet::from([1]), 0));
+        assert!(!history.is_cleaned_up(1, &BTreeSet::from([0]), 0));
+        assert!(!history.is_cleaned_up(2, &BTreeSet::new(), 2));
+        assert!(history.is_cleaned_up(2, &BTreeSet::new(), 3));
+        history.mark_tombstone(1);
+        assert!(!history.is_cleaned_up(0, &BTreeSet::new(), 0));
+        history.may_drop_tombstones = true;
+        assert!(history.is_cleaned_up(0, &BTreeSet::new(), 0));
+        assert!(!history.is_cleaned_up(1, &BTreeSet::from([0]), 0));
     }
 
     #[test]

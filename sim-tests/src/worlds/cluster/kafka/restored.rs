@@ -11,9 +11,9 @@ use crate::invariants::kafka::{RECENT, TABLE, TopicPartition};
 use crate::worlds::cluster::endpoints::RestoredCluster;
 
 impl KafkaWorkload {
-    /// Returns the records that are known to be committed, and that nothing removes.
+    /// Returns the records that are known to be committed.
     pub(crate) fn committed(&self) -> BTreeSet<u64> {
-        let partitions = self.lasting_partitions();
+        let partitions = self.partitions();
         let state = self.state();
         partitions.into_iter().flat_map(|one| state.records.committed(one)).collect()
     }
@@ -40,20 +40,13 @@ impl KafkaWorkload {
         let present = records.stored_at(visible);
         records.check_restored(partitions, &present, &BTreeMap::new(), &self.findings);
     }
-
-    /// Returns the partitions that are neither compacted nor trimmed.
-    fn lasting_partitions(&self) -> Vec<TopicPartition> {
-        let mut partitions = self.partitions();
-        partitions.retain(|(topic, _)| ![TABLE, RECENT].contains(topic));
-        partitions
-    }
 }
 
 impl Client {
-    async fn check_restored(mut self, due: BTreeSet<u64>) {
+    async fn check_restored(mut self, mut due: BTreeSet<u64>) {
         let mut present = BTreeSet::new();
         let mut offsets = BTreeMap::new();
-        let mut partitions = self.shared.lasting_partitions();
+        let mut partitions = self.shared.partitions();
         partitions.retain(|(topic, _)| self.shared.partition_count(topic) > 0);
         if self.shared.has_topics() {
             self.return_old_producers().await;
@@ -65,9 +58,26 @@ impl Client {
         for partition in &partitions {
             present.extend(self.read_log(*partition).await.iter().map(|record| record.id));
         }
+        // Retention goes on in the restored cluster, so the start is read after the records.
+        let recent = (RECENT, 0);
+        let start = if partitions.contains(&recent) { self.await_start(recent).await } else { 0 };
         let findings = &self.shared.findings;
+        let state = self.shared.state();
+        due.retain(|id| !state.records.is_cleaned_up(*id, &present, start));
         check_holds("the record", &due, &present, findings);
-        self.shared.state().records.check_restored(&partitions, &present, &offsets, findings);
+        // Compaction and retention remove single records of a transaction.
+        partitions.retain(|(topic, _)| ![TABLE, RECENT].contains(topic));
+        state.records.check_restored(&partitions, &present, &offsets, findings);
+    }
+
+    /// Returns the first retained offset of a partition.
+    async fn await_start(&mut self, partition: TopicPartition) -> i64 {
+        loop {
+            if let Some(page) = self.fetch(partition, 0).await {
+                return page.start;
+            }
+            self.pause(BACKOFF_MS).await;
+        }
     }
 
     /// Lets the producers of the lost cluster commit. The restore has fenced those whose
