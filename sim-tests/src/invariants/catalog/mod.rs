@@ -687,7 +687,6 @@ const MIRRORS: &[Invariant] = &[
     liveness("FailbackFinishes"),
     // No replica, not even a follower that is out of sync, answers a read of a committed offset
     // with an earlier next offset. Checked: mirror, each read.
-    // Exempt: Reads from the start of a failback, which may replace a partition with a shorter one.
     safety("ReaderNeverSentBack"),
 ];
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 use sprawl_core::broker::command::{Command, PartitionCommand};
 use sprawl_core::broker::request::{LocalRequest, ReplicaFetch, Request, Response};
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::ids::Offset;
+use sprawl_core::ids::{Offset, PartitionId};
 use sprawl_io::handle::NodeHandle;
 use tokio::time::{sleep, timeout};
 
@@ -147,6 +147,28 @@ impl Client {
         let page = self.record_page(side, partition, from, response)?;
         self.world.count(MirrorEvent::FollowerRead, page.records.len() as u64);
         Some(page)
+    }
+
+    /// Reads a page from a random node's own replica, and returns the offset to read next. It adds
+    /// nothing to the history.
+    pub(super) async fn next_offset_at_replica(
+        &mut self,
+        side: Side,
+        partition: PartitionId,
+        from: u64,
+    ) -> Option<u64> {
+        let node = self.pick_node(side)?;
+        let fetch = ReplicaFetch {
+            partition,
+            replica: node.identity().disk,
+            from: Offset(from),
+            count_max: PAGE_MESSAGES_MAX,
+            wait: Duration::ZERO,
+        };
+        let response = node.submit_local(LocalRequest::ReplicaFetch(fetch));
+        let response = timeout(RESPONSE_TIMEOUT, response).await.ok()?;
+        let Response::Fetched { next, .. } = response else { return None };
+        Some(next.0)
     }
 
     fn record_page(

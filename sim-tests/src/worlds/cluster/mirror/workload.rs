@@ -144,11 +144,15 @@ impl Client {
         draft
     }
 
-    /// Follows the partitions of a cluster, and sometimes goes back, until the failback.
+    /// Follows the partitions of a cluster, and sometimes goes back.
     pub(super) async fn run_reader(mut self, side: Side) {
         let mut positions = BTreeMap::new();
-        while !self.world.state().is_failing_back {
+        loop {
             self.pause(PUBLISH_PAUSE_MS).await;
+            // The failback waits for longer than a read that has begun can take.
+            if self.world.state().is_failing_back {
+                break;
+            }
             let Some(partition) = self.pick_partition(side) else { continue };
             let position = positions.get(&partition).copied().unwrap_or(0);
             let from = if self.rng.percent(10) { self.rng.range(0, position) } else { position };
@@ -157,17 +161,36 @@ impl Client {
                 false => self.fetch(side, partition, from).await,
             };
             let Some(page) = page else { continue };
-            // A failback may replace the partition with a shorter one.
-            if page.next < from && !self.world.state().is_failing_back {
-                let next = page.next;
-                let cluster = if side == Side::Source { "source" } else { "target" };
-                let detail = format!(
-                    "in the {cluster}, a read at {} leads back to offset {next}",
-                    wording::topic_position((partition, from))
-                );
-                self.world.findings.violated("ReaderNeverSentBack", detail);
-            }
+            self.check_next_offset(side, partition, from, page.next);
             positions.insert(partition, page.next);
+        }
+        self.follow_replicas(side).await;
+    }
+
+    /// Follows partitions by their ids, because a failback may give a name to a new, shorter one.
+    async fn follow_replicas(&mut self, side: Side) {
+        let mut positions = BTreeMap::new();
+        loop {
+            self.pause(PUBLISH_PAUSE_MS).await;
+            let Some(partition) = self.pick_partition(side) else { continue };
+            let view = self.world.cluster(side).observer.newest_view();
+            let known = view.partition_number(&topic_name(partition.0), partition.1);
+            let Some(id) = known.map(|known| known.id) else { continue };
+            let from = positions.get(&id).copied().unwrap_or(0);
+            let Some(next) = self.next_offset_at_replica(side, id, from).await else { continue };
+            self.check_next_offset(side, partition, from, next);
+            positions.insert(id, next);
+        }
+    }
+
+    fn check_next_offset(&self, side: Side, partition: PartitionKey, from: u64, next: u64) {
+        if next < from {
+            let cluster = if side == Side::Source { "source" } else { "target" };
+            let detail = format!(
+                "in the {cluster}, a read at {} leads back to offset {next}",
+                wording::topic_position((partition, from))
+            );
+            self.world.findings.violated("ReaderNeverSentBack", detail);
         }
     }
 
