@@ -300,7 +300,7 @@ pub struct Counters {
     pub forwarded: u64,
     /// Attempts to forward a request to another node.
     pub calls: u64,
-    /// Forwarding attempts that were retries.
+    /// Forwarding attempts that followed a failed one. A node that was not ready has not failed.
     pub call_retries: u64,
     /// Requests received from other nodes.
     pub asked: u64,

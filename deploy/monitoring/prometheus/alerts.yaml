@@ -123,8 +123,7 @@ groups:
           runbook_url: docs/operating/runbooks.md#sprawlforwardingretries
           # The node probably cannot reach some partition leaders. Look for `suspect` nodes in
           # `sprawlctl -n URL nodes`. If there are none, too many requests to one leader may be in
-          # progress; long polls count too. Splits and merges of partitions also cause retries,
-          # which end with them and need no fix.
+          # progress; long polls count too.
           #
           # **Fix.** Repair the network or relieve the overloaded leader.
       - alert: SprawlVersionsMixed

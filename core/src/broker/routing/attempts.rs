@@ -144,8 +144,8 @@ impl Forwarder {
         true
     }
 
-    /// Returns the call for a request's next attempt, and whether it is a retry. Returns `None` if
-    /// the request has no hops left or the target's circuit breaker is open.
+    /// Returns the call for a request's next attempt, and whether it follows a failed one. Returns
+    /// `None` if the request has no hops left or the target's circuit breaker is open.
     pub(crate) fn begin_attempt(
         &mut self,
         id: RequestId,
@@ -171,7 +171,7 @@ impl Forwarder {
             Duration::ZERO => forwarded.retry.deadline.since(now),
             long_poll => long_poll + RESPONSE_WAIT,
         };
-        let is_retry = forwarded.retry.attempts > 0;
+        let is_retry = forwarded.retry.attempts > 0 && !forwarded.retry.was_deferred;
         forwarded.retry.attempts += 1;
         Some((PeerRequest { hops, timeout, leader_epochs: epochs, request }, is_retry))
     }
@@ -218,6 +218,7 @@ impl Forwarder {
             let is_valid = is_valid_response(&forwarded.request, &response);
             if is_valid { Ok(response) } else { Err(CallFailed::Unknown) }
         });
+        forwarded.retry.was_deferred = result.as_ref().is_ok_and(is_deferral);
         match &forwarded.purpose {
             ForwardPurpose::Pull(_) => {
                 // A node that does not know the subscription yet has no messages for it either.
@@ -361,6 +362,14 @@ pub(crate) fn after_unknown_attempt(response: Response, is_ack: bool) -> Respons
     let is_rejected = matches!(response, Response::Refused(_))
         || is_ack && matches!(&response, Response::Settled { expired, .. } if !expired.is_empty());
     if is_rejected { Response::Unknown } else { response }
+}
+
+/// Whether a response calls for a retry only because its node was not ready.
+fn is_deferral(response: &Response) -> bool {
+    if let Response::Batch(outcomes) = response {
+        return !outcomes.iter().any(|outcome| matches!(outcome, Response::Unknown));
+    }
+    matches!(response, Response::Refused(Refused::NotReady))
 }
 
 /// Converts a failed call to the equivalent response.

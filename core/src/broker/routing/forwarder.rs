@@ -65,6 +65,9 @@ pub(crate) struct RetryState {
     /// Whether an attempt had an unknown outcome.
     pub(crate) in_doubt: bool,
     pub(super) attempts: u32,
+    /// Whether the latest attempt reached a node that was not ready for it, as while a key range
+    /// moves. The next attempt then does not count as a retry: neither link nor node has failed.
+    pub(super) was_deferred: bool,
 }
 
 impl RetryState {
@@ -77,6 +80,7 @@ impl RetryState {
             is_from_peer: false,
             in_doubt: false,
             attempts: 0,
+            was_deferred: false,
         }
     }
 

@@ -492,10 +492,6 @@ const AVAILABILITY: &[Invariant] = &[
     // Exempt: For `SprawlForwardingRetries`, one retry for each request that a small `peer-calls`,
     // `inbound-requests` or `pending-pulls` limit rejected, on any node, since the previous scrape.
     // Long polls can keep such a table full, and the alert is then right.
-    // Exempt: `SprawlForwardingRetries` may fire if a topic was resized in every round of scrapes.
-    // Nodes retry requests while a key range moves, and until the leader has the new metadata.
-    // Exempt: The check counts any retry as that alert. If a topic was resized in only some rounds,
-    // it applies the alert's own threshold, 5 % of the node's calls, to all rounds together.
     safety("MonitoringTellsTheTruth"),
     // Within 90 s, both ends of a congested link use a relay; within 90 s of its recovery, neither
     // does. Checked: final check under `--routing`.

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use super::alerts::{ALERTS, RETRY_SHARE_MAX};
+use super::alerts::ALERTS;
 
 /// An alert, and the test that compares its metric with the truth.
 struct AlertTest {
@@ -242,14 +242,6 @@ fn each_shipped_alert_is_checked_by_its_own_metric() {
         assert!(is_used, "{name} does not use {metric}");
     }
     assert!(checked.is_empty(), "not shipped, or listed twice: {checked:?}");
-}
-
-#[test]
-fn check_of_retries_has_the_threshold_of_the_shipped_alert() {
-    let alerts = rules("alerts.yaml", "- alert: ");
-    let found = alerts.iter().find(|(name, _)| name == "SprawlForwardingRetries");
-    let (_, rule) = found.expect("the alert is shipped");
-    assert!(rule.contains(&format!(" > {RETRY_SHARE_MAX}\n")), "{rule}");
 }
 
 #[test]

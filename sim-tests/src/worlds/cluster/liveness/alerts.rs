@@ -29,7 +29,7 @@ pub(super) struct Truth {
 }
 
 /// The metrics of one node, by name and labels.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(super) struct Scrape(BTreeMap<String, f64>);
 
 /// The condition of an alert on its metric.
@@ -52,8 +52,6 @@ const ANY: Fires = Fires::AtLeast(1.0);
 const AUDIT_METRIC: &str = "sprawl_audit_dropped_events_total";
 const FALSE_ALERT: &str = "fires without a cause";
 const RETRIES_METRIC: &str = "sprawl_call_retries_total";
-/// The share of retries among all calls above which `SprawlForwardingRetries` fires in production.
-pub(super) const RETRY_SHARE_MAX: f64 = 0.05;
 
 /// The alerts that each node of the healthy majority must get right.
 pub(super) const ALERTS: &[(&str, &str, Fires, Verdict)] = &[
@@ -104,13 +102,6 @@ impl Scrape {
             own_name == name && (label.is_empty() || labels.split(',').any(|own| own == label))
         });
         selected.map(|(_, value)| *value).reduce(|sum, value| sum + value)
-    }
-
-    /// Whether too few of the calls since an earlier scrape were retries to raise the alert.
-    pub(super) fn retries_rarely(&self, earlier: &Self) -> bool {
-        let rise =
-            |metric| self.value(metric).unwrap_or(0.0) - earlier.value(metric).unwrap_or(0.0);
-        rise(RETRIES_METRIC) <= RETRY_SHARE_MAX * rise("sprawl_calls_total")
     }
 
     /// Describes each alert that is false or missing on a node of the healthy majority.
@@ -207,11 +198,6 @@ impl Truth {
     }
 }
 
-/// Returns whether a mistake is that `SprawlForwardingRetries` fires.
-pub(super) fn is_false_retries_alert(mistake: &str) -> bool {
-    mistake.contains(RETRIES_METRIC) && mistake.ends_with(FALSE_ALERT)
-}
-
 /// Returns the name of a series, and its labels without their braces.
 fn split_series(series: &str) -> (&str, &str) {
     series.trim_end_matches('}').split_once('{').unwrap_or((series, ""))
@@ -279,7 +265,7 @@ mod tests {
         let current = Scrape::parse("sprawl_call_retries_total 13");
         let is_mistake = |rejected_calls: u64| {
             let truth = Truth { rejected_calls, ..Truth::default() };
-            current.mistakes(&previous, &truth).iter().any(|one| is_false_retries_alert(one))
+            current.mistakes(&previous, &truth).iter().any(|one| one.contains(RETRIES_METRIC))
         };
         assert!(is_mistake(0));
         assert!(is_mistake(2));

@@ -15,7 +15,7 @@ use sprawl_io::handle::NodeHandle;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::alerts::{Scrape, Truth, is_false_retries_alert};
+use super::alerts::{Scrape, Truth};
 use super::faults::Damage;
 use super::health::find_unserved;
 use crate::client::{HttpClient, HttpResult};
@@ -49,10 +49,6 @@ pub(super) async fn check(world: &mut World, damage: &Damage) {
     let mut latest: BTreeMap<usize, Report> = BTreeMap::new();
     let mut lasting: Option<BTreeSet<(usize, String)>> = None;
     let mut rejected_before = count_rejected_calls();
-    let mut previous_view = world.observer.newest_view();
-    let mut keeps_resizing = true;
-    let mut has_resized = false;
-    let mut earliest: BTreeMap<usize, Scrape> = BTreeMap::new();
     loop {
         let truth = find_truth(world, &damage.healthy, rejected_before).await;
         rejected_before += truth.rejected_calls;
@@ -71,25 +67,9 @@ pub(super) async fn check(world: &mut World, damage: &Damage) {
                 report.mistakes_in_minority(&node, &damage.healthy)
             };
             mistakes.extend(found.into_iter().map(|mistake| (number, mistake)));
-            earliest.entry(number).or_insert_with(|| report.metrics.clone());
             latest.insert(number, report);
         }
         mistakes.retain(|mistake| lasting.as_ref().is_none_or(|all| all.contains(mistake)));
-        let view = world.observer.newest_view();
-        let is_resizing =
-            view.settings.topics_with_new_layout(&previous_view.settings).next().is_some();
-        keeps_resizing &= is_resizing;
-        has_resized |= is_resizing;
-        previous_view = view;
-        if has_resized && world.began.elapsed() >= deadline {
-            // Nodes retry requests during a resize, and until a leader has the new metadata.
-            let is_explained = |number: &usize| {
-                keeps_resizing || latest[number].metrics.retries_rarely(&earliest[number])
-            };
-            mistakes.retain(|(number, mistake)| {
-                !(is_false_retries_alert(mistake) && is_explained(number))
-            });
-        }
         let Some(&(first, _)) = mistakes.first() else { break };
         let summary = describe_mistakes(&mistakes, &truth);
         world.observer.log_world(&format!("monitoring is wrong: {summary}"));

@@ -63,7 +63,7 @@ pub(super) struct Router {
     forwarded: u64,
     /// Attempts to forward a request to another node, including retries.
     calls: u64,
-    /// Retries of requests forwarded to another node.
+    /// Retries after a failed call to another node.
     call_retries: u64,
     /// Requests received from other nodes.
     asked: u64,
@@ -176,7 +176,7 @@ impl MetricWriter {
         self.counter("sprawl_forwarded", "Requests forwarded between shards", router.forwarded);
         let help = "Attempts to forward a request to another node";
         self.counter("sprawl_calls", help, router.calls);
-        let help = "Retries of requests forwarded to another node";
+        let help = "Retries after a failed call to another node";
         self.counter("sprawl_call_retries", help, router.call_retries);
         self.counter("sprawl_asked", "Requests received from other nodes", router.asked);
         self.counter("sprawl_route_hits", "Route cache hits", router.route_hits);
