@@ -541,6 +541,7 @@ pub(in crate::broker) struct PendingPull {
 #[derive(Debug)]
 pub(in crate::broker) struct FruitlessPull {
     pub(super) reply: ReplyTo,
+    pub(super) partition: PartitionId,
     pub(super) subscription: SubscriptionId,
     pub(super) round: PullRound,
     pub(super) received: Vec<AckToken>,

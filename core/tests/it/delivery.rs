@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use sprawl_core::broker::ShardOptions;
 use sprawl_core::broker::log::{PublishOptions, PublishRequest};
-use sprawl_core::broker::request::{AckToken, FetchFrom, Request, Response, Routed, Settlement};
+use sprawl_core::broker::request::{
+    AckToken, FetchFrom, LocalRequest, Request, Response, Routed, Settlement,
+};
 use sprawl_core::cluster::event::{ControlRequest, ControlResponse};
 use sprawl_core::cluster::pattern::TopicPattern;
 use sprawl_core::cluster::subscription::{Condition, DeliveryPatch, Filter, StartFrom};
@@ -198,27 +200,52 @@ fn filter_skips_non_matching_messages() {
     assert_eq!(offsets(&mut node), [0; 0], "skipped messages are not delivered after a restart");
 }
 
+/// Returns a node without a cache, and with 8 partitions in which one message passes the filter.
+fn with_one_match_on_disk(key: &str) -> Node {
+    let mut node = Node::start(Disk::default());
+    let patch = ConfigPatch { partitions: Some(8), ..ConfigPatch::default() };
+    node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
+    node.sync();
+    let filter = Filter { key: Some(Condition::Exists(true)), headers: Vec::new() };
+    let delivery = DeliveryPatch { filter: Some(filter), ..DeliveryPatch::default() };
+    node.subscribe_to(topic().into(), StartFrom::Earliest, delivery);
+    node.sync();
+    for number in 0..40 {
+        node.publish(&format!("m-{number}"));
+    }
+    let mut wanted = draft("wanted");
+    wanted.envelope.key = Some(key.to_owned());
+    node.publish_draft(wanted, PublishOptions::default());
+    node.sync();
+
+    node.crash_with(ShardOptions { cache_bytes: 1, ..ShardOptions::default() })
+}
+
 #[test]
 fn pull_goes_on_to_other_partitions_after_a_disk_read_without_a_match() {
     for key in ["a", "b", "c", "d"] {
-        let mut node = Node::start(Disk::default());
-        let patch = ConfigPatch { partitions: Some(8), ..ConfigPatch::default() };
-        node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
-        node.sync();
-        let filter = Filter { key: Some(Condition::Exists(true)), headers: Vec::new() };
-        let delivery = DeliveryPatch { filter: Some(filter), ..DeliveryPatch::default() };
-        node.subscribe_to(topic().into(), StartFrom::Earliest, delivery);
-        node.sync();
-        for number in 0..40 {
-            node.publish(&format!("m-{number}"));
-        }
-        let mut wanted = draft("wanted");
-        wanted.envelope.key = Some(key.to_owned());
-        node.publish_draft(wanted, PublishOptions::default());
-        node.sync();
-
-        let mut node = node.crash_with(ShardOptions { cache_bytes: 1, ..ShardOptions::default() });
+        let mut node = with_one_match_on_disk(key);
         assert_eq!(node.pull().len(), 1, "key {key}");
+    }
+}
+
+#[test]
+fn acquisition_stays_in_its_partition_after_a_disk_read_without_a_match() {
+    for key in ["a", "b", "c", "d"] {
+        let mut node = with_one_match_on_disk(key);
+        let mut acquired = 0;
+        for number in 0..8 {
+            let id = node.view.partition_number(&topic(), number).expect("a partition").id;
+            let acquire = LocalRequest::Acquire(id, subscription(), 10);
+            let request = node.request(Request::Local(Box::new(acquire)));
+            node.sync();
+            let Some(Response::Pulled(messages)) = node.responses.remove(&request) else {
+                panic!("expected messages");
+            };
+            assert!(messages.iter().all(|one| one.token.partition == id), "key {key}");
+            acquired += messages.len();
+        }
+        assert_eq!(acquired, 1, "key {key}");
     }
 }
 

@@ -17,6 +17,8 @@ pub(crate) struct PullOrigin {
     /// The last delivery that the member received from the partition.
     pub(crate) received: Option<DeliveryId>,
     pub(crate) prefetch: Option<PrefetchOptions>,
+    /// Whether the request names its partition, so that no other partition may answer it.
+    pub(crate) names_partition: bool,
 }
 
 /// The subscriber and member for which a pull reserved its messages.

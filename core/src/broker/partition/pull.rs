@@ -33,9 +33,25 @@ impl Partition {
         let until = ctx.now.since_start + SCAN_TIMEOUT;
         let last = received.iter().find(|token| token.partition == self.log.view.id);
         let last = last.map(|token| (token.offset, token.attempt));
-        let origin = PullOrigin { member: consumer.member, received: last, prefetch };
+        let member = consumer.member;
+        let origin = PullOrigin { member, received: last, prefetch, names_partition: false };
         let round = PullRound { count_max, read_max: count_max, until, origin };
         self.pull_rounds(reply, &consumer.subscription, round, received, ctx)
+    }
+
+    /// Like `pull`, but never goes on to another partition.
+    pub(in crate::broker) fn acquire_messages(
+        &mut self,
+        reply: ReplyTo,
+        consumer: &ConsumerId,
+        count_max: usize,
+        ctx: &mut Context<'_>,
+    ) -> bool {
+        let until = ctx.now.since_start + SCAN_TIMEOUT;
+        let member = consumer.member;
+        let origin = PullOrigin { member, received: None, prefetch: None, names_partition: true };
+        let round = PullRound { count_max, read_max: count_max, until, origin };
+        self.pull_rounds(reply, &consumer.subscription, round, &[], ctx)
     }
 
     /// Reads growing batches until a message is deliverable or a disk read is needed.
@@ -106,7 +122,7 @@ impl Partition {
     }
 
     /// Responds with the messages read, or starts another round if none of them is deliverable.
-    /// If the partition has no more, the pull goes on to the shard's other partitions.
+    /// If the partition has no more, the shard decides how the pull goes on.
     pub(super) fn finish_pull(&mut self, mut pull: PendingPull, ctx: &mut Context<'_>) {
         let reply = pull.reply;
         let subscription = pull.subscription.clone();
@@ -118,7 +134,8 @@ impl Partition {
         if next.until <= ctx.now.since_start {
             ctx.respond(reply, Response::Pulled(Vec::new()));
         } else if !self.pull_rounds(reply, &subscription, next, &received, ctx) {
-            let pull = FruitlessPull { reply, subscription, round: next, received };
+            let partition = self.log.view.id;
+            let pull = FruitlessPull { reply, partition, subscription, round: next, received };
             ctx.resources.fruitless_pulls.push_back(pull);
         }
     }

@@ -175,7 +175,7 @@ impl Shard {
         }
     }
 
-    fn acquire(
+    pub(super) fn acquire(
         &mut self,
         reply: ReplyTo,
         id: PartitionId,
@@ -188,7 +188,7 @@ impl Shard {
             return self.reject(reply, refused, ctx);
         }
         let has_responded = self.with_partition(id, ctx, |it, ctx| {
-            it.pull(reply, &consumer, count_max, &[], None, ctx)
+            it.acquire_messages(reply, &consumer, count_max, ctx)
         });
         if has_responded == Some(true) {
             return;

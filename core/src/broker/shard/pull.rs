@@ -225,11 +225,17 @@ impl Shard {
     }
 
     /// Polls this shard again for the pulls whose disk reads found nothing to deliver, as when a
-    /// filter has skipped all of it. Another partition may have messages.
+    /// filter has skipped all of it. Another partition may have messages, but a share fetch gets
+    /// only those of the partition that it named.
     pub(super) fn resume_fruitless_pulls(&mut self, ctx: &mut InputContext<'_>) {
         while let Some(pull) = self.resources.fruitless_pulls.pop_front() {
-            let FruitlessPull { reply, subscription: id, round, received } = pull;
+            let FruitlessPull { reply, partition, subscription: id, round, received } = pull;
             let subscription = round.origin.member.map_or_else(|| id.clone(), |one| id.member(one));
+            if round.origin.names_partition {
+                let consumer = ConsumerId::of(&subscription);
+                self.acquire(reply, partition, consumer, round.count_max, ctx);
+                continue;
+            }
             let prefetch = round.origin.prefetch;
             let poll = Poll { subscription, count_max: round.count_max, received, prefetch };
             self.poll_local(reply, &poll, ctx);
