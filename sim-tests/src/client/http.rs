@@ -69,6 +69,8 @@ pub(crate) struct HttpClient {
     /// The server's address, if it is not `NODE_ADDRESS`.
     address: Option<String>,
     token: Option<&'static str>,
+    /// The writes that each request asks the node to make one after another.
+    serial_writes: u32,
     sender: Option<SendRequest<Full<Bytes>>>,
 }
 
@@ -81,6 +83,11 @@ impl HttpClient {
     /// Makes the client send a bearer token with each request.
     pub(crate) fn with_token(self, token: Option<&'static str>) -> Self {
         Self { token, ..self }
+    }
+
+    /// Declares that each request asks for `serial_writes` writes, one after another.
+    pub(crate) fn with_serial_writes(self, serial_writes: u32) -> Self {
+        Self { serial_writes, ..self }
     }
 
     pub(crate) async fn get(&mut self, path: &str, timeout: Duration) -> HttpResult {
@@ -158,7 +165,8 @@ impl HttpClient {
         let sender = self.sender.as_mut()?;
         sender.ready().await.ok()?;
         let what = || format!("the response to {method} {path}");
-        timed(HTTP_REQUEST, asked_wait(path), what, sender.send_request(request)).await.ok()
+        let kind = HTTP_REQUEST.with_serial_writes(self.serial_writes);
+        timed(kind, asked_wait(path), what, sender.send_request(request)).await.ok()
     }
 }
 

@@ -66,6 +66,14 @@ const fn old_message(name: &'static str, commits: u32) -> WaitKind {
     WaitKind { store_requests: 4, ..event(name, commits, 2) }
 }
 
+impl WaitKind {
+    /// Adds the time of `count` writes that must each wait for the one before. Each takes a commit,
+    /// and at most as long again to reach its leader and return.
+    pub(crate) const fn with_serial_writes(self, count: u32) -> Self {
+        Self { commits: self.commits + 2 * count, ..self }
+    }
+}
+
 pub(crate) const HTTP_REQUEST: WaitKind = request("HTTP requests");
 pub(crate) const KAFKA_REQUEST: WaitKind = request("Kafka requests");
 pub(crate) const MQTT_REQUEST: WaitKind = request("MQTT requests");

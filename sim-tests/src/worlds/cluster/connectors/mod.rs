@@ -70,6 +70,8 @@ struct WorkloadState {
     /// The number of changes in the source, and of those that it has discarded.
     changes: u64,
     confirmed: u64,
+    /// The rows that the table has rejected, less those that a redrive has reported as moved.
+    rejected_rows: u64,
     /// The only session that may write, by the name of the sink.
     sessions: BTreeMap<String, u64>,
     /// The records of the inserts into the ledger.
@@ -98,6 +100,7 @@ impl ConnectorsWorkload {
             is_stopped: false,
             changes: 0,
             confirmed: 0,
+            rejected_rows: 0,
             sessions: BTreeMap::new(),
             insert_records: BTreeMap::new(),
             written_below: BTreeMap::new(),

@@ -27,6 +27,8 @@ pub(super) const DEAD_LETTERS: &str = "captured-rejected";
 const PARTITIONS_MAX: u64 = 4;
 /// Most changes of the source in a run, so that the sinks can catch up after a long outage.
 const CHANGES_MAX: u64 = 600;
+/// Most dead letters that a redrive without `max` moves.
+const REDRIVE_DEFAULT: u64 = 100;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Longest downtime after an aimed fault.
 const DOWN_MS_MAX: u64 = 3_000;
@@ -108,10 +110,15 @@ impl Operator {
     }
 
     async fn redrive(&mut self) {
-        let result =
-            self.call("POST", &format!("/topics/{DEAD_LETTERS}/redrive"), &json!({})).await;
-        let redriven = result.ok().and_then(|body| body["redriven"].as_u64());
-        self.shared.count("redriven rows", redriven.unwrap_or(0));
+        // A sink's dead letters return as appends. Nothing keeps concurrent appends in order, so
+        // the node stores each before it sends the next.
+        let letters = self.shared.state().rejected_rows.min(REDRIVE_DEFAULT) as u32;
+        let path = format!("/topics/{DEAD_LETTERS}/redrive");
+        let result = self.call_with_writes("POST", &path, &json!({}), letters).await;
+        let redriven = result.ok().and_then(|body| body["redriven"].as_u64()).unwrap_or(0);
+        self.shared.count("redriven rows", redriven);
+        let mut state = self.shared.state();
+        state.rejected_rows = state.rejected_rows.saturating_sub(redriven);
     }
 
     async fn resize(&mut self) {
@@ -158,11 +165,22 @@ impl Operator {
     }
 
     pub(super) async fn call(&mut self, method: &str, path: &str, body: &Value) -> HttpResult {
+        self.call_with_writes(method, path, body, 0).await
+    }
+
+    /// Sends a request for which the node makes up to `serial_writes` writes, one after another.
+    async fn call_with_writes(
+        &mut self,
+        method: &str,
+        path: &str,
+        body: &Value,
+        serial_writes: u32,
+    ) -> HttpResult {
         let mut machines = self.shared.endpoints.all();
         machines.retain(|machine| machine.handle().is_some());
         let Some(last) = machines.len().checked_sub(1) else { return HttpResult::NoResponse };
         let number = machines[self.rng.range(0, last as u64) as usize].number;
-        let mut http = self.shared.endpoints.admin_client(number);
+        let mut http = self.shared.endpoints.admin_client(number).with_serial_writes(serial_writes);
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let result = http.request(method, path, &[], body.into(), RESPONSE_TIMEOUT).await;
         self.shared.observer.log_client(&format!("operator: {method} {path}: {result:?}"));

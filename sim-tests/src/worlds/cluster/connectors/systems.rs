@@ -149,6 +149,7 @@ impl SystemClient {
             }
         }
         state.destinations.commit(&changes, &self.shared.findings);
+        state.rejected_rows += rejections.len() as u64;
         rejections
     }
 
