@@ -38,6 +38,8 @@ impl Workload for CoordinatorPlan {
         "classic assignment",
         "classic member expired",
         "classic member replaced",
+        "classic member replaced in a join",
+        "classic member replaced in a sync",
         "committed record",
         "consumer expired",
         "consumer replaced",

@@ -11,6 +11,9 @@ use sprawl_core::tasks::groups::{
 use super::{ClientContext, FIRST_TOPIC, outsider, pick_recent, some_topics, topic};
 use crate::plan::SimRng;
 
+/// The share of a static member's steps in a rebalance at which it returns with a new member id.
+const RESTART_PERCENT: u64 = 15;
+
 pub(crate) struct ClassicClient<'a> {
     context: &'a ClientContext,
     rng: SimRng,
@@ -59,6 +62,10 @@ impl<'a> ClassicClient<'a> {
                 && !self.context.cluster.is_healed()
                 && self.rng.percent(75)
             {
+                // A static member also restarts in place of its join or its sync.
+                if self.identity.instance.is_some() && self.rng.percent(RESTART_PERCENT) {
+                    self.next = Step::Start;
+                }
                 self.take_step().await;
             }
         }

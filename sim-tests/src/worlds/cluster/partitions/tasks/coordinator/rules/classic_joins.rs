@@ -159,7 +159,11 @@ impl<'a> Joins<'a> {
                 profile.protocols != join.profile.protocols || (is_requested && !is_repeat),
             ));
         }
-        cluster.count("classic member replaced");
+        cluster.count(match old.state {
+            ClassicState::PreparingRebalance => "classic member replaced in a join",
+            ClassicState::CompletingRebalance => "classic member replaced in a sync",
+            ClassicState::Empty | ClassicState::Stable => "classic member replaced",
+        });
         let fits =
             profile.topics == join.profile.topics && join.profile.metadata(&old.protocol).is_some();
         Ok(Some(!(is_stable && fits)))
