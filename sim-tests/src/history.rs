@@ -288,7 +288,7 @@ impl History {
     }
 
     /// Whether compaction may have removed a message by `at_ms`: its topic is compacted, and a
-    /// newer message with the same key was sent.
+    /// newer message with the same key was sent, and may have been due (rule K3).
     pub(crate) fn may_be_compacted(
         &self,
         message: &PublishedMessage,
@@ -299,7 +299,7 @@ impl History {
         let is_newer = |other: &PublishedMessage| {
             other.topic == message.topic
                 && other.attributes.key == message.attributes.key
-                && other.sent_ms <= at_ms + self.tolerance_ms
+                && other.sent_ms + other.attributes.delay_ms <= at_ms + self.tolerance_ms
                 && !other.is_rejected()
                 && other.position().is_none_or(|(_, at)| at > offset)
         };

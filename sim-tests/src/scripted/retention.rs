@@ -1,4 +1,4 @@
-//! Retention that overtakes a SQL job, and the retention of tombstones.
+//! Retention that overtakes a SQL job, and the compaction of tombstones and delayed messages.
 
 use std::time::Duration;
 
@@ -107,5 +107,34 @@ fn tombstone_outlasts_its_retention_while_an_older_value_is_delayed() {
         write(5, json!({"key": "other", "payload": "x".repeat(16 << 10)}));
         // The removal of the plain key's tombstone shows that both are old enough.
         assert_eq!(compact_table(nodes, 3), [0, 1, 5], "the delayed value must stay deleted");
+    });
+}
+
+#[test]
+fn delayed_message_supersedes_the_value_of_its_key_only_once_it_is_due() {
+    with_object_store(1, |nodes| {
+        let client = nodes.client(0);
+        let settings = json!({"compaction": true, "tier": "cloud", "retention": null});
+        client.put("/topics/table", &settings).ok();
+        let write = |offset: u64, mut message: Value| {
+            message["topic"] = "table".into();
+            assert_eq!(client.post("/publish", &message).ok()["offset"], offset);
+        };
+        for (offset, key) in (0..).zip(["replaced", "deleted", "due", "expired", "plain"]) {
+            write(offset, json!({"key": key, "payload": "old"}));
+        }
+        write(5, json!({"key": "replaced", "payload": "new", "delay": "2m"}));
+        write(6, json!({"key": "deleted", "delay": "2m"}));
+        write(7, json!({"key": "due", "payload": "new", "delay": "500ms"}));
+        // An expired message is not read, and must not bring back the value that it has replaced.
+        write(8, json!({"key": "expired", "payload": "new", "ttl": "500ms"}));
+        nodes.advance(Duration::from_secs(1));
+        write(9, json!({"key": "plain", "payload": "new"}));
+        assert_eq!(compact_table(nodes, 4), [0, 1, 5, 6, 7, 9]);
+
+        nodes.advance(Duration::from_secs(120));
+        // The next compaction waits until half of the topic's bytes are new.
+        write(10, json!({"key": "plain", "payload": "x".repeat(16 << 10)}));
+        assert_eq!(compact_table(nodes, 9), [5, 6, 7, 10]);
     });
 }

@@ -90,14 +90,23 @@ impl Topic {
         (hash % self.logs.len() as u64) as usize
     }
 
-    /// Whether compaction may have removed a message, because its key has a newer one.
+    /// Whether compaction may remove a message at some time, because its key has a newer one.
     pub(crate) fn may_be_compacted(&self, partition: usize, offset: u64) -> bool {
+        self.may_be_compacted_by(partition, offset, u64::MAX)
+    }
+
+    /// Whether that may have happened by `time`. A message that is not due yet supersedes nothing
+    /// (rule K3).
+    pub(crate) fn may_be_compacted_by(&self, partition: usize, offset: u64, time: u64) -> bool {
         let Some((entry, later)) = self.logs[partition].entries[offset as usize..].split_first()
         else {
             return false;
         };
         let key = &entry.message.key;
-        self.was_compacted && key.is_some() && later.iter().any(|one| one.message.key == *key)
+        let supersedes = |one: &Entry| {
+            one.message.key == *key && one.due().is_none_or(|due| due.earliest <= time)
+        };
+        self.was_compacted && key.is_some() && later.iter().any(supersedes)
     }
 
     /// Expects the start of a log. It may have passed the messages that are gone.

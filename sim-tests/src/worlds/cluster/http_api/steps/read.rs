@@ -10,7 +10,7 @@ use crate::worlds::cluster::http_api::client::{Client, STEP_MS};
 use crate::worlds::cluster::http_api::expectation::{between, compare, list, number};
 use crate::worlds::cluster::http_api::model::{Message, Place};
 use crate::worlds::cluster::http_api::request::{Answer, Request};
-use crate::worlds::cluster::http_api::times::{CLOCK_ERROR, sleep, span_text, time_text};
+use crate::worlds::cluster::http_api::times::{self, CLOCK_ERROR, sleep, span_text, time_text};
 
 const READ: &str = "GET /topics/{topic}/messages";
 /// The wait of a request that a publish is to end. It is shorter than any delay.
@@ -216,9 +216,10 @@ impl Client {
         ensure!(messages.len() <= max, "there are more than {max} messages");
         ensure!(has_gaps || messages.len() == max || next == end, "the page ends too early");
         let mut messages = messages.iter().peekable();
+        let answered = times::now() + CLOCK_ERROR;
         for offset in from..next {
             let topic = self.model.topic_mut(&place.0);
-            let may_be_compacted = topic.may_be_compacted(place.1, offset);
+            let may_be_compacted = topic.may_be_compacted_by(place.1, offset, answered);
             let entry = &mut topic.logs[place.1].entries[offset as usize];
             let is_wanted = entry.is_readable(now) && text.is_none_or(|it| has(&entry.message, it));
             match messages.next_if(|message| message["offset"] == offset) {
