@@ -10,9 +10,14 @@ use crate::time::elapsed;
 /// Creates the role and the token `app`, and waits until every node accepts the token.
 #[track_caller]
 fn create_token(nodes: &Nodes, grants: &Value) -> String {
+    create_named_token(nodes, "app", grants)
+}
+
+#[track_caller]
+fn create_named_token(nodes: &Nodes, name: &str, grants: &Value) -> String {
     let admin = nodes.client(0);
-    admin.post("/auth/roles", &json!({"name": "app", "grants": grants})).expect_status(201);
-    let created = admin.post("/auth/tokens", &json!({"name": "app", "roles": ["app"]}));
+    admin.post("/auth/roles", &json!({"name": name, "grants": grants})).expect_status(201);
+    let created = admin.post("/auth/tokens", &json!({"name": name, "roles": [name]}));
     let token = created.expect_status(201)["token"].as_str().expect("a token").to_owned();
     for at in nodes.all() {
         wait_for_whoami(nodes, at, &token, 200);
@@ -29,6 +34,54 @@ fn wait_for_whoami(nodes: &Nodes, at: usize, token: &str, status: u16) {
 
 fn message(topic: &str) -> Value {
     json!({"topic": topic, "payload": "text"})
+}
+
+fn on_topic(action: &str, topic: &str) -> Value {
+    json!({"actions": [action], "topics": [topic]})
+}
+
+fn on_group(action: &str, id: &str) -> Value {
+    json!({"actions": [action], "topics": [], "groups": [id]})
+}
+
+/// Checks that a request is denied without any one of the `needed` grants, and succeeds with all.
+/// Each caller also has the `spare` grants, which must not stand in for a needed one. Returns the
+/// successful response. `case` makes the callers' names unique.
+#[track_caller]
+fn expect_needs(
+    nodes: &Nodes,
+    case: &str,
+    (method, path, body): (&str, &str, &Value),
+    needed: &[Value],
+    spare: &[Value],
+) -> Value {
+    let send = |name: &str, grants: &[Value]| {
+        let token = create_named_token(nodes, name, &Value::Array([grants, spare].concat()));
+        nodes.client(0).with_token(&token).request(method, path, body)
+    };
+    for at in 0..needed.len() {
+        let mut grants = needed.to_vec();
+        let missing = grants.remove(at);
+        let reply = send(&format!("{case}-{at}"), &grants);
+        assert_eq!(reply.status, 403, "{case}, without {missing}: {reply}");
+    }
+    let reply = send(case, needed);
+    assert!((200..300).contains(&reply.status), "{case}: {reply}");
+    reply.json()
+}
+
+/// Creates a topic and a subscription with this name, and has one message dead-lettered.
+#[track_caller]
+fn create_dead_letter(nodes: &Nodes, name: &str) {
+    let admin = nodes.client(0);
+    admin.post("/subscribe", &json!({"id": name, "topics": [name]})).ok();
+    admin.post("/publish", &message(name)).ok();
+    let pulled = admin.get(&format!("/subscriptions/{name}/messages?wait=5s")).messages();
+    let rejection = json!({"tokens": [pulled[0]["ack_token"]], "dead_letter": true});
+    admin.post(&format!("/subscriptions/{name}/nack"), &rejection).ok();
+    nodes.eventually("a dead letter", || {
+        admin.get(&format!("/topics/_dead.{name}")).json()["message_count"] == 1
+    });
 }
 
 #[test]
@@ -103,5 +156,78 @@ fn node_that_was_down_during_a_revocation_learns_of_it() {
         nodes.start(2);
         nodes.wait_until_ready(2);
         nodes.client(2).with_token(&token).get("/auth/whoami").expect_problem(401, "");
+    });
+}
+
+#[test]
+fn redrive_needs_grants_on_the_dead_letters_and_on_their_origin() {
+    with_secured_cluster(1, |nodes| {
+        for (kind, body) in [("oldest", json!({})), ("chosen", json!({"offsets": [0]}))] {
+            // A caller that can read the letter may learn its origin, and so is checked separately.
+            for action in ["consume", "publish"] {
+                let origin = format!("{kind}-{action}");
+                let dead = format!("_dead.{origin}");
+                create_dead_letter(nodes, &origin);
+                let path = format!("/topics/{dead}/redrive");
+                let needed = [on_topic("manage", &dead), on_topic("publish", &origin)];
+                let spare = [on_topic(action, &dead), on_topic("manage", &origin)];
+                let request = ("POST", path.as_str(), &body);
+                let done = expect_needs(nodes, &origin, request, &needed, &spare);
+                assert_eq!(done["redriven"], 1, "a denied redrive must leave the letter");
+                assert_eq!(nodes.client(0).read_all(&origin).len(), 2);
+            }
+        }
+    });
+}
+
+#[test]
+fn dead_letter_topic_needs_grants_on_the_source_and_on_the_target() {
+    with_secured_cluster(1, |nodes| {
+        nodes.create_topics(["source".to_owned(), "existing".to_owned()]);
+        for target in ["existing", "missing"] {
+            let body = json!({"dead_letter_topic": target});
+            let mut needed = vec![
+                on_topic("manage", "source"),
+                on_topic("consume", "source"),
+                on_topic("publish", target),
+            ];
+            if target == "missing" {
+                needed.push(on_topic("manage", target));
+            }
+            let spare = [on_topic("publish", "source"), on_topic("consume", target)];
+            expect_needs(nodes, target, ("PATCH", "/topics/source", &body), &needed, &spare);
+        }
+    });
+}
+
+#[test]
+fn consumer_needs_grants_on_its_id_and_on_each_of_its_topics() {
+    with_secured_cluster(1, |nodes| {
+        nodes.create_topics(["existing".to_owned()]);
+        for (id, path, field) in [
+            ("subscribed", "/subscribe", "id"),
+            ("joined", "/subscribe", "group"),
+            ("created", "/consumer-groups", "id"),
+        ] {
+            let missing = format!("missing-{id}");
+            let body = json!({field: id, "topics": ["existing", missing]});
+            let needed = [
+                on_group("consume", id),
+                on_topic("consume", "existing"),
+                on_topic("consume", &missing),
+                on_topic("manage", &missing),
+            ];
+            let spare = [on_topic("manage", "existing")];
+            expect_needs(nodes, id, ("POST", path, &body), &needed, &spare);
+        }
+
+        // This request names no topic, so the subscription's own ones decide.
+        let pull = ("GET", "/subscriptions/subscribed/messages?wait=0s", &Value::Null);
+        let needed = [
+            on_group("consume", "subscribed"),
+            on_topic("consume", "existing"),
+            on_topic("consume", "missing-subscribed"),
+        ];
+        expect_needs(nodes, "pulled", pull, &needed, &[]);
     });
 }
