@@ -244,7 +244,7 @@ impl Client {
                 (other, "PATCH", first, json!({"max_message_bytes": 65_536 * added}))
             }
             Administration::Grow => {
-                let partitions = self.world.plan.sizes.partitions + added;
+                let partitions = self.world.partition_count(other, TOPICS[0]) + 1;
                 (other, "PATCH", first, json!({"partitions": partitions}))
             }
             Administration::CreateTopic => {

@@ -16,6 +16,7 @@ mod local_consumer;
 mod memory;
 mod overtaking;
 mod plan;
+mod resizes;
 mod returning;
 mod workload;
 
@@ -31,6 +32,7 @@ use client::Client;
 use consumer::AckHistory;
 pub(crate) use events::{EVENTS, MirrorEvent};
 pub(crate) use plan::MirrorPlan;
+use resizes::KeyedMessage;
 
 use super::endpoints::Endpoints;
 use super::machine::{Machine, MachineState};
@@ -101,6 +103,8 @@ struct MirrorWorld {
 struct WorldState {
     history: MirrorHistory,
     acks: AckHistory,
+    /// The keyed messages of the first topic, in the order in which they were sent.
+    keyed: Vec<KeyedMessage>,
     counts: MirrorCounts,
     clients: u64,
     last_id: u64,
@@ -278,6 +282,11 @@ impl MirrorWorld {
         admin.create_mirror().await;
         tokio::spawn(self.client().watch_mirror());
         tokio::spawn(self.client().run_stale_copier());
+        if let Some(pause_ms) = self.plan.resize_pause_ms {
+            tokio::spawn(self.client().run_resizer(pause_ms));
+            tokio::spawn(self.client().run_keyed_publisher());
+            tokio::spawn(self.client().run_ordered_reader());
+        }
         if let Some(after) = self.plan.growth_ms.map(Duration::from_millis) {
             let mut admin = self.client();
             tokio::spawn(async move {
@@ -348,6 +357,10 @@ impl MirrorWorld {
             (0..count as u32).map(move |number| (topic, number))
         };
         TOPICS.into_iter().flat_map(of_topic).collect()
+    }
+
+    fn partition_count(&self, side: Side, topic: &str) -> u32 {
+        self.partitions(side).iter().filter(|partition| partition.0 == topic).count() as u32
     }
 
     fn state(&self) -> MutexGuard<'_, WorldState> {

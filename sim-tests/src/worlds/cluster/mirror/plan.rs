@@ -20,6 +20,8 @@ const FAILBACK_STREAM: u64 = 40_005;
 const SIZES_STREAM: u64 = 40_006;
 /// RNG stream of the share of messages with optional attributes.
 const ATTRIBUTES_STREAM: u64 = 40_004;
+/// RNG stream of the resizes.
+const RESIZES_STREAM: u64 = 40_010;
 /// Duration of the fault phase, which begins when the mirror is created.
 const CHAOS_MS: u64 = 14_000;
 /// The earliest time of a promotion within the fault phase.
@@ -168,6 +170,9 @@ pub(crate) struct MirrorPlan {
     pub(super) purges: bool,
     /// The time in the fault phase at which a topic gets another partition.
     pub(super) growth_ms: Option<u64>,
+    /// Mean pause between two further resizes of that topic. With one, it also gets keyed messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) resize_pause_ms: Option<u64>,
     /// The time in the fault phase at which the promotion begins. Without one, it begins when the
     /// mirror has caught up after healing.
     pub(super) promotion_ms: Option<u64>,
@@ -266,6 +271,7 @@ impl MirrorPlan {
             attribute_percent: SimRng::new(seed, ATTRIBUTES_STREAM).pick(&[0, 10, 20, 50]),
             purges: rng.percent(50),
             growth_ms,
+            resize_pause_ms: None,
             promotion_ms,
             promotion_kind: rng.pick(&[Planned, Planned, Forced, Forced, PlannedThenForced]),
             interruption: None,
@@ -296,6 +302,10 @@ impl MirrorPlan {
         } else if plan.promotion_ms.is_none() && features.percent(50) {
             plan.overtaken_ms = Some(features.range(0, CHAOS_MS / 2));
             plan.retention_ms = plan.retention_ms.or(Some(4 * CHAOS_MS));
+        }
+        let resizes = &mut SimRng::new(seed, RESIZES_STREAM);
+        if plan.sizes.publishes_max.is_none() && resizes.percent(60) {
+            plan.resize_pause_ms = Some(resizes.log_range(700, 3_000));
         }
         if plan.promotion_kind != Forced {
             let rng = &mut SimRng::new(seed, INTERRUPTION_STREAM);

@@ -127,7 +127,7 @@ impl Client {
     }
 
     /// Returns a new message, and adds it to the history.
-    fn draft(&mut self, side: Side, key: Option<String>, fate: Fate) -> Draft {
+    pub(super) fn draft(&mut self, side: Side, key: Option<String>, fate: Fate) -> Draft {
         let has_content_type = self.rng.chance(self.world.plan.attribute_percent);
         let mut state = self.world.state();
         state.last_id += 1;
@@ -225,6 +225,11 @@ impl Client {
         let from = end.checked_sub(repeated).filter(|from| *from >= start)?;
         let page = self.fetch(Side::Source, partition, from).await?;
         let view = self.world.source.observer.newest_view();
+        // This copier ignores barriers, so it sends what may follow one only if that is refused.
+        let may_be_stored = is_promoting && self.world.state().history.report.is_none();
+        if may_be_stored && view.settings.has_moved_ranges(&topic_name(partition.0)) {
+            return None;
+        }
         let source = view.partition_number(&topic_name(partition.0), partition.1)?.id;
         let offsets = (Offset(from), Offset(start), Offset(page.next));
         let commands = MirrorCommand::for_page((token, source), offsets, &page.records);
