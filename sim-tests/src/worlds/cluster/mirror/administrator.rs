@@ -14,7 +14,7 @@ use sprawl_core::ids::Offset;
 use super::client::{BACKOFF_MS, Client, RESPONSE_TIMEOUT};
 use super::events::MirrorEvent;
 use super::plan::PromotionKind;
-use super::{TOPICS, topic_name};
+use super::{STEP_LIMIT, TOPICS, topic_name};
 use crate::client::HttpResult;
 use crate::invariants::mirrors::{PartitionReport, PromotionReport, Side};
 use crate::invariants::wording;
@@ -23,6 +23,9 @@ use crate::invariants::wording;
 const WATCH_PAUSE_MS: u64 = 1_500;
 /// The choices for the timeout of a planned promotion, in seconds.
 const PROMOTION_TIMEOUTS: [u64; 3] = [2, 10, 20];
+/// The timeout of a switchover without faults, in seconds. It exceeds the time that the promotion
+/// gets, so that a rollback and a second attempt cannot hide a switchover that is stuck.
+const HEALTHY_TIMEOUT: u64 = 2 * STEP_LIMIT.as_secs();
 /// The further time for which the client waits for the response to a promotion, in seconds.
 const PROMOTION_GRACE: u64 = 5;
 
@@ -128,7 +131,11 @@ impl Client {
         let mut force = kind == PromotionKind::Forced;
         self.world.state().history.is_promotion_requested = true;
         let report = loop {
-            let seconds = self.rng.pick(&PROMOTION_TIMEOUTS);
+            let seconds = if self.world.plan.source_changes.is_empty() {
+                self.rng.pick(&PROMOTION_TIMEOUTS)
+            } else {
+                HEALTHY_TIMEOUT
+            };
             let body = json!({"force": force, "timeout": format!("{seconds}s")});
             self.world.log(&format!("promotion: {body}"));
             let limit = Duration::from_secs(seconds + PROMOTION_GRACE);

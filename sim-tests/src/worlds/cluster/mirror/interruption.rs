@@ -1,12 +1,14 @@
 //! A switchover or a failback that is requested once. It meets a fault at one of its steps, and may
-//! meet administration at another.
+//! meet administration at another. A switchover without faults meets changes of the source.
 
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{SettingScope, WriteMode};
+use sprawl_core::cluster::subscription::{DeliveryPatch, StartFrom};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::client::{BACKOFF_MS, Client, RESPONSE_TIMEOUT};
@@ -28,6 +30,8 @@ const STEP_WAIT: Duration = Duration::from_secs(20);
 const DIVERGENCE_TIME: Duration = Duration::from_secs(1);
 /// The time for which one side must stay writable, so that delayed requests arrive.
 const STABLE_TIME: Duration = Duration::from_secs(12);
+/// The longest time from the start of a step to a change of the source: a few round trips.
+const CHANGE_DELAY_MS_MAX: u64 = 500;
 /// The topics that an administrator creates during a switchover, and during a failback.
 const LATE_TOPIC: &str = "orders.late";
 const LATER_TOPIC: &str = "orders.later";
@@ -112,6 +116,28 @@ impl Client {
         let body = json!({"timeout": format!("{}s", plan.timeout_s)});
         let operation = Operation { side: Side::Target, path: "/mirrors/dr/promote", body };
         self.interrupt(&operation, plan).await;
+    }
+
+    /// Promotes the mirror, and makes each of the plan's changes of the source at its step.
+    pub(super) async fn promote_beside_changes(&mut self) {
+        let world = self.world.clone();
+        let operation =
+            &Operation { side: Side::Target, path: "/mirrors/dr/promote", body: Value::Null };
+        let promoted = self.promote().shared();
+        let mut changes = Vec::new();
+        for (step, change) in world.plan.source_changes.clone() {
+            let mut admin = world.client();
+            let ended = promoted.clone();
+            changes.push(async move {
+                if is_reached(admin.world.await_step(operation, step), ended).await {
+                    let delay_ms = admin.rng.log_range(1, CHANGE_DELAY_MS_MAX) - 1;
+                    sleep(Duration::from_millis(delay_ms)).await;
+                    admin.world.count(MirrorEvent::Administration, 1);
+                    admin.administer(operation, change).await;
+                }
+            });
+        }
+        tokio::join!(promoted, join_all(changes));
     }
 
     /// Returns whether the former source has accepted the failback.
@@ -249,6 +275,16 @@ impl Client {
             }
             Administration::CreateTopic => {
                 (other, "PUT", format!("/topics/{topic}"), json!({"partitions": 1}))
+            }
+            // Only a switchover meets this one.
+            Administration::Subscribe => {
+                let request = ControlRequest::Subscribe {
+                    id: "late".parse().expect("the subscription id is valid"),
+                    topics: vec!["orders.*".parse().expect("the pattern is valid")],
+                    from: StartFrom::Earliest,
+                    delivery: DeliveryPatch::default(),
+                };
+                return self.change_source(request).await;
             }
         };
         self.call(side, method, &path, Some(&body), STEP_LIMIT).await;

@@ -227,13 +227,16 @@ impl MirrorWorld {
         let promoted = async {
             match promotion {
                 Some(task) => task.await.expect("the promotion is not cancelled"),
-                None => admin.promote().await,
+                None => admin.promote_beside_changes().await,
             }
             sleep(PROMOTED_TIME).await;
             admin.await_writable().await;
         };
         if timeout(STEP_LIMIT, promoted).await.is_err() {
             return self.findings.violated("PromotionFinishes", self.describe_delay());
+        }
+        if !self.plan.source_changes.is_empty() {
+            admin.check_one_side_writable().await;
         }
         self.read_back(&mut admin).await;
         if timeout(STEP_LIMIT, admin.check_acknowledgements()).await.is_err() {

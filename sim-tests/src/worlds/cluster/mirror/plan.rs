@@ -20,8 +20,9 @@ const FAILBACK_STREAM: u64 = 40_005;
 const SIZES_STREAM: u64 = 40_006;
 /// RNG stream of the share of messages with optional attributes.
 const ATTRIBUTES_STREAM: u64 = 40_004;
-/// RNG stream of the resizes.
+/// RNG streams of the resizes, and of the changes of the source during a switchover.
 const RESIZES_STREAM: u64 = 40_010;
+const CHANGES_STREAM: u64 = 40_011;
 /// Duration of the fault phase, which begins when the mirror is created.
 const CHAOS_MS: u64 = 14_000;
 /// The earliest time of a promotion within the fault phase.
@@ -75,10 +76,23 @@ pub(super) enum Administration {
     /// A pause of the mirror, which rolls a switchover back.
     Cancel,
     ChangeMirror,
-    /// These three change the cluster from which the operation copies.
+    /// These four change the cluster from which the operation copies.
     ChangeTopic,
     Grow,
     CreateTopic,
+    Subscribe,
+}
+
+/// Draws a step for each kind of change. `Copy` spans most of the steps of the product.
+fn sample_source_changes(rng: &mut SimRng) -> Vec<(Step, Administration)> {
+    use Administration::{ChangeTopic, CreateTopic, Grow, Subscribe};
+    let others = [Step::Request, Step::Record, Step::Decision, Step::Handover];
+    let mut changes = Vec::new();
+    for change in [ChangeTopic, Grow, CreateTopic, Subscribe] {
+        let step = if rng.percent(50) { Step::Copy } else { rng.pick(&others) };
+        changes.push((step, change));
+    }
+    changes
 }
 
 /// The fault and the administration during a first switchover, or during the failback.
@@ -178,6 +192,10 @@ pub(crate) struct MirrorPlan {
     pub(super) promotion_ms: Option<u64>,
     pub(super) promotion_kind: PromotionKind,
     pub(super) interruption: Option<Interruption>,
+    /// The changes of the source during a switchover without faults. They need a planned promotion
+    /// after healing, and no interruption.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) source_changes: Vec<(Step, Administration)>,
     pub(super) failback_interruption: Option<Interruption>,
     /// Whether the failback discards the diverged messages, instead of keeping them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -275,6 +293,7 @@ impl MirrorPlan {
             promotion_ms,
             promotion_kind: rng.pick(&[Planned, Planned, Forced, Forced, PlannedThenForced]),
             interruption: None,
+            source_changes: Vec::new(),
             failback_interruption: Interruption::sample(failback, false),
             discards: failback.percent(25),
             sizes: Sizes::sample(&mut SimRng::new(seed, SIZES_STREAM)),
@@ -307,7 +326,11 @@ impl MirrorPlan {
         if plan.sizes.publishes_max.is_none() && resizes.percent(60) {
             plan.resize_pause_ms = Some(resizes.log_range(700, 3_000));
         }
-        if plan.promotion_kind != Forced {
+        let changes = &mut SimRng::new(seed, CHANGES_STREAM);
+        if plan.promotion_ms.is_none() && changes.percent(60) {
+            plan.promotion_kind = Planned;
+            plan.source_changes = sample_source_changes(changes);
+        } else if plan.promotion_kind != Forced {
             let rng = &mut SimRng::new(seed, INTERRUPTION_STREAM);
             plan.interruption = Interruption::sample(rng, true);
         }
