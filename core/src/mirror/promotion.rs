@@ -112,7 +112,8 @@ impl PromotionMachine {
             }
             StepOutcome::Outdated(reason) if may_abort => {
                 self.obstacle = reason;
-                self.steps.retry(PromotionStep::Prepare, now);
+                let is_repeated = is_planted("outdated-step-repeated");
+                self.steps.retry(if is_repeated { step } else { PromotionStep::Prepare }, now);
             }
             // After the decision, giving up would leave both clusters read-only.
             StepOutcome::Differs(reason)

@@ -22,6 +22,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, PartitionId, TopicName};
 use sprawl_core::key_order::Prerequisite;
 use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
+use sprawl_core::zoo::is_planted;
 use sprawl_server_service::memory::MIRRORS;
 use sprawl_server_service::owners::RECHECK_INTERVAL;
 use sprawl_server_service::{ServiceError, response};
@@ -89,7 +90,9 @@ pub(crate) async fn copy(worker: Arc<Worker>, partitions: Vec<MirroredPartition>
         for (index, (at, needs)) in std::mem::take(&mut blocked) {
             if !worker.copy_barriers(&partitions[index].topic, &needs).await {
                 positions[index] = None;
-                unstored.retain(|(other, ..)| *other != index);
+                if !is_planted("page-overtakes-barrier") {
+                    unstored.retain(|(other, ..)| *other != index);
+                }
                 blocked.insert(index, (at, needs));
             }
         }

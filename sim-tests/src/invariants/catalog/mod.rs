@@ -243,7 +243,7 @@ const CONSUMERS: &[Invariant] = &[
     // key. Checked: groups, each delivery.
     safety("GroupKeyOrder"),
     // A subscription or group receives a message only after it has acknowledged the earlier ones of
-    // that key in other partitions. Checked: groups, each delivery.
+    // that key in other partitions. Checked: groups, each delivery; mirror, each read of the copy.
     safety("MoveKeepsKeyOrder"),
     // A topic stores a message once, even if it is retried under its id or producer sequence after
     // its key has moved. Checked: groups, each commit.

@@ -65,6 +65,9 @@ pub(super) const SPECIAL_BUGS: &[PlantedBug] = &[
     // A Kafka group does not rebalance when a member's session expires.
     coordinator("expiry-starts-no-rebalance", "Q3", "ClassicGroupFollowsProtocol", &[])
         .gate(Coordinator),
+    // A static member that is replaced during a sync starts no rebalance, and gets no assignment.
+    coordinator("successor-misses-sync", "Q4", "ClassicGroupFollowsProtocol", &[])
+        .gate(Coordinator),
     // A changed row with many matches keeps the results of those that it has lost.
     job("join-keeps-old-pairs", "F2c", "JobMatchesBatch"),
     // Recovery of the segment files ignores the sync marker.
@@ -103,6 +106,10 @@ pub(super) const SPECIAL_BUGS: &[PlantedBug] = &[
     mirror("switchover-not-resumed", "F17", "OneSideWritable"),
     // The rollback of a switchover ends without making the source writable.
     mirror("rollback-leaves-source-sealed", "F17", "OneSideWritable"),
+    // A switchover that finds its source changed repeats the same step, instead of starting over.
+    mirror("outdated-step-repeated", "F19", "PromotionFinishes"),
+    // A mirror stores a page although it could not copy the barrier before it.
+    mirror("page-overtakes-barrier", "F13a", "MoveKeepsKeyOrder"),
     // A follower that lags reports a committed offset as beyond the end.
     mirror("follower-reports-its-end", "R10", "ReaderNeverSentBack"),
     // A surplus replica is dropped while its node is down, although it may hold the last copy.

@@ -1,4 +1,4 @@
-//! Lean plans: whole nodes with one feature, cheap enough for a hundred of them in every test run.
+//! Lean plans: whole nodes with one feature, cheap enough for hundreds of them in every test run.
 //!
 //! Consecutive seeds take turns in their feature and in their first fault, so that a small sweep
 //! has all of both.

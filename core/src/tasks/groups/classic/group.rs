@@ -152,7 +152,9 @@ impl ClassicGroup {
             assignment = old.assignment;
             self.is_dirty = true;
             // During a sync, the leader's assignments name the old id.
-            state != ClassicState::Stable
+            let is_overlooked =
+                state == ClassicState::CompletingRebalance && is_planted("successor-misses-sync");
+            (state != ClassicState::Stable && !is_overlooked)
                 || old.profile.topics != profile.topics
                 || profile.metadata(&self.row.protocol).is_none()
         } else {
