@@ -138,3 +138,21 @@ fn delayed_message_supersedes_the_value_of_its_key_only_once_it_is_due() {
         assert_eq!(compact_table(nodes, 9), [5, 6, 7, 10]);
     });
 }
+
+#[test]
+fn delayed_message_outlasts_a_later_value_of_its_key_while_it_is_not_due() {
+    with_object_store(1, |nodes| {
+        let client = nodes.client(0);
+        let settings = json!({"compaction": true, "tier": "cloud", "retention": null});
+        client.put("/topics/table", &settings).ok();
+        let write = |offset: u64, mut message: Value| {
+            message["topic"] = "table".into();
+            assert_eq!(client.post("/publish", &message).ok()["offset"], offset);
+        };
+        write(0, json!({"key": "delayed", "payload": "old", "delay": "1h"}));
+        write(1, json!({"key": "delayed", "payload": "new"}));
+        write(2, json!({"key": "plain", "payload": "old"}));
+        write(3, json!({"key": "plain", "payload": "new"}));
+        assert_eq!(compact_table(nodes, 2), [0, 1, 3]);
+    });
+}
