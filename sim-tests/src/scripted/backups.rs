@@ -1,4 +1,4 @@
-//! Backups of a log whose entries an unclean election replaces.
+//! Backups of a log whose entries an unclean election replaces, and the expiry of scheduled ones.
 
 use serde_json::{Value, json};
 
@@ -101,5 +101,35 @@ fn backup_after_an_unclean_election_reuses_no_replaced_entries() {
         perform(nodes, &client, "/backups/second/restore", &restore);
         // The read starts after the many expired messages with which the new leader skips offsets.
         assert_eq!(ids_from(nodes, &client, "copy", offsets[0]), ids);
+    });
+}
+
+#[test]
+fn schedule_expires_only_its_own_backups() {
+    with_object_store(1, |nodes| {
+        let client = nodes.client(0);
+        // The names of a schedule's backups, oldest first. `None` selects the manual ones.
+        let backups_of = |schedule: Option<&str>| -> Vec<Value> {
+            let list = client.get("/backups").ok();
+            let all = list["backups"].as_array().expect("a list of backups");
+            let own = all.iter().filter(|one| one["schedule"].as_str() == schedule);
+            // A backup that is being deleted may be unreadable, and then has no time or schedule.
+            own.filter(|one| one["time"].is_string()).map(|one| one["name"].clone()).collect()
+        };
+        let start_schedule = |name: &str, settings: Value| {
+            client.put(&format!("/backup-schedules/{name}"), &settings).ok();
+            nodes.eventually_some(name, || backups_of(Some(name)).first().cloned())
+        };
+        publish(nodes, &client, "only", "x");
+        back_up(nodes, &client, "manual");
+        let daily = start_schedule("daily", json!({"every": "1d", "keep": 1}));
+        let oldest = start_schedule("often", json!({"every": "2s", "keep": 2}));
+
+        nodes.eventually("the expiry of the oldest backup", || {
+            let kept = backups_of(Some("often"));
+            kept.len() == 2 && !kept.contains(&oldest)
+        });
+        assert_eq!(backups_of(None), ["manual"]);
+        assert_eq!(backups_of(Some("daily")), [daily]);
     });
 }
