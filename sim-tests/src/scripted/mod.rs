@@ -17,6 +17,7 @@ mod health;
 mod membership;
 mod placement;
 mod quotas;
+mod reads;
 mod retention;
 mod sharing;
 mod under_load;

@@ -45,7 +45,7 @@ fn restart_each_node(nodes: &Nodes) {
 
 /// Has the topic `table` compacted, and returns its offsets once the one at `removed` is gone.
 #[track_caller]
-fn compact_table(nodes: &Nodes, removed: u64) -> Vec<u64> {
+pub(super) fn compact_table(nodes: &Nodes, removed: u64) -> Vec<u64> {
     let client = nodes.client(0);
     // A backup uploads the open segment. The topic's tier then has it evicted and compacted.
     client.post("/backup", &Value::Null).ok();
