@@ -601,6 +601,14 @@ pub(crate) struct PullRound {
 }
 
 impl PullRound {
+    /// The longest time that a pull spends skipping messages in one shard. The shard then returns
+    /// nothing, and the pull asks again if its deadline allows.
+    const SCAN_TIMEOUT: Duration = Duration::from_secs(1);
+
+    pub(crate) fn first(count_max: usize, origin: PullOrigin, now: Time) -> Self {
+        Self { count_max, read_max: count_max, until: now + Self::SCAN_TIMEOUT, origin }
+    }
+
     pub(crate) fn next(self) -> Self {
         Self { read_max: self.read_max.saturating_mul(READ_AHEAD_GROWTH), ..self }
     }

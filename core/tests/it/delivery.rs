@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use sprawl_core::broker::ShardOptions;
+use sprawl_core::broker::event::ShardEffect;
 use sprawl_core::broker::log::{PublishOptions, PublishRequest};
 use sprawl_core::broker::request::{
     AckToken, FetchFrom, LocalRequest, Request, Response, Routed, Settlement,
@@ -15,7 +16,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::*;
 use sprawl_core::time::WallTime;
 
-use crate::harness::{Disk, Node, draft, published, subscription, topic};
+use crate::harness::{Disk, Node, SHARDS, draft, published, subscription, topic};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -226,6 +227,24 @@ fn pull_goes_on_to_other_partitions_after_a_disk_read_without_a_match() {
     for key in ["a", "b", "c", "d"] {
         let mut node = with_one_match_on_disk(key);
         assert_eq!(node.pull().len(), 1, "key {key}");
+    }
+}
+
+#[test]
+fn partitions_of_a_shard_share_the_time_limit_of_a_scan() {
+    let read_time = Duration::from_millis(600);
+    for key in ["a", "b", "c", "d"] {
+        let mut node = with_one_match_on_disk(key);
+        node.defer_if = Some(|effect| matches!(effect, ShardEffect::Read { .. }));
+        let id = node.request(Request::pull(subscription(), 100, Duration::ZERO));
+        let mut reads = [0; SHARDS as usize];
+        while !node.responses.contains_key(&id) {
+            let (shard, read) = node.deferred.pop().expect("the pull waits for a read");
+            reads[usize::from(shard.0)] += 1;
+            node.advance(read_time);
+            node.perform(shard, read);
+        }
+        assert!(reads.iter().all(|count| *count <= 2), "key {key}: {reads:?}");
     }
 }
 

@@ -305,7 +305,7 @@ impl Node {
         self.control.is_none()
     }
 
-    fn perform(&mut self, at: ShardId, effect: ShardEffect) {
+    pub(crate) fn perform(&mut self, at: ShardId, effect: ShardEffect) {
         match effect {
             ShardEffect::Store(store) => {
                 self.unsynced.push_back(Unsynced::Store(at, store));

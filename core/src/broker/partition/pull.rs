@@ -1,22 +1,18 @@
 //! Pulls of a subscription: reserves messages, reads them, and sends those that pass its filter.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use super::Partition;
 use crate::broker::context::{Context, FruitlessPull, PendingPull, PullRound, ReadPurpose};
-use crate::broker::delivery::{CompletedRead, ConsumerId, PullOrigin};
+use crate::broker::delivery::CompletedRead;
 use crate::broker::expansions::PageRequest;
 use crate::broker::log::{CacheRead, Record};
-use crate::broker::request::{AckToken, Delivered, PrefetchOptions, ReplyTo, Response};
+use crate::broker::request::{AckToken, Delivered, ReplyTo, Response};
 use crate::ids::SubscriptionId;
 use crate::small_limits::Limit;
 
 /// The maximum disk reads per round of a pull.
 const PULL_READS_MAX: Limit<usize> = Limit::new(16, "pull-reads", &[1, 2]);
-/// The longest time that one pull spends skipping messages in a partition. The partition then
-/// returns nothing, and the pull asks again if its deadline allows.
-const SCAN_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Partition {
     /// Leases the next messages of a subscription and responds with them. Returns `false`, without
@@ -24,34 +20,14 @@ impl Partition {
     pub(in crate::broker) fn pull(
         &mut self,
         reply: ReplyTo,
-        consumer: &ConsumerId,
-        count_max: usize,
+        id: &SubscriptionId,
+        mut round: PullRound,
         received: &[AckToken],
-        prefetch: Option<PrefetchOptions>,
         ctx: &mut Context<'_>,
     ) -> bool {
-        let until = ctx.now.since_start + SCAN_TIMEOUT;
         let last = received.iter().find(|token| token.partition == self.log.view.id);
-        let last = last.map(|token| (token.offset, token.attempt));
-        let member = consumer.member;
-        let origin = PullOrigin { member, received: last, prefetch, names_partition: false };
-        let round = PullRound { count_max, read_max: count_max, until, origin };
-        self.pull_rounds(reply, &consumer.subscription, round, received, ctx)
-    }
-
-    /// Like `pull`, but never goes on to another partition.
-    pub(in crate::broker) fn acquire_messages(
-        &mut self,
-        reply: ReplyTo,
-        consumer: &ConsumerId,
-        count_max: usize,
-        ctx: &mut Context<'_>,
-    ) -> bool {
-        let until = ctx.now.since_start + SCAN_TIMEOUT;
-        let member = consumer.member;
-        let origin = PullOrigin { member, received: None, prefetch: None, names_partition: true };
-        let round = PullRound { count_max, read_max: count_max, until, origin };
-        self.pull_rounds(reply, &consumer.subscription, round, &[], ctx)
+        round.origin.received = last.map(|token| (token.offset, token.attempt));
+        self.pull_rounds(reply, id, round, received, ctx)
     }
 
     /// Reads growing batches until a message is deliverable or a disk read is needed.

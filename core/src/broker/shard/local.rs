@@ -7,8 +7,8 @@ use super::pull::check_consumer;
 use super::{InputContext, Shard, check_limit};
 use crate::broker::admission::QueuedMessages;
 use crate::broker::command::CommandResponse;
-use crate::broker::context::Context;
-use crate::broker::delivery::ConsumerId;
+use crate::broker::context::{Context, PullRound};
+use crate::broker::delivery::{ConsumerId, PullOrigin};
 use crate::broker::log::{Isolation, LogBounds};
 use crate::broker::partition::Partition;
 use crate::broker::request::{LocalRequest, LogWatch, ProducerBatch, ReplyTo, Response};
@@ -187,8 +187,11 @@ impl Shard {
         if let Err(refused) = check_consumer(&consumer, &self.view).and(served) {
             return self.reject(reply, refused, ctx);
         }
+        let member = consumer.member;
+        let origin = PullOrigin { member, names_partition: true, ..PullOrigin::default() };
+        let round = PullRound::first(count_max, origin, ctx.now.since_start);
         let has_responded = self.with_partition(id, ctx, |it, ctx| {
-            it.acquire_messages(reply, &consumer, count_max, ctx)
+            it.pull(reply, &consumer.subscription, round, &[], ctx)
         });
         if has_responded == Some(true) {
             return;

@@ -21,10 +21,10 @@ use super::placement::Placement;
 use super::pull_state::{ActivePull, Poll, PullSource, PullStep};
 use super::watchers::Watchers;
 use super::{InputContext, Shard};
-use crate::broker::context::FruitlessPull;
-use crate::broker::delivery::ConsumerId;
+use crate::broker::context::{FruitlessPull, PullRound};
+use crate::broker::delivery::{ConsumerId, PullOrigin};
 use crate::broker::event::{Message, ShardEffect};
-use crate::broker::request::{ReplyTo, Response};
+use crate::broker::request::{AckToken, ReplyTo, Response};
 use crate::broker::routing::forwarder::{ForwardPurpose, ForwardTarget, RetryState};
 use crate::broker::rpc::CallFailed;
 use crate::cluster::event::Report;
@@ -198,8 +198,20 @@ impl Shard {
 
     /// Responds with messages from the first partition of this shard that has any.
     pub(super) fn poll_local(&mut self, reply: ReplyTo, poll: &Poll, ctx: &mut InputContext<'_>) {
-        let subscription = &poll.subscription;
-        let count_max = poll.count_max;
+        let member = ConsumerId::of(&poll.subscription).member;
+        let origin = PullOrigin { member, prefetch: poll.prefetch, ..PullOrigin::default() };
+        let round = PullRound::first(poll.count_max, origin, ctx.now.since_start);
+        self.poll_partitions(reply, &poll.subscription, round, &poll.received, ctx);
+    }
+
+    fn poll_partitions(
+        &mut self,
+        reply: ReplyTo,
+        subscription: &SubscriptionId,
+        round: PullRound,
+        received: &[AckToken],
+        ctx: &mut InputContext<'_>,
+    ) {
         let consumer = ConsumerId::of(subscription);
         if let Err(refused) = check_consumer(&consumer, &self.view) {
             return self.reject(reply, refused, ctx);
@@ -209,7 +221,7 @@ impl Shard {
         }
         for id in self.watchers.poll_order(subscription) {
             let is_served = self.with_partition(id, ctx, |partition, ctx| {
-                partition.pull(reply, &consumer, count_max, &poll.received, poll.prefetch, ctx)
+                partition.pull(reply, &consumer.subscription, round, received, ctx)
             });
             if is_served == Some(true) {
                 return self.watchers.set_last_polled(subscription, id);
@@ -236,9 +248,9 @@ impl Shard {
                 self.acquire(reply, partition, consumer, round.count_max, ctx);
                 continue;
             }
-            let prefetch = round.origin.prefetch;
-            let poll = Poll { subscription, count_max: round.count_max, received, prefetch };
-            self.poll_local(reply, &poll, ctx);
+            // The partitions share one time limit, because a remote caller does not wait longer.
+            let round = PullRound { read_max: round.count_max, ..round };
+            self.poll_partitions(reply, &subscription, round, &received, ctx);
         }
     }
 
