@@ -415,6 +415,9 @@ impl Kafka {
             match (&mut slots[at], bounds) {
                 (Ok(one), Ok(bounds)) if one.read.next >= bounds.start => one.read.bounds = bounds,
                 (slot, Ok(bounds)) => *slot = Err(ReadError::OutOfRange(bounds)),
+                // These records are committed, even if the leader is in doubt about later ones.
+                // The next fetch gets the error.
+                (Ok(one), Err(_)) if !one.read.records.is_empty() => one.room = (0, 0),
                 (slot, Err(error)) => *slot = Err(error.into()),
             }
         }
