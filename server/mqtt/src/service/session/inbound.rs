@@ -8,6 +8,7 @@ use sprawl_core::tasks::mqtt::{MqttMessage, OPERATIONS_MAX, Operation, Qos, Upda
 
 use super::context::{ReceiveWindow, SessionContext};
 use super::protocol::{ClientRequest, PacketId, Publication, SessionEvent, SessionFailure};
+use crate::service::calls::Retries;
 
 /// The number of waiting requests from which a connection is not read.
 const REQUESTS_MAX: Limit<usize> = Limit::new(256, "mqtt-requests", &[1, 2]);
@@ -169,6 +170,7 @@ impl SessionContext {
                 answers.extend(PacketId::new(*id).map(|id| (Some(at), SessionEvent::Release(id))));
             }
         }
+        let mut retries = Retries::new();
         for QueuedRequest { request, is_repeat, .. } in batch {
             match request {
                 // The first arrival is stored, whatever the permissions and quotas are now.
@@ -183,7 +185,8 @@ impl SessionContext {
                         None
                     };
                     let id = held.map_or(UNUSED_PACKET_ID, PacketId::get);
-                    let place = self.publish_operation(id, message).await.map(|operation| {
+                    let operation = self.publish_operation(id, message, &mut retries).await;
+                    let place = operation.map(|operation| {
                         if held.is_none() {
                             operations.push(Operation::Release(id));
                         }

@@ -164,16 +164,20 @@ impl SessionContext {
         }
     }
 
-    /// Validates a message for the outbox, and charges it to the caller's quotas.
+    /// Validates a message for the outbox, and charges it to the caller's quotas. It waits for
+    /// memory with `retries`, which the messages of a batch share.
     pub(super) async fn publish_operation(
         &self,
         packet_id: u16,
         message: MqttMessage,
+        retries: &mut Retries,
     ) -> Result<Operation, SessionFailure> {
         self.mqtt.await_subscriptions(&[&message]).await;
         // The session task stores the message, so it never meets the admission of publishes.
-        if !is_planted("mqtt-outbox-ignores-memory") {
-            retry(|| async { self.mqtt.service.memory().check_for_publish() }).await?;
+        while !is_planted("mqtt-outbox-ignores-memory")
+            && let Err(error) = self.mqtt.service.memory().check_for_publish()
+        {
+            retries.wait(error).await?;
         }
         let topic = self.mqtt.admit_to_outbox(&self.caller, &self.client, &message).await?;
         self.has_used_outbox.store(true, Ordering::Relaxed);
