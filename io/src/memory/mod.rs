@@ -81,7 +81,7 @@ pub enum Pressure {
     Exhausted,
 }
 
-/// What a node does for lack of memory. Only a simulation counts these.
+/// A node's reactions to a lack of memory. Only a simulation counts these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Saving {
     /// A new topic, subscription, group, job or query is rejected.

@@ -12,7 +12,7 @@ use crate::time::format_time;
 /// The part that all errors for lack of memory have in their detail.
 const REMEDY: &str = "--memory-limit";
 
-/// What a request does to the use of memory.
+/// A request's effect on the use of memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
     /// It adds something that lasts, such as a topic, or it starts a query.

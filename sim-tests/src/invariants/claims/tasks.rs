@@ -62,7 +62,7 @@ pub(super) struct TaskRequests {
     offsets: BTreeMap<(SubscriptionId, PartitionId), Offset>,
     /// The number of requests to end each producer's transactions.
     ends: BTreeMap<KafkaProducer, u64>,
-    /// The producers with a transaction that is open, and whose end nobody has requested.
+    /// The producers with an open transaction whose end has not been requested.
     open: BTreeSet<KafkaProducer>,
     /// The number of each connection's newest update.
     updates: BTreeMap<(String, SessionEpoch), u64>,

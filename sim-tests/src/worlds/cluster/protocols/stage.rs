@@ -31,7 +31,7 @@ const SETTLE_LIMIT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The time without a move after which a rebalance is over. It has a step every second.
 const REBALANCE_QUIET: Duration = Duration::from_millis(1_300);
-/// The time before a kill, in which the nodes store what they confirm to nobody.
+/// The time before a kill, in which the nodes store their unconfirmed writes.
 const KILL_DELAY: Duration = Duration::from_secs(1);
 const DOWNTIME: Duration = Duration::from_millis(100);
 

@@ -17,7 +17,7 @@ pub(super) use offers::Pull;
 pub(super) use topic::{Defaults, KeyRange, Log, Topic, default_settings};
 pub(super) use writes::{Append, Draft, Verdict, Writer};
 
-/// What the runs of a sweep must reach.
+/// The events that the runs of a sweep must reach.
 pub(crate) const EVENTS: [&str; 16] = [
     "acks of old tokens",
     "compacted messages",

@@ -14,7 +14,7 @@ const REDRIVE: &str = "POST /topics/{topic}/redrive";
 /// Time limit for an arrival. One that precedes its topic is sent again after a second.
 const ARRIVAL_MS: u64 = 3_000;
 
-/// What a redrive does with a dead letter.
+/// The effect of a redrive on a dead letter.
 #[derive(PartialEq, Eq)]
 enum Fate {
     Copied,

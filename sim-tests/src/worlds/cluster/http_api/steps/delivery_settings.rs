@@ -12,7 +12,7 @@ use crate::worlds::cluster::http_api::times::{DAY, HOUR, seconds, span};
 
 const PATTERNS: [&str; 7] = [TOPICS[0], TOPICS[0], TOPICS[1], TOPICS[2], "a.*", "a.>", "*.one"];
 
-/// What a request gives a consumer if it creates one.
+/// The settings of a consumer that a request creates.
 pub(super) struct Definition {
     pub(super) topics: Vec<String>,
     pub(super) from: Position,

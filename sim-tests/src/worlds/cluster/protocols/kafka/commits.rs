@@ -54,7 +54,7 @@ struct Committer {
     errors: Vec<ResponseError>,
 }
 
-/// What any version of OffsetFetch says about a partition.
+/// A partition's entry in any version of the OffsetFetch response.
 struct FetchedOffset {
     topic: TopicName,
     index: i32,

@@ -38,7 +38,7 @@ const PROMPT: Duration = Duration::from_millis(200);
 const LONG_WAIT_MS: i32 = 1_500;
 const WRITE_DELAY: Duration = Duration::from_millis(50);
 
-/// What a request says about a partition.
+/// A partition's entry in a request.
 #[derive(Clone, Copy, Debug)]
 struct Position {
     offset: i64,
@@ -69,7 +69,7 @@ struct Query {
     reported: BTreeMap<Address, Bounds>,
 }
 
-/// What a response has for one partition.
+/// A partition's entry in a response.
 #[derive(Debug)]
 struct Read {
     address: Address,

@@ -79,7 +79,7 @@ pub(super) enum Fate {
     Open(i64),
 }
 
-/// What a partition knows about a producer.
+/// A producer's state in a partition.
 #[derive(Default)]
 pub(super) struct ProducerState {
     pub(super) epoch: i16,

@@ -37,7 +37,7 @@ pub(super) enum Writer {
     Transactional { id: &'static str, epoch: i16 },
 }
 
-/// What must become of a batch.
+/// The expected outcome of a batch.
 #[derive(Debug)]
 enum Verdict {
     Stored(Range<i64>),
