@@ -38,8 +38,8 @@ pub struct Question {
     claims: u64,
 }
 
-/// A partition, the end that its copy must have reached, and the barriers that it must then get if
-/// one of them is at that end (rule F13a).
+/// A partition, the end that its copy must have reached, and the barriers that it must then get, if
+/// it has any up to that end (rule F13a).
 pub type Prerequisite = (u32, Offset, Option<BarrierList>);
 
 #[derive(Debug, Default)]
@@ -191,7 +191,7 @@ impl KeyOrder {
         let all = needed.into_iter().chain([(partition, (count, offset))]);
         let all = all.map(|(number, (count, end))| {
             let barriers = &self.partitions[&number].barriers[..count];
-            let list = barriers.last().filter(|last| last.offset == end).map(|_| BarrierList {
+            let list = (!barriers.is_empty()).then(|| BarrierList {
                 clock: barriers.iter().map(|one| one.cession.stamp).max().unwrap_or(0),
                 barriers: barriers.iter().map(|one| (one.offset, one.cession)).collect(),
             });
@@ -354,6 +354,8 @@ pub(crate) mod tests {
         };
         assert_eq!(needs(0), [(0, 10, None), (1, 0, Some(1)), (2, 0, Some(1))]);
         assert_eq!(needs(3), [(0, 12, None), (1, 0, Some(1)), (2, 3, Some(2))]);
+        // The source has trimmed the messages at the barrier.
+        assert_eq!(needs(4), [(0, 12, None), (1, 0, Some(1)), (2, 4, Some(2))]);
     }
 
     #[test]

@@ -400,6 +400,24 @@ fn gap_that_compaction_leaves_does_not_carry_a_subscription_past_a_barrier() {
 }
 
 #[test]
+fn trim_does_not_carry_a_subscription_past_a_barrier() {
+    let mut node = subscribed(ShardOptions::default());
+    publish(&mut node, keyed("old", &key_in(3)));
+    resize(&mut node, SPLIT);
+    publish(&mut node, keyed("trimmed", &key_in(2)));
+    assert_eq!(publish(&mut node, keyed("new", &key_in(3))), (1, 1, false));
+    node.request(Request::Trim { topic: topic(), partition: 1, below: Offset(1) });
+    settle(&mut node);
+    // Two pulls reach both partitions. The donor's message stays unacknowledged.
+    let held: Vec<_> = [node.pull(), node.pull()].into_iter().flatten().map(|one| one.2).collect();
+    assert_eq!(held.len(), 1, "the new message overtook the old one");
+    let subscription = subscription();
+    node.request(Request::Settle { subscription, tokens: held, settlement: Settlement::Ack });
+    settle(&mut node);
+    assert_eq!([consume(&mut node), consume(&mut node)].concat(), [1]);
+}
+
+#[test]
 fn reader_whose_view_lacks_a_donor_is_refused() {
     let mut node = subscribed(ShardOptions::default());
     let guarded = |node: &Node| KeyOrder::guard(&node.view, &topic(), FetchFrom::offset(Offset(0)));

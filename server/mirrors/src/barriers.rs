@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use sprawl_core::broker::command::{Command, RangeCommand};
 use sprawl_core::broker::log::Record;
 use sprawl_core::cluster::topic::Routing;
-use sprawl_core::ids::TopicName;
+use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::key_order::{KeyOrder, Prerequisite};
 use tokio::time::{sleep, timeout};
 
@@ -68,7 +68,12 @@ impl Mirrors {
         if !order.on_response(question, &response) {
             return None;
         }
-        if let Some(end) = order.next_barrier(number, from.next()).filter(|end| *end < page.next) {
+        // A barrier below the log's start takes effect at that start.
+        let first = order.next_barrier(number, Offset(0));
+        let at_start = first.is_some_and(|first| first <= page.start).then_some(page.start);
+        let next = at_start.filter(|start| *start > from);
+        let next = next.or_else(|| order.next_barrier(number, from.next()));
+        if let Some(end) = next.filter(|end| *end < page.next) {
             let count = page.entries.partition_point(|entry| {
                 let record = Record::open(page.partition, entry.clone());
                 // The target rejects a page with a corrupt entry, so that must not be cut off.
@@ -77,7 +82,7 @@ impl Mirrors {
             page.entries.truncate(count);
             page.next = end;
         }
-        if order.next_barrier(number, from) != Some(from) {
+        if at_start != Some(from) && order.next_barrier(number, from) != Some(from) {
             return Some((page, Vec::new()));
         }
         self.service.sync_key_order(&topic, &mut order).await.ok()?;

@@ -122,7 +122,8 @@ pub(crate) struct RangeState {
     /// The highest stamp that this partition has issued or acquired.
     clock: u64,
     ceded: Option<(Transfer, Cession)>,
-    /// The barriers that retention has not passed, in log order.
+    /// The barriers in log order. A trim drops none, because the donor may still have messages that
+    /// precede the remaining ones.
     barriers: VecDeque<Barrier>,
     /// The number of records applied, which numbers barriers and inherited producers.
     applied: u64,
@@ -189,11 +190,6 @@ impl RangeState {
     pub(crate) fn barrier_list(&self) -> BarrierList {
         let barriers = self.barriers.iter().map(|one| (one.offset, one.cession)).collect();
         BarrierList { clock: self.clock, barriers }
-    }
-
-    /// Drops the barriers below the first retained offset.
-    pub(super) fn trim(&mut self, start: Offset) {
-        while self.barriers.pop_front_if(|barrier| barrier.offset < start).is_some() {}
     }
 
     /// Adapts the state to a restored log that ends at `end`. An unfinished transfer starts again,

@@ -412,7 +412,6 @@ impl State {
             self.addressed.trim(self.start);
             self.start = below;
             self.time_index.trim(below);
-            self.ranges.trim(below);
             self.transactions.trim(below);
             if let Some(index) = &mut self.create_times {
                 index.trim(below);

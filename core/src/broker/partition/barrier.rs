@@ -2,7 +2,7 @@
 //! donor's messages before `Ceded` (rules V7 and V8).
 //!
 //! Passing a barrier is not stored. A new leader asks the donors again, unless the cursor is
-//! already beyond the barrier.
+//! already beyond both the barrier and the log's start.
 //!
 //! The receiver polls the donor, which confirms a subscription on two conditions. The subscription
 //! must have acknowledged every due message before `Ceded`. It must also have passed the donor's
@@ -258,7 +258,7 @@ impl Barriers {
             return;
         }
         let mut barriers = state.ranges.barriers_from(first);
-        let barrier = barriers.find(|barrier| barrier.offset >= cursor.floor());
+        let barrier = barriers.find(|barrier| is_held(barrier, cursor.floor(), state.start));
         let barrier = if is_planted("barrier-ignored") { None } else { barrier };
         deliveries.set_limit(id, barrier.map(|barrier| barrier.offset));
         let waits_at = barrier.map(|barrier| barrier.number);
@@ -284,7 +284,7 @@ impl Barriers {
         let now = ctx.now.since_start;
         let state = &log.replica.state;
         let Some(poll) = self.polls.get_mut(&number) else { return };
-        // Retention may have removed the barrier, and restored metadata may predate its donor.
+        // The barrier may have been replaced, and restored metadata may predate its donor.
         let barrier = state.ranges.barriers_from(number).next().copied().filter(|barrier| {
             let donor = ctx.resources.view.partition_number(&log.view.topic, barrier.cession.donor);
             barrier.number == number && donor.is_some()
@@ -299,9 +299,8 @@ impl Barriers {
         let mut beyond = Vec::new();
         for id in page {
             let floor = state.cursors.get(&id).map(|cursor| cursor.floor());
-            let is_held =
-                barrier.zip(floor).is_some_and(|(barrier, floor)| floor <= barrier.offset);
-            let progress = if is_held { self.subscriptions.get(&id) } else { None };
+            let waits = barrier.zip(floor).is_some_and(|(one, at)| is_held(&one, at, state.start));
+            let progress = if waits { self.subscriptions.get(&id) } else { None };
             match progress {
                 Some(progress) if progress.not_before > now => {}
                 Some(progress) => asked.push((id, progress.created)),
@@ -330,4 +329,10 @@ pub(super) fn has_donor_from(first: u32, log: &PartitionLog, ctx: &Context<'_>) 
     let mut donors = log.replica.state.ranges.barriers_from(0).map(|one| one.cession.donor);
     donors.any(|donor| donor >= first && view.partition_number(topic, donor).is_some())
         && view.settings.has_moved_ranges(topic)
+}
+
+/// Whether a cursor may have yet to pass a barrier. A trim moves every cursor to the log's `start`,
+/// so only a `floor` above that shows that the subscription has consumed a later message.
+fn is_held(barrier: &Barrier, floor: Offset, start: Offset) -> bool {
+    floor <= barrier.offset.max(start)
 }
