@@ -201,8 +201,9 @@ fn filter_skips_non_matching_messages() {
     assert_eq!(offsets(&mut node), [0; 0], "skipped messages are not delivered after a restart");
 }
 
-/// Returns a node without a cache, and with 8 partitions in which one message passes the filter.
-fn with_one_match_on_disk(key: &str) -> Node {
+/// Returns a node without a cache, and with 8 partitions. Only a message with a key passes its
+/// filter, and only the last message has `key`.
+fn with_filtered_backlog_on_disk(key: Option<&str>) -> Node {
     let mut node = Node::start(Disk::default());
     let patch = ConfigPatch { partitions: Some(8), ..ConfigPatch::default() };
     node.request_control(ControlRequest::ConfigureTopic { name: topic(), patch, reset: false });
@@ -215,7 +216,7 @@ fn with_one_match_on_disk(key: &str) -> Node {
         node.publish(&format!("m-{number}"));
     }
     let mut wanted = draft("wanted");
-    wanted.envelope.key = Some(key.to_owned());
+    wanted.envelope.key = key.map(str::to_owned);
     node.publish_draft(wanted, PublishOptions::default());
     node.sync();
 
@@ -225,33 +226,30 @@ fn with_one_match_on_disk(key: &str) -> Node {
 #[test]
 fn pull_goes_on_to_other_partitions_after_a_disk_read_without_a_match() {
     for key in ["a", "b", "c", "d"] {
-        let mut node = with_one_match_on_disk(key);
+        let mut node = with_filtered_backlog_on_disk(Some(key));
         assert_eq!(node.pull().len(), 1, "key {key}");
     }
 }
 
 #[test]
 fn partitions_of_a_shard_share_the_time_limit_of_a_scan() {
-    let read_time = Duration::from_millis(600);
-    for key in ["a", "b", "c", "d"] {
-        let mut node = with_one_match_on_disk(key);
-        node.defer_if = Some(|effect| matches!(effect, ShardEffect::Read { .. }));
-        let id = node.request(Request::pull(subscription(), 100, Duration::ZERO));
-        let mut reads = [0; SHARDS as usize];
-        while !node.responses.contains_key(&id) {
-            let (shard, read) = node.deferred.pop().expect("the pull waits for a read");
-            reads[usize::from(shard.0)] += 1;
-            node.advance(read_time);
-            node.perform(shard, read);
-        }
-        assert!(reads.iter().all(|count| *count <= 2), "key {key}: {reads:?}");
+    let mut node = with_filtered_backlog_on_disk(None);
+    node.defer_if = Some(|effect| matches!(effect, ShardEffect::Read { .. }));
+    let id = node.request(Request::pull(subscription(), 100, Duration::ZERO));
+    let mut reads = [0; SHARDS as usize];
+    while !node.responses.contains_key(&id) {
+        let (shard, read) = node.deferred.pop().expect("the pull waits for a read");
+        reads[usize::from(shard.0)] += 1;
+        node.advance(Duration::from_millis(600));
+        node.perform(shard, read);
     }
+    assert_eq!(reads, [2, 2], "each shard stops at the first read that ends after a second");
 }
 
 #[test]
 fn acquisition_stays_in_its_partition_after_a_disk_read_without_a_match() {
     for key in ["a", "b", "c", "d"] {
-        let mut node = with_one_match_on_disk(key);
+        let mut node = with_filtered_backlog_on_disk(Some(key));
         let mut acquired = 0;
         for number in 0..8 {
             let id = node.view.partition_number(&topic(), number).expect("a partition").id;

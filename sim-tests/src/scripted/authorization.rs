@@ -51,7 +51,9 @@ fn on_group(action: &str, id: &str) -> Value {
 fn expect_needs(
     nodes: &Nodes,
     case: &str,
-    (method, path, body): (&str, &str, &Value),
+    method: &str,
+    path: &str,
+    body: &Value,
     needed: &[Value],
     spare: &[Value],
 ) -> Value {
@@ -171,8 +173,7 @@ fn redrive_needs_grants_on_the_dead_letters_and_on_their_origin() {
                 let path = format!("/topics/{dead}/redrive");
                 let needed = [on_topic("manage", &dead), on_topic("publish", &origin)];
                 let spare = [on_topic(action, &dead), on_topic("manage", &origin)];
-                let request = ("POST", path.as_str(), &body);
-                let done = expect_needs(nodes, &origin, request, &needed, &spare);
+                let done = expect_needs(nodes, &origin, "POST", &path, &body, &needed, &spare);
                 assert_eq!(done["redriven"], 1, "a denied redrive must leave the letter");
                 assert_eq!(nodes.client(0).read_all(&origin).len(), 2);
             }
@@ -195,7 +196,7 @@ fn dead_letter_topic_needs_grants_on_the_source_and_on_the_target() {
                 needed.push(on_topic("manage", target));
             }
             let spare = [on_topic("publish", "source"), on_topic("consume", target)];
-            expect_needs(nodes, target, ("PATCH", "/topics/source", &body), &needed, &spare);
+            expect_needs(nodes, target, "PATCH", "/topics/source", &body, &needed, &spare);
         }
     });
 }
@@ -218,16 +219,16 @@ fn consumer_needs_grants_on_its_id_and_on_each_of_its_topics() {
                 on_topic("manage", &missing),
             ];
             let spare = [on_topic("manage", "existing")];
-            expect_needs(nodes, id, ("POST", path, &body), &needed, &spare);
+            expect_needs(nodes, id, "POST", path, &body, &needed, &spare);
         }
 
         // This request names no topic, so the subscription's own ones decide.
-        let pull = ("GET", "/subscriptions/subscribed/messages?wait=0s", &Value::Null);
+        let path = "/subscriptions/subscribed/messages?wait=0s";
         let needed = [
             on_group("consume", "subscribed"),
             on_topic("consume", "existing"),
             on_topic("consume", "missing-subscribed"),
         ];
-        expect_needs(nodes, "pulled", pull, &needed, &[]);
+        expect_needs(nodes, "pulled", "GET", path, &Value::Null, &needed, &[]);
     });
 }
