@@ -125,7 +125,13 @@ impl Shard {
             }
             return;
         };
-        match self.locate(id, reply) {
+        let location = self.locate(id, reply);
+        if let Request::Trim { topic, .. } = &request
+            && let Err(error) = self.check_trim_route(reply, topic, id, location.as_ref())
+        {
+            return self.reject(reply, error, ctx);
+        }
+        match location {
             Some(Location::Local) => self.serve_local_partition(id, reply, request, ctx),
             Some(Location::Sibling(shard)) => {
                 self.forward_to_sibling(shard, SiblingPurpose::Whole(reply), request, ctx);
@@ -133,6 +139,33 @@ impl Shard {
             Some(Location::Remote(leader)) => self.forward_to_leader(reply, request, leader, ctx),
             Some(Location::Unknown) | None => self.reject(reply, Refused::NotReady, ctx),
         }
+    }
+
+    /// Keeps a trim to the partition that it was first routed to. In a topic that was created
+    /// again, its offset would remove other messages.
+    fn check_trim_route(
+        &self,
+        reply: ReplyTo,
+        topic: &TopicName,
+        id: PartitionId,
+        location: Option<&Location>,
+    ) -> Result<(), Refused> {
+        if let ReplyTo::Forwarded(forwarded) = reply
+            && self.forwarder.first_partition(forwarded).is_some_and(|first| first != id)
+        {
+            return Err(Refused::NoTopic(topic.clone()));
+        }
+        if self.inbound_requests.is_for_other_partition(reply, id) {
+            // One of the two nodes has an old view. The sender retries.
+            return Err(Refused::NotReady);
+        }
+        if let Some(Location::Remote(leader)) = location
+            && leader.epochs.iter().any(|&(partition, _)| partition != id)
+        {
+            // A route hint has named the new topic before this node's view has it.
+            return Err(Refused::NotReady);
+        }
+        Ok(())
     }
 
     /// Serves a fetch, trim or command in this shard. Rejects it if no view has opened the
