@@ -51,6 +51,8 @@ impl ClusterPlan {
 impl MessageHistory {
     /// Publishes large batches until `count` messages are acknowledged, or the workload stops.
     pub(crate) async fn publish_backlog(self, count: u64, seed: u64) {
+        // Only the log shows whether an acknowledgement without a response took effect.
+        self.findings.lock().watched.watch(topic(BACKLOG_TOPIC));
         let mut rng = SimRng::new(seed, STREAM);
         for batch in 0..count.div_ceil(BATCH_MESSAGES) {
             let ids = (0..BATCH_MESSAGES).map(|at| format!("bulk-{batch}-{at}"));
