@@ -20,6 +20,9 @@ use crate::worlds::cluster::waits::Prober;
 /// The time for which the broker lingers after it has shut a connection down. madsim does not pass
 /// a shutdown on, so a client that gets no DISCONNECT learns of it only then.
 const LINGER: Duration = Duration::from_secs(1);
+/// The longest read of data that has already arrived. madsim sleeps until the time of arrival, and
+/// for 1 ms even if that has passed. The rest is for the turns of other tasks.
+const READY_READ_MAX: Duration = Duration::from_micros(1_100);
 const TOPIC: &str = "waits/mqtt";
 const SUBSCRIBER: &str = "waits-subscriber";
 
@@ -108,7 +111,7 @@ impl Drop for Read<'_> {
         let ended = elapsed();
         // Only a read that blocks shows that the response had not arrived. The client may have been
         // busy before.
-        if ended > self.began + Duration::from_micros(100) {
+        if ended > self.began + READY_READ_MAX {
             let due = began.max(*answered) + self.linger;
             Wait { kind: MQTT_REQUEST, began, due, ended }.report(|| format!("an MQTT {response}"));
         }
