@@ -1,13 +1,17 @@
 # Sums an LCOV file by module, which is a folder down to the second level under src. Then prints
-# each of `areas` and `reported`, and fails if one of `areas` has less than `minimum` percent.
+# each of `areas`, which are given as FOLDER=PERCENT, and fails if one has less than its minimum.
 
 function row(name, covered, lines) {
   return sprintf("%-44s %6d of %6d lines %6.1f %%", name, covered, lines, lines ? 100 * covered / lines : 0)
 }
 
 BEGIN {
-  gated = split(areas, area, " ")
-  count = split(areas " " reported, area, " ")
+  count = split(areas, area, " ")
+  for (number = 1; number <= count; number++) {
+    split(area[number], part, "=")
+    area[number] = part[1]
+    minimums[number] = part[2]
+  }
 }
 
 /^SF:/ {
@@ -33,8 +37,8 @@ END {
   close("sort")
   print ""
   for (number = 1; number <= count; number++) {
+    minimum = minimums[number]
     is_low = !area_lines[number] || 100 * area_covered[number] < minimum * area_lines[number]
-    is_low = is_low && number <= gated
     print row(area[number], area_covered[number], area_lines[number]) (is_low ? ", below " minimum " %" : "")
     failed += is_low
   }
