@@ -395,7 +395,7 @@ fn object_store_that_is_added_later_takes_over_the_survivors() {
     let mut node = start();
     put_all(&mut node, "aabbcdeffg", LARGE);
     compact(&mut node);
-    node.request(Request::Trim { topic: topic(), partition: 0, below: Offset(2) });
+    node.request(Request::Trim { topic: topic(), partition: 0, of: None, below: Offset(2) });
     put_all(&mut node, "ch", 10);
     let disk = Disk { store_is_down: true, ..node.disk };
     let mut node = Node::start_with(disk, tiering::options());

@@ -11,6 +11,7 @@ mod ordering;
 mod prefetch;
 mod ranges;
 mod sharing;
+mod trims;
 
 use std::time::Duration;
 
@@ -102,7 +103,7 @@ fn any_node_accepts_requests_for_any_partition() {
     }
     let dup = nodes.publish(2, "t1", "t1-by-3");
     assert_eq!(published(nodes.env.responses.get(&dup)), Some((1, true)));
-    let trim = Request::Trim { topic: name("t2"), partition: 0, below: Offset(2) };
+    let trim = Request::Trim { topic: name("t2"), partition: 0, of: None, below: Offset(2) };
     let trim = nodes.send(3, trim);
     assert!(matches!(nodes.env.responses[&trim], Response::Trimmed { start: Offset(2) }));
     assert_eq!(nodes.read(1, "t2"), ["t2-by-3"]);

@@ -345,7 +345,7 @@ fn a_committed_offset_survives_trims_and_ignores_older_stamps() {
     assert_eq!(run(&mut node, CursorAction::ReadOffset), CommandResponse::Offset(None));
     assert_eq!(run(&mut node, record(2, 1)), CommandResponse::Offset(at(1)));
     assert_eq!(run(&mut node, record(1, 0)), CommandResponse::Offset(at(1)));
-    call(&mut node, Request::Trim { topic: topic(), partition: 0, below: Offset(2) });
+    call(&mut node, Request::Trim { topic: topic(), partition: 0, of: None, below: Offset(2) });
     let mut node = node.crash();
     node.sync();
     assert_eq!(run(&mut node, CursorAction::ReadOffset), CommandResponse::Offset(at(1)));

@@ -406,7 +406,7 @@ fn trim_does_not_carry_a_subscription_past_a_barrier() {
     resize(&mut node, SPLIT);
     publish(&mut node, keyed("trimmed", &key_in(2)));
     assert_eq!(publish(&mut node, keyed("new", &key_in(3))), (1, 1, false));
-    node.request(Request::Trim { topic: topic(), partition: 1, below: Offset(1) });
+    node.request(Request::Trim { topic: topic(), partition: 1, of: None, below: Offset(1) });
     settle(&mut node);
     // Two pulls reach both partitions. The donor's message stays unacknowledged.
     let held: Vec<_> = [node.pull(), node.pull()].into_iter().flatten().map(|one| one.2).collect();

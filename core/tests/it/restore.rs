@@ -106,7 +106,7 @@ fn purge_during_the_copy_deletes_no_copy_that_is_in_use() {
             node.advance(Duration::from_millis(500));
             node.sync_one();
         }
-        node.request(Request::Trim { topic: topic(), partition: 0, below: Offset(300) });
+        node.request(Request::Trim { topic: topic(), partition: 0, of: None, below: Offset(300) });
         advance(&mut node, 300);
         delete_archive(&mut node, source);
         assert_eq!(read_from(&mut node, Offset(300)), offsets_below(MESSAGES.into())[300..]);

@@ -76,7 +76,12 @@ fn consume(node: &mut Node) -> Vec<u64> {
 }
 
 fn purge(node: &mut Node, below: u64) {
-    let id = node.request(Request::Trim { topic: topic(), partition: 0, below: Offset(below) });
+    let id = node.request(Request::Trim {
+        topic: topic(),
+        partition: 0,
+        of: None,
+        below: Offset(below),
+    });
     node.sync();
     assert!(matches!(node.responses[&id], Response::Trimmed { .. }));
 }
@@ -139,7 +144,7 @@ fn message_purged_while_being_read_is_not_carried() {
     node.defer_if = Some(|effect| matches!(effect, ShardEffect::Read { .. }));
     advance(&mut node, 2 * SECOND);
     assert_eq!(node.deferred.len(), 1);
-    node.request(Request::Trim { topic: topic(), partition: 0, below: Offset(1) });
+    node.request(Request::Trim { topic: topic(), partition: 0, of: None, below: Offset(1) });
     node.perform_deferred();
     node.sync();
     assert_eq!((status(&node).start, status(&node).delayed), (Offset(4), 1));
@@ -323,7 +328,12 @@ fn purged_messages_leave_the_disk_even_if_the_leader_restarts() {
         for id in ["a", "b", "c", "d", "e"] {
             publish(&mut node, id, 10, Duration::ZERO);
         }
-        node.request(Request::Trim { topic: topic(), partition: 0, below: Offset(below) });
+        node.request(Request::Trim {
+            topic: topic(),
+            partition: 0,
+            of: None,
+            below: Offset(below),
+        });
         node.sync();
         publish(&mut node, "later", 10, Duration::ZERO);
         if restarts {
@@ -341,7 +351,7 @@ fn purged_messages_leave_the_disk_even_if_the_leader_restarts() {
 fn topic_that_is_purged_right_after_its_publishes_keeps_nothing_on_disk() {
     let mut node = node_with_size_limit(ShardOptions::default());
     publish(&mut node, "a", 10, Duration::ZERO);
-    node.request(Request::Trim { topic: topic(), partition: 0, below: Offset(1) });
+    node.request(Request::Trim { topic: topic(), partition: 0, of: None, below: Offset(1) });
     for _ in 0..30 {
         advance(&mut node, 10 * SECOND);
     }

@@ -187,7 +187,7 @@ fn segment_trimmed_during_upload_is_retired_immediately() {
     for below in (1..100).step_by(3) {
         let topic = topic();
         let below = Offset(below);
-        node.request(Request::Trim { topic, partition: 0, below });
+        node.request(Request::Trim { topic, partition: 0, of: None, below });
         // The trim is not synced yet when the next segment is uploaded.
         node.advance(Duration::from_secs(1));
         node.advance(Duration::from_secs(1));
@@ -204,7 +204,7 @@ fn entries_trimmed_before_upload_are_not_reported_as_corrupt() {
         Some(|effect| matches!(effect, ShardEffect::Archive { work: ArchiveWork::Put { .. }, .. }));
     publish(&mut node, 0..300);
     let topic = topic();
-    node.request(Request::Trim { topic, partition: 0, below: Offset(250) });
+    node.request(Request::Trim { topic, partition: 0, of: None, below: Offset(250) });
     // Wait until the ids leave the dedup window and the entries are deleted from disk.
     advance(&mut node, 200);
     assert!(!node.deferred.is_empty() && !node.disk.log_starts.is_empty());
@@ -271,7 +271,7 @@ fn trimmed_segments_are_deleted_after_the_linger_time() {
     advance(&mut node, 100);
     let before = node.disk.objects.len();
     let topic = topic();
-    node.request(Request::Trim { topic, partition: 0, below: Offset(90) });
+    node.request(Request::Trim { topic, partition: 0, of: None, below: Offset(90) });
     node.sync();
     advance(&mut node, 50);
     assert_eq!(node.disk.objects.len(), before, "readers may still use the objects");
@@ -685,7 +685,7 @@ fn archived_topic_is_restored_in_another_cluster() {
     assert_eq!(restore(&mut node, second).end, Offset(201));
     assert_eq!(read_from(&mut node, Offset(50)), offsets_below(201)[50..]);
     let topic = topic();
-    node.request(Request::Trim { topic, partition: 0, below: Offset(201) });
+    node.request(Request::Trim { topic, partition: 0, of: None, below: Offset(201) });
     node.sync();
     advance(&mut node, 300);
     assert!(objects.keys().all(|name| node.disk.objects.contains_key(name)));
@@ -744,7 +744,7 @@ fn restore_skips_offsets_that_were_never_archived() {
     // The archived messages are trimmed, and the rest are lost with the disk.
     publish(&mut node, 50..55);
     let all = topic();
-    node.request(Request::Trim { topic: all, partition: 0, below: Offset(50) });
+    node.request(Request::Trim { topic: all, partition: 0, of: None, below: Offset(50) });
     for _ in 0..3 {
         node.sync();
         node.advance(Duration::from_secs(1));

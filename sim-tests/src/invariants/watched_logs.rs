@@ -65,8 +65,8 @@ impl WatchedLogs {
     }
 
     pub(super) fn on_input(&mut self, input: &ShardInput) {
-        if let ShardInput::Requested { request: Request::Trim { topic, partition, below }, .. } =
-            input
+        if let ShardInput::Requested { request, .. } = input
+            && let Request::Trim { topic, partition, below, .. } = request
             && let Some(log) = self.get_mut(topic, *partition)
         {
             log.purged_below = log.purged_below.max(*below);

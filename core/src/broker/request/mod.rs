@@ -54,6 +54,9 @@ pub enum Request {
         topic: TopicName,
         /// The partition's number within the topic.
         partition: u32,
+        /// The partition to which `below` refers. The trim is refused if the topic and number name
+        /// another one. `None` selects the one that they name when the request arrives.
+        of: Option<PartitionId>,
         /// The first offset to keep.
         below: Offset,
     },

@@ -20,7 +20,7 @@ use crate::broker::request::{AckToken, Request, Response, Settlement};
 use crate::broker::rpc::{CallFailed, PeerRequest, PeerResponse, ROUTE_HINTS_MAX, RouteHint};
 use crate::cluster::metadata::View;
 use crate::error::Refused;
-use crate::ids::{DiskId, PartitionId, RequestId, SubscriptionId};
+use crate::ids::{DiskId, RequestId, SubscriptionId};
 use crate::time::Time;
 
 /// The final response of a forwarded request.
@@ -137,17 +137,9 @@ impl Forwarder {
         self.pending.get(&id).map(|forwarded| forwarded.retry)
     }
 
-    /// Returns the partition that a request's first attempt was routed to.
-    pub(crate) fn first_partition(&self, id: RequestId) -> Option<PartitionId> {
-        self.pending.get(&id)?.first_partition
-    }
-
     /// Sets the target of a request's next attempt. Returns `false` if the request has ended.
     pub(crate) fn set_target(&mut self, id: RequestId, leader: ForwardTarget) -> bool {
         let Some(forwarded) = self.pending.get_mut(&id) else { return false };
-        if forwarded.first_partition.is_none() {
-            forwarded.first_partition = leader.epochs.first().map(|&(partition, _)| partition);
-        }
         forwarded.to = Some(leader);
         true
     }

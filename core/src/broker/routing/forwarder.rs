@@ -98,8 +98,6 @@ pub(crate) struct ForwardedRequest {
     pub(crate) retry: RetryState,
     /// The target of the current attempt; `None` during a backoff and while it is served locally.
     pub(crate) to: Option<ForwardTarget>,
-    /// The partition that the first attempt was routed to.
-    pub(super) first_partition: Option<PartitionId>,
     pub(super) bytes: usize,
     /// The end of a fetch's wait for its first message.
     pub(super) until: Time,
@@ -108,7 +106,7 @@ pub(crate) struct ForwardedRequest {
 impl ForwardedRequest {
     /// Creates a request that has had no attempt yet.
     pub(crate) fn idle(purpose: ForwardPurpose, request: Arc<Request>, retry: RetryState) -> Self {
-        Self { purpose, request, retry, to: None, first_partition: None, bytes: 0, until: Time(0) }
+        Self { purpose, request, retry, to: None, bytes: 0, until: Time(0) }
     }
 }
 

@@ -1,5 +1,7 @@
 //! Dispatches requests to their handlers, and responses to their receivers.
 
+use std::cmp::Ordering;
+
 use super::peer_request::Location;
 use super::pull_state::Poll;
 use super::sibling::SiblingPurpose;
@@ -113,7 +115,12 @@ impl Shard {
     }
 
     /// Routes a request that names one partition by topic and number.
-    fn serve_partition(&mut self, reply: ReplyTo, request: Request, ctx: &mut InputContext<'_>) {
+    fn serve_partition(
+        &mut self,
+        reply: ReplyTo,
+        mut request: Request,
+        ctx: &mut InputContext<'_>,
+    ) {
         let Some(id) = target(&self.view, &request) else {
             if let Some((topic, partition)) = named_partition(request) {
                 let error = match self.batches.peer_request_of(reply) {
@@ -125,47 +132,25 @@ impl Shard {
             }
             return;
         };
-        let location = self.locate(id, reply);
-        if let Request::Trim { topic, .. } = &request
-            && let Err(error) = self.check_trim_route(reply, topic, id, location.as_ref())
-        {
+        if let Err(error) = bind_trim(&mut request, id) {
             return self.reject(reply, error, ctx);
         }
-        match location {
+        let is_trim = matches!(request, Request::Trim { .. });
+        match self.locate(id, reply) {
             Some(Location::Local) => self.serve_local_partition(id, reply, request, ctx),
             Some(Location::Sibling(shard)) => {
                 self.forward_to_sibling(shard, SiblingPurpose::Whole(reply), request, ctx);
             }
+            // A peer trims the partition of the route, and a route hint may name a newer one than
+            // this node's view does.
+            Some(Location::Remote(leader))
+                if is_trim && leader.epochs.iter().any(|&(routed, _)| routed != id) =>
+            {
+                self.reject(reply, Refused::NotReady, ctx);
+            }
             Some(Location::Remote(leader)) => self.forward_to_leader(reply, request, leader, ctx),
             Some(Location::Unknown) | None => self.reject(reply, Refused::NotReady, ctx),
         }
-    }
-
-    /// Keeps a trim to the partition that it was first routed to. In a topic that was created
-    /// again, its offset would remove other messages.
-    fn check_trim_route(
-        &self,
-        reply: ReplyTo,
-        topic: &TopicName,
-        id: PartitionId,
-        location: Option<&Location>,
-    ) -> Result<(), Refused> {
-        if let ReplyTo::Forwarded(forwarded) = reply
-            && self.forwarder.first_partition(forwarded).is_some_and(|first| first != id)
-        {
-            return Err(Refused::NoTopic(topic.clone()));
-        }
-        if self.inbound_requests.is_for_other_partition(reply, id) {
-            // One of the two nodes has an old view. The sender retries.
-            return Err(Refused::NotReady);
-        }
-        if let Some(Location::Remote(leader)) = location
-            && leader.epochs.iter().any(|&(partition, _)| partition != id)
-        {
-            // A route hint has named the new topic before this node's view has it.
-            return Err(Refused::NotReady);
-        }
-        Ok(())
     }
 
     /// Serves a fetch, trim or command in this shard. Rejects it if no view has opened the
@@ -197,6 +182,20 @@ impl Shard {
         if served.is_none() {
             self.reject(reply, Refused::NotReady, ctx);
         }
+    }
+}
+
+/// Binds a trim to `current`, the partition that its topic and number name in this shard's view.
+/// Fails if it is for another one: in a topic that was created again, its offset would remove other
+/// messages.
+fn bind_trim(request: &mut Request, current: PartitionId) -> Result<(), Refused> {
+    let Request::Trim { topic, of, .. } = request else { return Ok(()) };
+    let wanted = *of.get_or_insert(current);
+    // Partition ids rise, so a lower one is gone for good, and a higher one is in a later view.
+    match wanted.cmp(&current) {
+        Ordering::Equal => Ok(()),
+        Ordering::Less => Err(Refused::NoTopic(topic.clone())),
+        Ordering::Greater => Err(Refused::NotReady),
     }
 }
 

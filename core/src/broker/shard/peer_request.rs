@@ -182,13 +182,6 @@ impl InboundRequests {
         self.pending.get(&id).map(|request| request.from)
     }
 
-    /// Whether `reply` names a peer's request that was routed to another partition than this one.
-    pub(super) fn is_for_other_partition(&self, reply: ReplyTo, partition: PartitionId) -> bool {
-        let ReplyTo::Peer(id) = reply else { return false };
-        let Some(request) = self.pending.get(&id) else { return false };
-        !request.sender_epochs.is_empty() && !request.sender_epochs.contains_key(&partition)
-    }
-
     /// Returns the retry state for forwarding a peer's request again.
     pub(super) fn retry_state(&self, id: RequestId) -> Option<RetryState> {
         self.pending.get(&id).map(|request| RetryState::from_peer(request.hops, request.deadline))

@@ -117,7 +117,7 @@ fn run(mut node: Node, step: Step, history: &mut History) -> Node {
         Step::TrimDuringCompaction(writes, percent) => {
             begin(&mut node, writes);
             let below = Offset(history.0.len() as u64 * percent / 100);
-            node.request(Request::Trim { topic: topic(), partition: 0, below });
+            node.request(Request::Trim { topic: topic(), partition: 0, of: None, below });
         }
     }
     node.sync();

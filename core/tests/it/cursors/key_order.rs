@@ -156,7 +156,7 @@ fn commit_or_trim_past_a_retry_releases_its_key() {
         let mut it = Fixture::group("aaa");
         let leased = it.pull(A);
         it.settle(A, &leased[..1], nack_for(60 * SECOND));
-        let trim = Request::Trim { topic: topic(), partition: 0, below: Offset(2) };
+        let trim = Request::Trim { topic: topic(), partition: 0, of: None, below: Offset(2) };
         it.call(if is_trim { trim } else { it.command(commit(2)) });
         assert_eq!(offsets(&it.pull(A)), [2]);
     }

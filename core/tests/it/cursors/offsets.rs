@@ -143,7 +143,7 @@ fn commands_wait_for_an_uncommitted_rewind() {
 #[test]
 fn reset_stays_within_the_retained_messages() {
     let mut it = plain("-----");
-    it.call(Request::Trim { topic: topic(), partition: 0, below: Offset(2) });
+    it.call(Request::Trim { topic: topic(), partition: 0, of: None, below: Offset(2) });
     for (target, committed) in [
         (CursorTarget::Latest, 5),
         (CursorTarget::Offset(Offset(99)), 5),
@@ -160,9 +160,9 @@ fn reset_stays_within_the_retained_messages() {
 fn trim_that_commits_with_a_rewind_is_respected() {
     let mut it = plain("----");
     it.run(commit(4));
-    it.node.request(Request::Trim { topic: topic(), partition: 0, below: Offset(1) });
+    it.node.request(Request::Trim { topic: topic(), partition: 0, of: None, below: Offset(1) });
     it.send(REWIND);
-    it.call(Request::Trim { topic: topic(), partition: 0, below: Offset(2) });
+    it.call(Request::Trim { topic: topic(), partition: 0, of: None, below: Offset(2) });
     assert_eq!(offsets(&it.pull(None)), [2, 3]);
 }
 

@@ -36,7 +36,7 @@ fn beyond_the_end() -> [Request; 3] {
             wait: Duration::from_secs(30),
         },
         Request::Publish(PublishRequest { options, ..message("t", "a") }),
-        Request::Trim { topic: name("t"), partition: 0, below: offset },
+        Request::Trim { topic: name("t"), partition: 0, of: None, below: offset },
     ]
 }
 

@@ -175,7 +175,15 @@ fn requests_have_their_bytes() {
         ("fetch-offset", fetch(FetchFrom::offset(Offset(3)))),
         ("fetch-time", fetch(FetchFrom::Time(WallTime(4)))),
         ("fetch-id", fetch(FetchFrom::Id(name("id")))),
-        ("trim", Request::Trim { topic: name("t"), partition: 1, below: Offset(5) }),
+        (
+            "trim",
+            Request::Trim {
+                topic: name("t"),
+                partition: 1,
+                of: Some(PartitionId(1)),
+                below: Offset(5),
+            },
+        ),
         ("pull", Request::pull(name("s"), 6, Duration::ZERO)),
         ("ack", settle(Settlement::Ack)),
         ("nack", settle(Settlement::Nack { delay: Some(DURATION), dead_letter: true })),

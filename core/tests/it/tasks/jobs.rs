@@ -65,7 +65,7 @@ fn commit(cluster: &mut BrokerCluster, change: CatalogChange) {
 }
 
 fn trim(cluster: &mut BrokerCluster, partition: u32, below: u64) {
-    let request = Request::Trim { topic: name("in"), partition, below: Offset(below) };
+    let request = Request::Trim { topic: name("in"), partition, of: None, below: Offset(below) };
     let response = cluster.request(1, request);
     assert!(matches!(response, Response::Trimmed { .. }), "{response:?}");
 }

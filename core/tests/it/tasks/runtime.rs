@@ -356,7 +356,8 @@ fn task_learns_how_many_messages_were_trimmed_before_it_read_them() {
     cluster.env.tasks.hold_if = is_load;
     cluster.fail_over(LOG, 0);
     ["b", "c", "d"].into_iter().for_each(|id| _ = cluster.publish(1, "in", id));
-    cluster.request(1, Request::Trim { topic: name("in"), partition: 0, below: Offset(3) });
+    cluster
+        .request(1, Request::Trim { topic: name("in"), partition: 0, of: None, below: Offset(3) });
     cluster.release(|_| false);
     cluster.advance(SECOND);
     assert_eq!(output(&cluster), ["0:a", "3:d"]);
@@ -370,7 +371,8 @@ fn task_that_has_taken_no_message_learns_of_a_trim_after_a_failover() {
     cluster.env.tasks.hold_if = is_load;
     cluster.fail_over(LOG, 0);
     ["a", "b", "c"].into_iter().for_each(|id| _ = cluster.publish(1, "in", id));
-    cluster.request(1, Request::Trim { topic: name("in"), partition: 0, below: Offset(2) });
+    cluster
+        .request(1, Request::Trim { topic: name("in"), partition: 0, of: None, below: Offset(2) });
     cluster.release(|_| false);
     cluster.advance(SECOND);
     assert_eq!(output(&cluster), ["2:c"]);

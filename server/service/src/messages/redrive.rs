@@ -251,8 +251,8 @@ impl Redrives<'_> {
             }
             outcome.redriven = done;
         }
-        if partition_id() != read_from {
-            // The topic was re-created, and these offsets now belong to other dead letters.
+        if partition_id() != read_from || read_from != Some(page.partition_id) {
+            // The topic was re-created, so the page or the marks are those of a deleted partition.
             return Ok((outcome, None));
         }
         let stored = &offsets[..outcome.redriven];
@@ -261,7 +261,13 @@ impl Redrives<'_> {
         // The leader leaves marked letters out of the page.
         let begins_with_marked = is_oldest && marks.count(page.start, below) > 0;
         if trimmed > 0 || begins_with_marked {
-            page.start = self.service.topics().trim(topic, partition, below).await?;
+            let result =
+                self.service.topics().trim(topic, partition, page.partition_id, below).await;
+            if matches!(result, Err(ServiceError::Refused(Refused::NoTopic(_)))) {
+                // The letters are gone with their topic. A rejection would claim that none moved.
+                return Ok((outcome, None));
+            }
+            page.start = result?;
         }
         let updated = marks.clone().with(&marked, page.start);
         if updated != marks {

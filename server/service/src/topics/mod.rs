@@ -20,7 +20,7 @@ use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{Partition, View};
 use sprawl_core::cluster::topic::{ConfigPatch, Tier, Topic, TopicConfig};
 use sprawl_core::error::Refused;
-use sprawl_core::ids::{DiskId, NUMBER_MAX, Offset, SubscriptionId, TopicName};
+use sprawl_core::ids::{DiskId, NUMBER_MAX, Offset, PartitionId, SubscriptionId, TopicName};
 use sprawl_io::partition_stats::PartitionStats;
 
 use crate::authorization::{HIDDEN_NAME, Need, Visibility};
@@ -272,24 +272,31 @@ impl<'a> Topics<'a> {
         self.service.access().authorize(caller, Need::Topics(Action::Manage, topic.as_str()))?;
         check_not_internal(topic)?;
         check_purge_range(partition, before)?;
-        let last = self.service.partition_count(topic).saturating_sub(1);
+        // One view names all partitions, so that a purge never goes on in a re-created topic.
+        let view = self.service.view();
+        let count = view.topics.get(topic).map_or(0, |found| found.partitions.len() as u32);
+        let last = count.saturating_sub(1);
         let below = before.unwrap_or(Offset(NUMBER_MAX));
         let mut purged = Vec::new();
         for partition in partition.map_or(0..=last, |one| one..=one) {
-            let start = self.trim(topic, partition, below).await?;
+            let of = view.partition_number(topic, partition).map(|found| found.id);
+            let request = Request::Trim { topic: topic.clone(), partition, of, below };
+            let start = response::trimmed(self.service.request(request, Duration::ZERO).await)?;
             purged.push(PurgedPartition { partition, start });
         }
         Ok(purged)
     }
 
-    /// Removes the messages below an offset, and returns the first retained offset.
+    /// Removes the messages below an offset that was read from the partition `of`, and returns the
+    /// first retained offset. Fails if the topic and number now name another partition.
     pub async fn trim(
         self,
         topic: &TopicName,
         partition: u32,
+        of: PartitionId,
         below: Offset,
     ) -> Result<Offset, ServiceError> {
-        let request = Request::Trim { topic: topic.clone(), partition, below };
+        let request = Request::Trim { topic: topic.clone(), partition, of: Some(of), below };
         response::trimmed(self.service.request(request, Duration::ZERO).await)
     }
 

@@ -88,6 +88,7 @@ pub(crate) enum RequestHead {
         count_max: u32,
         wait: Duration,
     },
+    /// The id of the partition is the only one in `leader_epochs`, at every level.
     Trim {
         topic: TopicName,
         partition: u32,
@@ -317,7 +318,7 @@ fn split_request(peer_request: &PeerRequest) -> (RequestFrame, Vec<&Bytes>) {
             count_max: saturating_u32(*count_max),
             wait: *wait,
         },
-        Request::Trim { topic, partition, below } => {
+        Request::Trim { topic, partition, below, of: _ } => {
             RequestHead::Trim { topic: topic.clone(), partition: *partition, below: *below }
         }
         Request::Pull { subscription, count_max, received, prefetch, wait: _ } => {
@@ -384,7 +385,10 @@ pub fn decode_request(bytes: Bytes) -> Result<PeerRequest, BadFrame> {
             count_max: count_max as usize,
             wait: cap_wait(wait),
         },
-        RequestHead::Trim { topic, partition, below } => Request::Trim { topic, partition, below },
+        RequestHead::Trim { topic, partition, below } => {
+            let of = leader_epochs.first().map(|&(id, _)| id);
+            Request::Trim { topic, partition, of, below }
+        }
         RequestHead::Pull { subscription, count_max, received, prefetch } => {
             let count_max = count_max as usize;
             Request::Pull { subscription, count_max, wait: Duration::ZERO, received, prefetch }

@@ -173,6 +173,8 @@ impl Kafka {
         offset: i64,
     ) -> Result<Offset, AdminError> {
         self.service.access().authorize(caller, Need::on_topic(Operation::Delete, topic))?;
+        // The id is read first, so that the bounds cannot be those of an earlier partition.
+        let id = self.led_partition(&self.service.view(), topic, number)?.id;
         let bounds = self.bounds_of(topic, number).await?;
         let below = match u64::try_from(offset) {
             Ok(offset) if offset <= bounds.end.0 => Offset(offset),
@@ -182,7 +184,7 @@ impl Kafka {
         if below <= bounds.start {
             return Ok(bounds.start);
         }
-        let result = self.service.topics().trim(topic, number, below).await;
+        let result = self.service.topics().trim(topic, number, id, below).await;
         let detail = Some(format!("partition {number}, before offset {}", below.0));
         self.audit_topic_change(caller, "DeleteRecords", topic, detail, &result);
         Ok(result?)

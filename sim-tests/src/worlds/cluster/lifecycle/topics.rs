@@ -259,7 +259,7 @@ impl Client {
         topic.messages.retain(|one| one.partition != partition || one.offset >= below);
         loop {
             let leaders = self.leaders(&topic.name);
-            let trim = Request::Trim { topic: topic.name.clone(), partition, below };
+            let trim = Request::Trim { topic: topic.name.clone(), partition, of: None, below };
             let trimmed = self.request(trim).await;
             self.log(&format!("purge of {partition} below {below}: {trimmed:?}"));
             if !matches!(trimmed, Response::Trimmed { .. }) {

@@ -26,7 +26,7 @@ impl MessageHistory {
             let Some((topic, partition, below)) = newest else { continue };
             let node = self.endpoints.pick(&mut rng).and_then(|machine| machine.handle());
             let Some(node) = node else { continue };
-            let request = Request::Trim { topic, partition, below };
+            let request = Request::Trim { topic, partition, of: None, below };
             let response = timeout(RESPONSE_TIMEOUT, node.request(request)).await;
             self.observer.log_client(&format!("purge of '{purged}' below {below}: {response:?}"));
         }

@@ -46,7 +46,12 @@ impl Client {
     pub(super) async fn purge_source(&mut self) {
         for ((topic, partition), end) in self.read_all(Side::Source).await {
             let below = self.rng.range(end / 2, end);
-            let trim = Request::Trim { topic: topic_name(topic), partition, below: Offset(below) };
+            let trim = Request::Trim {
+                topic: topic_name(topic),
+                partition,
+                of: None,
+                below: Offset(below),
+            };
             while !matches!(
                 self.request(Side::Source, trim.clone()).await,
                 Some(Response::Trimmed { .. })

@@ -29,7 +29,8 @@ impl Client {
         let below = self.read_all(Side::Source).await[&PARTITION];
         self.world.state().on_overtaking(below);
         let (topic, partition) = PARTITION;
-        let trim = Request::Trim { topic: topic_name(topic), partition, below: Offset(below) };
+        let trim =
+            Request::Trim { topic: topic_name(topic), partition, of: None, below: Offset(below) };
         while !matches!(
             self.request(Side::Source, trim.clone()).await,
             Some(Response::Trimmed { .. })

@@ -232,7 +232,7 @@ impl World {
             Operation::Fetch { topic, from } => fetch(topic, 0, *from, SMALL_PAGE, wait),
             Operation::ReadBack { topic, from } => fetch(topic, 0, *from, LARGE_PAGE, wait),
             Operation::Purge { topic, below } => {
-                Request::Trim { topic: topic.clone(), partition: 0, below: *below }
+                Request::Trim { topic: topic.clone(), partition: 0, of: None, below: *below }
             }
             Operation::Pull => {
                 let count_max = if self.is_healed { LARGE_PAGE } else { SMALL_PAGE };

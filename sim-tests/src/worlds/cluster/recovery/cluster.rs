@@ -184,7 +184,8 @@ impl Cluster {
         below: u64,
     ) -> Result<(), String> {
         retry("purge a partition", || async move {
-            let request = Request::Trim { topic: topic.clone(), partition, below: Offset(below) };
+            let request =
+                Request::Trim { topic: topic.clone(), partition, of: None, below: Offset(below) };
             let response = self.node()?.request(request).await;
             let is_trimmed = matches!(response, Response::Trimmed { .. });
             is_trimmed.then_some(()).ok_or_else(|| wording::in_words(&response))

@@ -171,7 +171,7 @@ impl AgeingWorld {
         if self.world.rng.percent(70) {
             let end = self.end_of(QUEUE);
             let below = Offset(self.world.rng.range(first.0, end.0));
-            self.request(Request::Trim { topic: name(QUEUE), partition: 0, below })?;
+            self.request(Request::Trim { topic: name(QUEUE), partition: 0, of: None, below })?;
             queue.start = below;
             queue.waiting = queue.waiting.split_off(&below);
         }

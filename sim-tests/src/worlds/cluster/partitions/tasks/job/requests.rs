@@ -54,7 +54,8 @@ pub(super) async fn append(
 
 /// Removes the messages of a partition below an offset.
 pub(super) async fn trim(cluster: &Cluster, lane: Lane, below: Offset) {
-    let request = Request::Trim { topic: topic(lane.0.topic()), partition: lane.1, below };
+    let request =
+        Request::Trim { topic: topic(lane.0.topic()), partition: lane.1, of: None, below };
     let done = |response: Response| matches!(response, Response::Trimmed { .. }).then_some(());
     repeat(cluster, request, done).await;
 }

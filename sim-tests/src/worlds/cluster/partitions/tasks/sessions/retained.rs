@@ -67,6 +67,7 @@ impl<'a> RetainedReader<'a> {
                     let trim = Request::Trim {
                         topic: end.topic,
                         partition: end.number,
+                        of: None,
                         below: end.offset,
                     };
                     run.cluster.request(trim).await;
