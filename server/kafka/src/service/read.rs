@@ -412,14 +412,7 @@ impl Kafka {
             }
         };
         for (at, bounds) in found {
-            match (&mut slots[at], bounds) {
-                (Ok(one), Ok(bounds)) if one.read.next >= bounds.start => one.read.bounds = bounds,
-                (slot, Ok(bounds)) => *slot = Err(ReadError::OutOfRange(bounds)),
-                // These records are committed, even if the leader is in doubt about later ones.
-                // The next fetch gets the error.
-                (Ok(one), Err(_)) if !one.read.records.is_empty() => one.room = (0, 0),
-                (slot, Err(error)) => *slot = Err(error.into()),
-            }
+            apply_bounds(&mut slots[at], bounds);
         }
     }
 
@@ -558,6 +551,18 @@ impl Progress {
     }
 }
 
+/// Updates a partition's progress with the result of a watch.
+fn apply_bounds(slot: &mut Slot, bounds: Result<LogBounds, ServiceError>) {
+    match (slot, bounds) {
+        (Ok(one), Ok(bounds)) if one.read.next >= bounds.start => one.read.bounds = bounds,
+        (slot, Ok(bounds)) => *slot = Err(ReadError::OutOfRange(bounds)),
+        // These records are committed, even if the leader is in doubt about later ones.
+        // The next fetch gets the error.
+        (Ok(one), Err(_)) if !one.read.records.is_empty() => one.room = (0, 0),
+        (slot, Err(error)) => *slot = Err(error.into()),
+    }
+}
+
 /// Lowers the messages that each partition may add, which are up to a second of the quota,
 /// so that all together take no more than [`FETCH_RATE_SECONDS`] of it.
 fn share_message_rate(slots: &mut [Slot]) {
@@ -576,5 +581,51 @@ fn throttle_left(throttle: Duration, waited: Duration) -> Duration {
 impl From<ServiceError> for ReadError {
     fn from(error: ServiceError) -> Self {
         Self::Failed(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use sprawl_core::broker::log::{Body, Draft, Envelope, Header, Timing};
+    use sprawl_core::ids::{EntryIndex, Epoch};
+
+    use super::*;
+
+    const PARTITION: PartitionId = PartitionId(1);
+
+    fn first_record() -> Record {
+        let id = "a".parse().expect("a valid id");
+        let envelope =
+            Envelope { id, key: None, sequence: None, content_type: None, headers: Vec::new() };
+        let header = Header {
+            epoch: Epoch(1),
+            index: EntryIndex(1),
+            offset: Offset(0),
+            time: WallTime(1),
+            is_message: true,
+            timing: Timing::default(),
+        };
+        Record::seal(PARTITION, header, &Body::Message(Draft { envelope, payload: Bytes::new() }))
+    }
+
+    /// Returns the progress of a fetch that has read the whole log, and waits for more bytes.
+    fn waiting_with(records: Vec<Record>) -> Progress {
+        let next = Offset(records.len() as u64);
+        let bounds = LogBounds { start: Offset(0), stable: next, end: next };
+        Progress { read: PartitionRead { id: PARTITION, bounds, records, next }, room: (1_000, 10) }
+    }
+
+    #[test]
+    fn leader_in_doubt_fails_only_a_fetch_without_records() {
+        let mut slot: Slot = Ok(waiting_with(vec![first_record()]));
+        apply_bounds(&mut slot, Err(Refused::NotReady.into()));
+        let Ok(progress) = slot else { panic!("the fetch has lost its records") };
+        assert_eq!(progress.read.records.len(), 1);
+        assert!(!progress.has_room(), "another watch would fail at once");
+
+        let mut slot: Slot = Ok(waiting_with(Vec::new()));
+        apply_bounds(&mut slot, Err(Refused::NotReady.into()));
+        assert!(matches!(slot, Err(ReadError::Failed(_))));
     }
 }
