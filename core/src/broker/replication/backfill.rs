@@ -157,7 +157,9 @@ impl Replication {
         // request.
         self.fetcher.slot = None;
         let sources = self.backfill_sources(ctx);
-        let slot = ctx.images.acquire_backfill(ctx.now);
+        let partition = ctx.view.partitions.get(&self.id);
+        let is_urgent = partition.is_some_and(|it| ctx.view.has_one_copy_left(it));
+        let slot = ctx.images.acquire_backfill(is_urgent, ctx.now);
         let attempt = self.fetcher.failures;
         let (Some(&to), Some(slot)) = (sources.get(attempt % sources.len().max(1)), slot) else {
             return self.fetcher.back_off(self.id, ctx.now);

@@ -39,6 +39,9 @@ const RECEIVES_MAX: Limit<usize> = Limit::new(4, "snapshot-receives", &[1]);
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Burst allowance of the backfill rate limit.
 const BURST: Duration = Duration::from_millis(250);
+/// The time for which other backfills yield after an urgent one had to wait. It outlasts the longest
+/// interval between that one's attempts.
+const YIELD_TIME: Duration = Duration::from_secs(2);
 
 /// Limits a shard's concurrent snapshot and backfill transfers. Each transfer holds a slot until it
 /// is dropped.
@@ -50,6 +53,8 @@ pub struct TransferSlots {
     /// The time by which the backfill bytes received so far would have arrived at the rate limit.
     /// Used to throttle further requests.
     throttled_until: Time,
+    /// The time until which only urgent backfills get slots.
+    reserved_until: Time,
     /// The choice of the replica to copy from.
     pub sources: SourcePolicy,
     pub(crate) rate_share: super::rate_share::RateShare,
@@ -70,11 +75,17 @@ impl TransferSlots {
     }
 
     /// Acquires a slot for a backfill request, if one is free and the rate limit allows it.
-    pub(super) fn acquire_backfill(&self, now: Time) -> Option<TransferSlot> {
-        if self.throttled_until > now + BURST {
-            return None;
+    ///
+    /// An urgent request that has to wait makes the others yield (rule C14). One that gets its slot
+    /// does not, so a backfill whose source is stuck holds up no other.
+    pub(super) fn acquire_backfill(&mut self, is_urgent: bool, now: Time) -> Option<TransferSlot> {
+        let may_start =
+            self.throttled_until <= now + BURST && (is_urgent || self.reserved_until <= now);
+        let slot = may_start.then(|| Self::acquire(&self.backfills, BACKFILLS_MAX.get())).flatten();
+        if is_urgent && slot.is_none() {
+            self.reserved_until = now + YIELD_TIME;
         }
-        Self::acquire(&self.backfills, BACKFILLS_MAX.get())
+        slot
     }
 
     /// Charges received backfill bytes against `rate`, in bytes per second.
@@ -310,16 +321,31 @@ mod tests {
     fn backfill_is_rate_limited() {
         let rate = NonZeroU64::new(1_000);
         let mut slots = TransferSlots::default();
-        assert!(slots.acquire_backfill(Time(0)).is_some());
+        assert!(slots.acquire_backfill(false, Time(0)).is_some());
         slots.charge_backfill(250, rate, Time(0));
-        assert!(slots.acquire_backfill(Time(0)).is_some(), "a burst is allowed");
+        assert!(slots.acquire_backfill(false, Time(0)).is_some(), "a burst is allowed");
         slots.charge_backfill(1_000, rate, Time(0));
         let due = Time(1_000_000);
         assert!(
-            slots.acquire_backfill(Time(due.0 - 1)).is_none()
-                && slots.acquire_backfill(due).is_some()
+            slots.acquire_backfill(false, Time(due.0 - 1)).is_none()
+                && slots.acquire_backfill(false, due).is_some()
         );
         slots.charge_backfill(usize::MAX / 2_000_000, None, due);
-        assert!(slots.acquire_backfill(due).is_some(), "no rate limit is set");
+        assert!(slots.acquire_backfill(false, due).is_some(), "no rate limit is set");
+    }
+
+    #[test]
+    fn backfills_yield_only_to_an_urgent_one_that_had_to_wait() {
+        let mut slots = TransferSlots::default();
+        let now = Time(0);
+        assert!(slots.acquire_backfill(true, now).is_some());
+        let held = Vec::from_iter(std::iter::from_fn(|| slots.acquire_backfill(false, now)));
+        assert_eq!(held.len(), BACKFILLS_MAX.get());
+
+        assert!(slots.acquire_backfill(true, now).is_none());
+        drop(held);
+        assert!(slots.acquire_backfill(false, now).is_none());
+        assert!(slots.acquire_backfill(true, now).is_some());
+        assert!(slots.acquire_backfill(false, now + YIELD_TIME).is_some());
     }
 }

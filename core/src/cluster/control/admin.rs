@@ -300,7 +300,7 @@ impl Control {
             .iter()
             .all(|(key, value)| self.view.settings.get(key).is_some_and(|it| **it == *value));
         topic.origins.iter().all(Option::is_none)
-            && existing.config == topic.config
+            && existing.config == self.view.with_system_replication(&topic.name, &topic.config)
             && started_empty
             && has_subscribers
             && has_settings

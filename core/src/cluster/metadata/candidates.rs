@@ -3,18 +3,32 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Node, Pins, View};
-use crate::cluster::placement::{Candidate, Candidates, WeightedLoad, are_even};
+use super::{Node, Partition, Pins, View};
+use crate::cluster::placement::{
+    Candidate, Candidates, Placed, WeightedLoad, are_even, plan_moves,
+};
 use crate::ids::DiskId;
 
-/// Returns whether replica and leader counts are balanced, to within one, across the nodes that
-/// accept new replicas. Partitions that are placed by load do not count.
+/// Returns whether replica and leader counts are balanced across the nodes that accept new
+/// replicas: to within one, or as far as copysets allow. Partitions that are placed by load do not
+/// count.
 #[must_use]
 pub fn is_even(view: &View) -> bool {
     let pins = Pins::of(view);
     let candidates = Candidates::unpinned(view, &pins);
-    let leads = unpinned_leads(view, &candidates, &pins);
-    are_even(candidates.nodes().iter().map(Candidate::fill)) && are_even(leads.values().copied())
+    if !are_even(unpinned_leads(view, &candidates, &pins).values().copied()) {
+        return false;
+    }
+    let copysets = view.settings.copysets();
+    if copysets.is_empty() {
+        return are_even(candidates.nodes().iter().map(Candidate::fill));
+    }
+    if view.partitions.values().any(|partition| view.is_outside_copysets(partition)) {
+        return false;
+    }
+    let counted = view.partitions.values().filter(|partition| !pins.contains(partition.id));
+    let placed: Vec<_> = counted.map(|it| view.placed(it, it.replicas.clone())).collect();
+    plan_moves(&candidates, copysets, &placed, 1).is_empty()
 }
 
 /// Returns the number of partitions that each candidate leads.
@@ -40,10 +54,17 @@ pub fn unpinned_leads(
     loads
 }
 
-/// Returns the replicas that the partition with this key would get if it were placed now.
-#[must_use]
-pub fn preferred(view: &View, key: u64, factor: usize) -> Vec<DiskId> {
-    Candidates::of(view).choose(key, factor)
+impl View {
+    /// Describes a partition that keeps these replicas, and may move, for the planning of moves.
+    pub(crate) fn placed(&self, partition: &Partition, replicas: Vec<DiskId>) -> Placed {
+        Placed {
+            partition: partition.id,
+            key: partition.placement_key(),
+            kind: self.copyset_kind(&partition.topic, &partition.config),
+            replicas,
+            is_movable: true,
+        }
+    }
 }
 
 impl Candidates {

@@ -17,6 +17,7 @@ mod change;
 mod change_level;
 mod check;
 mod cluster_restore;
+mod copysets;
 mod defaults;
 mod expiry;
 mod fingerprint;
@@ -61,6 +62,8 @@ pub use change::{
     RestoredSubscription, RestoredTopic,
 };
 pub use cluster_restore::{ClusterRestore, is_own_topic};
+pub use copysets::copysets_per_node_update;
+pub(crate) use copysets::copysets_updates;
 pub use defaults::{ClusterDefault, ClusterDefaults};
 pub use fingerprint::Fingerprint;
 pub use inheritance::TopicBasis;
@@ -79,7 +82,7 @@ pub use write_mode::WriteMode;
 
 pub use nodes::{CAPACITY_MAX, NODES_MAX, Node, RETIRED_MAX, RegistrationError, Retired};
 
-pub use candidates::{is_even, leads, preferred, unpinned_leads};
+pub use candidates::{is_even, leads, unpinned_leads};
 pub use partitions::{IsrMember, IsrState, Partition, REPLICAS_MAX, REPLICATION_LEVEL};
 
 use super::remote::StoreMark;
@@ -199,7 +202,10 @@ impl View {
             Change::Resize { name, resize, basis, .. } => self.resize_topic(name, *resize, *basis),
             Change::SwitchRange(transfer) => self.switch_range(transfer),
             Change::RestoreCluster(restore) => restore.apply_to(self),
-            Change::Set { updates } => self.apply_settings(updates),
+            Change::Set { updates } => {
+                self.apply_settings(updates);
+                self.raise_system_replication(updates);
+            }
             Change::ReserveOffsets { partition, epoch, until } => {
                 self.reserve_offsets(*partition, *epoch, *until);
             }

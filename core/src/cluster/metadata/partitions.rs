@@ -149,6 +149,11 @@ impl Partition {
         !members().any(IsrMember::is_electable) && members().any(IsrMember::holds_committed)
     }
 
+    /// Returns the key by which the partition's nodes are ranked.
+    pub(crate) fn placement_key(&self) -> u64 {
+        crate::cluster::topic::key(&self.topic, self.number).slot()
+    }
+
     pub(super) fn set_member_state(&mut self, disk: DiskId, state: IsrState) {
         if let Some(member) = self.in_sync.iter_mut().find(|member| member.disk == disk) {
             member.state = state;
@@ -189,6 +194,14 @@ impl View {
         let wanted = topic.map_or(1, |topic| self.replicas_wanted(&topic.config));
         let whole = |member: &&IsrMember| member.is_electable() && self.nodes.is_live(member);
         partition.in_sync.iter().filter(whole).count() < wanted
+    }
+
+    /// Returns whether a replicated partition has only one complete replica on a live node.
+    #[must_use]
+    pub fn has_one_copy_left(&self, partition: &Partition) -> bool {
+        let whole = |member: &&IsrMember| member.is_electable() && self.nodes.is_live(member);
+        partition.in_sync.iter().filter(whole).count() == 1
+            && self.replicas_wanted(&partition.config) > 1
     }
 
     /// Applies the controller's partition changes.

@@ -12,6 +12,7 @@ use super::write_mode::WRITE_MODE;
 use super::{ClusterDefaults, DeletionRule, View, WriteMode};
 use crate::cluster::access::{AccessPolicy, AccessRecord};
 use crate::cluster::layout::Layout;
+use crate::cluster::placement::Copysets;
 use crate::cluster::topic::TopicConfig;
 use crate::error::SettingsError;
 use crate::ids::{SettingName, SubscriptionId, TopicName};
@@ -97,6 +98,8 @@ pub struct Settings {
     pub(super) write_modes: OrdMap<TopicName, WriteMode>,
     /// The subscriptions that are consumer groups.
     pub(super) groups: OrdSet<SubscriptionId>,
+    /// The sets of nodes that hold replicas.
+    pub(super) copysets: Arc<Copysets>,
 }
 
 impl Deref for Settings {
@@ -208,6 +211,7 @@ impl Settings {
         }
         self.index_layout(&key);
         self.index_write_mode(&key);
+        self.index_copysets(&key);
         if let SettingScope::Topic(topic) = &key.scope
             && is_removal
             && (key.name == *DeletionRule::UncleanElection.name()

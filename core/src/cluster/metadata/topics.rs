@@ -34,13 +34,14 @@ impl View {
         if self.nodes.is_empty() {
             return;
         }
+        let config = self.with_system_replication(name, config);
         let shared = Arc::new(config.clone());
         let mut make = |number| {
             let slot = even_start(number, count);
             KeyRange { slot, partition: self.create_partition(name, number, &shared) }
         };
         let partitions = (0..count).map(&mut make).collect();
-        let topic = Topic { name: name.clone(), config: config.clone(), partitions };
+        let topic = Topic { name: name.clone(), config, partitions };
         self.topics.insert(name.clone(), Arc::new(topic));
         self.subscriptions.match_topic(name);
     }
@@ -55,7 +56,8 @@ impl View {
         let wanted = self.replicas_wanted(config);
         let min_in_sync = self.min_in_sync_wanted(config);
         let key = crate::cluster::topic::key(topic, number).slot();
-        let mut replicas = Candidates::of(self).choose(key, wanted);
+        let sets = self.settings.copysets().of(self.copyset_kind(topic, config));
+        let mut replicas = Candidates::of(self).choose_in(sets, key, &[], wanted);
         let missing = wanted.saturating_sub(replicas.len());
         if missing > 0 {
             // Fall back on nodes that are down or full. They catch up when they return or have

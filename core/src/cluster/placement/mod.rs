@@ -1,16 +1,27 @@
-//! Replica placement: weighted rendezvous hashing with bounded load, spread over zones.
+//! Replica placement. A partition's replicas are one of a few `copysets`. Where there is none, as
+//! in a small cluster, they are chosen by weighted rendezvous hashing with bounded load. Both ways
+//! spread them over zones.
 //!
 //! Placement is a pure function of the nodes, their current replica counts and the partition's key.
 //! It uses only integers and does not depend on input order, so every node computes the same
 //! result. Rendezvous hashing is from Thaler and Ravishankar (1998), weighted by the logarithm of
 //! the hash. The load bound is from Mirrokni, Thorup and Zadimoghaddam (2018).
 
+mod copyset_moves;
+mod copyset_planner;
+mod copysets;
 mod moves;
 mod rank;
+mod set_loads;
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+pub use copyset_moves::{Placed, plan_moves};
+pub use copysets::{
+    COPYSET_NODES_MIN, COPYSETS_PER_NODE_DEFAULT, COPYSETS_PER_NODE_MAX, Copyset, CopysetKind,
+    Copysets,
+};
 pub use moves::{Move, moves};
 
 use crate::ids::DiskId;
@@ -141,6 +152,11 @@ impl Candidates {
             self.nodes[at].held -= 1;
             self.held -= 1;
         }
+    }
+
+    /// Returns whether a node is a candidate.
+    pub(crate) fn contains(&self, disk: DiskId) -> bool {
+        self.index_of(disk).is_some()
     }
 
     /// Returns the candidates, sorted by disk id.

@@ -10,8 +10,11 @@
 //! surplus, whereas a recorded move would have to be cancelled whenever a node fails or the topic
 //! changes. The price is an occasional wasted copy.
 //!
+//! With copysets, a partition moves to another set as a whole: it gets all missing replicas of that
+//! set at once. The next controller takes the set with the latest replicas for the target.
+//!
 //! Balancing by load runs when there is nothing to do here. The partitions that it has pinned are
-//! neither counted nor moved, except off full disks and out of crowded zones.
+//! neither counted nor moved, except off full disks, out of crowded zones and into copysets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,10 +25,10 @@ use super::election::{Elector, Preference};
 use super::leader_balance::LeaderBalancer;
 use super::load_balance::{LoadBalancer, Targets};
 use super::stored_bytes::StoredBytes;
-use super::{FailoverAction, is_due_for_replacement};
+use super::{FailoverAction, is_stable};
 use crate::cluster::metadata::{IsrMember, Partition, REPLICATION_LEVEL, View};
 use crate::cluster::placement;
-use crate::cluster::placement::{Candidate, Candidates, Move, moves};
+use crate::cluster::placement::{Candidate, Candidates, Move, Placed, plan_moves};
 use crate::ids::{ChangeIndex, DiskId, PartitionId};
 use crate::time::{Time, WallTime};
 
@@ -84,6 +87,12 @@ impl Balancer {
     /// Handles a change of the pins, which changes the counts.
     pub(super) fn on_pins_changed(&mut self) {
         self.stuck.clear();
+    }
+
+    /// Handles a change of the copysets, which may leave partitions outside them.
+    pub(super) fn on_copysets_changed(&mut self) {
+        self.stuck.clear();
+        self.balanced_at = None;
     }
 
     /// Postpones rebalancing after the set of nodes has changed, so that failover goes first.
@@ -249,8 +258,8 @@ impl Balancer {
         preferences.collect()
     }
 
-    /// Plans new replicas in zones that have none of a partition and on underloaded nodes, up to
-    /// the limit on concurrent moves.
+    /// Plans moves into copysets, into zones that have no replica of a partition and to underloaded
+    /// nodes, up to the limit on concurrent moves.
     fn plan_replica_moves(
         &mut self,
         elector: &Elector<'_>,
@@ -276,28 +285,12 @@ impl Balancer {
         let candidates =
             Candidates::new(unpinned.nodes().iter().filter(has_space).cloned().collect());
         let is_even = placement::are_even(candidates.nodes().iter().map(Candidate::fill));
-        if is_even && !all_nodes.have_zones() || held.clone().eq(self.stuck.iter().copied()) {
+        let is_done = is_even && !all_nodes.have_zones() && elector.copysets.is_empty();
+        if is_done || held.clone().eq(self.stuck.iter().copied()) {
             return BTreeMap::new();
         }
-        // Replicas on disks that were full are left out of the balance.
-        let owners = view.partitions.values().map(|partition| {
-            let mut kept = elector.replicas_to_keep(partition, &candidates);
-            kept.retain(|disk| !self.full.contains_key(disk));
-            (partition.id, Elector::key(partition), kept)
-        });
-        let is_counted = |(id, _, kept): &(PartitionId, u64, Vec<DiskId>)| {
-            !elector.pins.contains(*id) || candidates.neglected(kept).is_some()
-        };
-        let owners: Vec<_> = owners.filter(is_counted).collect();
-        // A zone that appears to lack a replica may have one on such a disk.
-        let has_full_replica =
-            |one: &Partition| one.replicas.iter().any(|disk| self.full.contains_key(disk));
-        let is_healthy = |id| {
-            view.partitions
-                .get(&id)
-                .is_some_and(|one| !elector.is_unhealthy(one) && !has_full_replica(one))
-        };
-        let mut moves = moves(&candidates, &owners, &is_healthy, limit);
+        let partitions = self.counted_partitions(elector, &candidates);
+        let mut moves = plan_moves(&candidates, elector.copysets, &partitions, limit);
         if moves.is_empty() && !self.full.is_empty() {
             moves = self.spread_beside_full_disks(elector, all_nodes.clone(), limit);
         }
@@ -306,11 +299,33 @@ impl Balancer {
         }
         if let Some(sizes) = sizes {
             let mut budget = CopyBudget::new(elector, sizes, self.load.rates(now));
-            moves.retain(|step| budget.try_start(&[*step]));
+            moves.retain(|moves| budget.try_start(moves));
+        }
+        if sizes.is_some() || !elector.copysets.is_empty() {
             return with_fixed_sources(moves);
         }
-        let preference = |to| Preference { new_replica: Some(to), ..Preference::default() };
-        moves.into_iter().map(|step| (step.partition, preference(step.to))).collect()
+        moves.concat().iter().map(|step| (step.partition, Preference::adding(step.to))).collect()
+    }
+
+    /// Returns the partitions that count in the balance, with the replicas that they keep.
+    fn counted_partitions(&self, elector: &Elector<'_>, candidates: &Candidates) -> Vec<Placed> {
+        let was_full = |disk: &DiskId| self.full.contains_key(disk);
+        let counted = elector.view.partitions.values().filter_map(|partition| {
+            let mut kept = elector.replicas_to_keep(partition, candidates);
+            // A pinned partition counts only while it has to move.
+            let is_stray =
+                || elector.copysets.excludes(elector.kind(partition), &partition.replicas);
+            // Replicas on disks that were full are left out of the balance.
+            kept.retain(|disk| !was_full(disk));
+            // A zone that appears to lack a replica may have one on such a disk.
+            let is_movable =
+                !elector.is_unhealthy(partition) && !partition.replicas.iter().any(was_full);
+            let is_counted = !elector.pins.contains(partition.id)
+                || candidates.neglected(&kept).is_some()
+                || is_movable && is_stray();
+            is_counted.then(|| Placed { is_movable, ..elector.view.placed(partition, kept) })
+        });
+        counted.collect()
     }
 
     /// Plans up to `limit` moves out of crowded zones, for partitions with a replica on a disk that
@@ -320,7 +335,7 @@ impl Balancer {
         elector: &Elector<'_>,
         mut candidates: Candidates,
         limit: usize,
-    ) -> Vec<Move> {
+    ) -> Vec<Vec<Move>> {
         let view = elector.view;
         let was_full = |disk: &DiskId| self.full.contains_key(disk);
         let partitions = view.partitions.values().filter(|partition| {
@@ -342,7 +357,7 @@ impl Balancer {
                 .min_by(|one, other| one.fill().compare(&other.fill()))?;
             let step = Move { partition: partition.id, from: source.disk, to: target.disk };
             candidates.take(step.to);
-            Some(step)
+            Some(vec![step])
         });
         moves.take(limit).collect()
     }
@@ -353,13 +368,9 @@ impl Balancer {
     }
 }
 
-fn with_fixed_sources(moves: Vec<Move>) -> BTreeMap<PartitionId, Preference> {
-    let preference = |step: Move| Preference {
-        new_replica: Some(step.to),
-        old_replica: Some(step.from),
-        ..Preference::default()
-    };
-    moves.into_iter().map(|step| (step.partition, preference(step))).collect()
+/// Converts the moves of each partition.
+fn with_fixed_sources(moves: Vec<Vec<Move>>) -> BTreeMap<PartitionId, Preference> {
+    moves.into_iter().map(|moves| (moves[0].partition, Preference::moving(moves))).collect()
 }
 
 /// Plans up to `limit` replacements for replicas that cannot catch up because their disk is full.
@@ -385,17 +396,9 @@ fn replace_full_replicas(
     };
     let stuck = view.partitions.values().filter(is_stuck);
     let preferences = stuck.filter_map(|partition| {
-        let chosen = candidates.choose_beside(Elector::key(partition), &partition.replicas, 1);
+        let chosen = elector.choose_replicas(partition, 1, &mut candidates);
         let target = chosen.into_iter().find(|disk| !view.nodes.is_full(*disk))?;
-        Some((partition.id, Preference { new_replica: Some(target), ..Preference::default() }))
+        Some((partition.id, Preference::adding(target)))
     });
     preferences.take(limit).collect()
-}
-
-/// Returns whether every node is either up or has been down long enough to be replaced.
-fn is_stable(view: &View, time: WallTime) -> bool {
-    view.nodes
-        .values()
-        .filter_map(|node| node.down)
-        .all(|since| is_due_for_replacement(since, time))
 }

@@ -19,7 +19,7 @@ use crate::cluster::message::LogEnd;
 use crate::cluster::metadata::{
     IsrMember, IsrState, Partition, PartitionChange, Pins, REPLICAS_MAX, View,
 };
-use crate::cluster::placement::{Candidates, Move};
+use crate::cluster::placement::{Candidates, CopysetKind, Copysets, Move};
 use crate::ids::{DiskId, IdHash, PartitionId};
 use crate::marks::rare_branch;
 use crate::time::WallTime;
@@ -27,19 +27,31 @@ use crate::zoo::is_planted;
 
 /// Optional changes to a partition, requested by rebalancing or by its leader rather than forced by
 /// a failure.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Preference {
     /// The leader, if it reported a slow ISR member that cannot be removed. Another replica should
     /// try to lead.
     pub(super) slow_reporter: Option<DiskId>,
     /// The replica to transfer leadership to, even though the current leader is healthy.
     pub(super) leader: Option<DiskId>,
-    /// The node for a new replica, which will replace the one that `replicas_to_keep` omits.
-    pub(super) new_replica: Option<DiskId>,
-    /// The replica that the new one replaces, if that is fixed in advance.
-    pub(super) old_replica: Option<DiskId>,
+    /// The nodes for new replicas, which will replace those that `replicas_to_keep` omits.
+    pub(super) new_replicas: Vec<DiskId>,
+    /// The replica that each new one replaces, if that is fixed in advance.
+    pub(super) moves: Vec<Move>,
     /// Whether a replica may have reported its log end before it knew of the surplus.
     pub(super) keeps_surplus: bool,
+}
+
+impl Preference {
+    /// Adds a replica, and leaves open which one it replaces.
+    pub(super) fn adding(disk: DiskId) -> Self {
+        Self { new_replicas: vec![disk], ..Self::default() }
+    }
+
+    /// Moves these replicas of one partition together.
+    pub(super) fn moving(moves: Vec<Move>) -> Self {
+        Self { new_replicas: moves.iter().map(|step| step.to).collect(), moves, ..Self::default() }
+    }
 }
 
 /// The ISR members that a partition gives up.
@@ -57,8 +69,10 @@ pub(super) struct Elector<'a> {
     pub(super) corrupt: &'a BTreeSet<(PartitionId, DiskId)>,
     /// The partitions that are placed by load.
     pub(super) pins: &'a Pins,
-    /// The replica moves in progress whose source this controller has fixed.
-    pub(super) moves: &'a BTreeMap<PartitionId, Move>,
+    /// The replica moves in progress whose sources this controller has fixed.
+    pub(super) moves: &'a BTreeMap<PartitionId, Vec<Move>>,
+    /// The copysets of the nodes that accept partitions.
+    pub(super) copysets: &'a Copysets,
 }
 
 impl Elector<'_> {
@@ -183,9 +197,20 @@ impl Elector<'_> {
         })
     }
 
-    /// Returns the partition's placement key.
-    pub(super) fn key(partition: &Partition) -> u64 {
-        crate::cluster::topic::key(&partition.topic, partition.number).slot()
+    /// Returns the kind of the partition's copysets.
+    pub(super) fn kind(&self, partition: &Partition) -> CopysetKind {
+        self.view.copyset_kind(&partition.topic, &partition.config)
+    }
+
+    /// Chooses the nodes for up to `count` more replicas of a partition.
+    pub(super) fn choose_replicas(
+        &self,
+        partition: &Partition,
+        count: usize,
+        candidates: &mut Candidates,
+    ) -> Vec<DiskId> {
+        let sets = self.copysets.of(self.kind(partition));
+        candidates.choose_in(sets, partition.placement_key(), &partition.replicas, count)
     }
 
     /// Returns the replicas that the partition should keep, chosen from those on nodes that are up
@@ -198,14 +223,26 @@ impl Elector<'_> {
         let wanted = self.view.replicas_wanted(&partition.config);
         let staying = partition.replicas.iter().copied().filter(|disk| self.is_staying(*disk));
         let mut kept: Vec<DiskId> = staying.collect();
-        if kept.len() > wanted {
-            // Ties favour the leader, and then in-sync replicas.
-            let leads = |disk: &DiskId| Some(*disk) == partition.led_by();
-            kept.sort_by_key(|disk| (!leads(disk), !self.is_in_sync(partition, *disk)));
+        if kept.len() <= wanted {
+            return kept;
         }
 
+        // Without a record of a move that can complete, the replicas themselves show its target.
+        let moves = self.moves.get(&partition.id).map_or(&[][..], Vec::as_slice);
+        if moves.is_empty() || moves.iter().any(|step| !kept.contains(&step.to)) {
+            let mut with_space = kept.clone();
+            with_space.retain(|disk| !self.view.nodes.is_full(*disk));
+            if let Some(set) = self.copysets.latest_among(self.kind(partition), &with_space) {
+                return set.clone();
+            }
+        }
+
+        // Ties favour the leader, and then in-sync replicas.
+        let leads = |disk: &DiskId| Some(*disk) == partition.led_by();
+        kept.sort_by_key(|disk| (!leads(disk), !self.is_in_sync(partition, *disk)));
         let moved = |kept: &[DiskId]| {
-            let planned = self.moves.get(&partition.id).filter(|step| kept.contains(&step.to));
+            let is_open = |step: &&Move| kept.contains(&step.to) && kept.contains(&step.from);
+            let planned = moves.iter().find(is_open);
             let source =
                 self.pins.move_source(partition.id, kept).or(planned.map(|step| step.from))?;
             kept.iter().position(|disk| *disk == source)
@@ -309,22 +346,27 @@ impl Elector<'_> {
         // A new replica needs a leader to copy from.
         let mut placed = Vec::new();
         if leader.is_some() || !self.view.is_leaderless(partition) {
-            let free_slots = REPLICAS_MAX - (partition.replicas.len() - dropped.len());
             // If no node accepts partitions, do not fall back on nodes that are leaving.
             let any_staying = candidates.nodes().iter().any(|node| self.is_staying(node.disk));
             let missing =
                 if any_staying { self.missing_replicas(partition, &removed, time) } else { 0 };
-            let count = missing.min(free_slots);
-            placed = candidates.choose_beside(Self::key(partition), &partition.replicas, count);
-            let fits = |to: &DiskId| {
-                free_slots > 0
-                    && count == 0
-                    && !partition.replicas.contains(to)
-                    && self.is_staying(*to)
+
+            // A move of a whole copyset can take every slot. If most of these nodes then fail, the
+            // repair needs the slots of the replicas that are down and outside the ISR.
+            let excess = (partition.replicas.len() + missing).saturating_sub(REPLICAS_MAX);
+            let is_stale = |disk: &&DiskId| {
+                !self.view.nodes.is_up(**disk) && partition.member(**disk).is_none()
             };
-            if let Some(to) = preference.new_replica.filter(fits) {
-                candidates.take(to);
-                placed.push(to);
+            dropped.extend(partition.replicas.iter().filter(is_stale).take(excess));
+
+            let free_slots = REPLICAS_MAX - (partition.replicas.len() - dropped.len());
+            let count = missing.min(free_slots);
+            placed = self.choose_replicas(partition, count, candidates);
+            let fits = |to: &DiskId| !partition.replicas.contains(to) && self.is_staying(*to);
+            let new = &preference.new_replicas;
+            if count == 0 && new.len() <= free_slots && new.iter().all(fits) {
+                new.iter().for_each(|to| candidates.take(*to));
+                placed.extend(new);
             }
         }
 
@@ -439,15 +481,20 @@ impl Elector<'_> {
     }
 
     /// Returns the number of replicas to add. A replica on a leaving node is replaced at once. A
-    /// node that is down gets time to return first, unless the partition cannot commit.
+    /// node that is down gets time to return first, unless the partition cannot commit, or a mass
+    /// failure has left it one copy (rule C14).
     fn missing_replicas(&self, partition: &Partition, removed: &[DiskId], time: WallTime) -> usize {
         let wanted = self.view.replicas_wanted(&partition.config);
         let staying = partition.replicas.iter().filter(|disk| self.is_staying(**disk)).count();
         let mut left = partition.in_sync.iter().filter(|one| !removed.contains(&one.disk));
         let freezes = left.any(|one| !self.view.nodes.is_live(one));
+        let is_endangered = self.view.has_one_copy_left(partition)
+            && self.view.nodes.are_several_down()
+            && !is_planted("last-copy-waits");
+        let is_urgent = freezes || is_endangered;
         let gone = |disk: &DiskId| match self.view.nodes.get(disk) {
             Some(node) => {
-                let is_gone = |since| freezes || is_due_for_replacement(since, time);
+                let is_gone = |since| is_urgent || is_due_for_replacement(since, time);
                 node.leaving.is_some() || node.down.is_some_and(is_gone)
             }
             None => true,

@@ -63,7 +63,8 @@ pub(super) struct Targets<'a> {
 #[derive(Debug, Default)]
 struct Step {
     leaders: Vec<Move>,
-    replicas: Vec<Move>,
+    /// The moves of each partition's replicas.
+    replicas: Vec<Vec<Move>>,
 }
 
 /// A step that waits for its pins to commit.
@@ -270,12 +271,18 @@ impl LoadBalancer {
         let is_copying = |one: &Partition| elector.has_leader(one) && elector.is_unhealthy(one);
         let copying = view.partitions.values().filter(|one| is_copying(one));
         let limit = LOAD_REPLICA_MOVES_MAX - copying.take(LOAD_REPLICA_MOVES_MAX).count();
-        let new_holders = |one: &Partition, from| match self.replica_cooldowns.get(&one.id) {
-            Some(_) => Vec::new(),
-            None => replica_targets(view, &candidates, targets, one, from),
+        let new_holders = |one: &Partition, from| {
+            if self.replica_cooldowns.contains_key(&one.id) {
+                return Vec::new();
+            }
+            // The leader stays where it is, unless it has the only replica or leaves a copyset.
+            let has_sets = !elector.copysets.of(elector.kind(one)).is_empty();
+            let may_move_leader =
+                one.replicas.len() == 1 || has_sets && !self.leader_cooldowns.contains_key(&one.id);
+            replica_options(elector, &candidates, targets, one, from, may_move_leader)
         };
         let replicas = replicated.shed(&holders, &mut movable, &new_holders, limit);
-        let new_leaders = |one: &Partition, from| {
+        let new_leaders = |one: &Partition, from| -> Vec<DiskId> {
             if one.leader != from || self.leader_cooldowns.contains_key(&one.id) {
                 return Vec::new();
             }
@@ -285,7 +292,12 @@ impl LoadBalancer {
                 .filter(|to| *to != from && (targets.may_lead)(*to))
                 .collect()
         };
-        let mut leaders = led.shed(&leaders, &mut movable, &new_leaders, LOAD_LEADER_MOVES_MAX);
+        let transfers = |one: &Partition, from| {
+            let options = new_leaders(one, from).into_iter();
+            options.map(|to| vec![Move { partition: one.id, from, to }]).collect()
+        };
+        let mut leaders =
+            led.shed(&leaders, &mut movable, &transfers, LOAD_LEADER_MOVES_MAX).concat();
         if follows_clients && leaders.is_empty() && replicas.is_empty() {
             leaders =
                 self.clients.plan(view, &mut led, &movable, &new_leaders, LOAD_LEADER_MOVES_MAX);
@@ -317,13 +329,19 @@ impl LoadBalancer {
                     .insert(partition, Preference { leader: Some(to), ..Default::default() });
             }
         }
-        for Move { partition, to, .. } in step.replicas.into_iter().filter(is_possible) {
-            if (targets.may_hold)(to) {
-                self.started.replicas += 1;
-                self.replica_cooldowns.insert(partition, now + LOAD_REPLICA_COOLDOWN);
-                let preference = Preference { new_replica: Some(to), ..Default::default() };
-                preferences.insert(partition, preference);
+        for moves in step.replicas {
+            if !moves.iter().all(|step| is_possible(step) && (targets.may_hold)(step.to)) {
+                continue;
             }
+            let id = moves[0].partition;
+            let partition = &elector.view.partitions[&id];
+            self.started.replicas += 1;
+            self.replica_cooldowns.insert(id, now + LOAD_REPLICA_COOLDOWN);
+            if moves.iter().any(|step| step.from == partition.leader) {
+                // The leadership moves too, once the copies are complete.
+                self.leader_cooldowns.insert(id, now + LOAD_REPLICA_COOLDOWN);
+            }
+            preferences.insert(id, Preference::moving(moves));
         }
         preferences
     }
@@ -350,30 +368,47 @@ fn pin(pins: &mut Pins, busy: &[Movable<'_>], step: &Step) {
     let older = pins.partitions.difference(&partitions).take(PINS_MAX - partitions.len());
     partitions.extend(older.copied().collect::<Vec<_>>());
     pins.partitions = partitions;
-    pins.moves.extend(step.replicas.iter().map(|one| (one.partition, (one.from, one.to))));
+    // The order of its replicas shows the rest of a move to another copyset.
+    let firsts = step.replicas.iter().filter_map(|moves| moves.first());
+    pins.moves.extend(firsts.map(|one| (one.partition, (one.from, one.to))));
 }
 
-/// Returns the nodes that may take over a partition's replica on `from` without crowding a zone.
-/// The leader's replica moves only if it is the only one, so that the leader stays where it is.
-fn replica_targets(
-    view: &View,
+/// Returns the ways to move a partition's replica off `from`: to the other copysets, or else to the
+/// nodes that crowd no zone. A leader's replica moves only if `may_move_leader`.
+fn replica_options(
+    elector: &Elector<'_>,
     candidates: &Candidates,
     targets: &Targets<'_>,
     partition: &Partition,
     from: DiskId,
-) -> Vec<DiskId> {
+    may_move_leader: bool,
+) -> Vec<Vec<Move>> {
     let replicas = &partition.replicas;
-    let is_leader = partition.leader == from;
-    if !replicas.contains(&from) || is_leader && replicas.len() > 1 {
+    if !replicas.contains(&from) {
         return Vec::new();
     }
-    let zone = |disk: &DiskId| view.nodes.get(disk).map(|node| node.zone.as_str());
+    let is_allowed = |moves: &Vec<Move>| {
+        let moves_leader = moves.iter().any(|step| step.from == partition.leader);
+        let may_take = |step: &Move| {
+            candidates.contains(step.to)
+                && (targets.may_hold)(step.to)
+                && (!moves_leader || (targets.may_lead)(step.to))
+        };
+        (may_move_leader || !moves_leader) && moves.iter().all(may_take)
+    };
+    let sets = elector.copysets.of(elector.kind(partition));
+    if !sets.is_empty() {
+        let others = sets.iter().filter(|set| !set.contains(&from));
+        let options = others.map(|set| Move::between(partition.id, replicas, set));
+        return options.filter(is_allowed).collect();
+    }
+
+    let zone = |disk: &DiskId| elector.view.nodes.get(disk).map(|node| node.zone.as_str());
     let others: Vec<_> = replicas.iter().filter(|disk| **disk != from).map(zone).collect();
     let crowding = |disk: &DiskId| others.iter().filter(|other| **other == zone(disk)).count();
     let most = crowding(&from);
-    let fits = |to: &DiskId| {
-        let may_take = (targets.may_hold)(*to) && (!is_leader || (targets.may_lead)(*to));
-        may_take && !replicas.contains(to) && crowding(to) <= most
-    };
-    candidates.nodes().iter().map(|node| node.disk).filter(fits).collect()
+    let nodes = candidates.nodes().iter().map(|node| node.disk);
+    let fitting = nodes.filter(|to| !replicas.contains(to) && crowding(to) <= most);
+    let options = fitting.map(|to| vec![Move { partition: partition.id, from, to }]);
+    options.filter(is_allowed).collect()
 }

@@ -19,6 +19,7 @@
 mod balance;
 mod client_zones;
 mod copy_budget;
+mod current_copysets;
 mod demand;
 mod election;
 mod leader_balance;
@@ -46,6 +47,7 @@ use crate::small_limits::Limit;
 use crate::time::{Time, WallTime};
 use balance::Balancer;
 pub use balance::{BALANCE_AFTER, BALANCE_INTERVAL, MOVES_MAX, SLOW_NODE_COOLDOWN};
+use current_copysets::CurrentCopysets;
 pub use demand::{LOAD_STALE_AFTER, LOAD_TRAFFIC_MIN};
 use election::{Elector, Preference};
 use load_balance::CachedPins;
@@ -88,6 +90,14 @@ pub enum FailoverAction {
 /// Returns whether a node that has been down since `since` should be replaced.
 fn is_due_for_replacement(since: WallTime, time: WallTime) -> bool {
     Duration::from_millis(time.0.saturating_sub(since.0)) >= REPLACE_AFTER
+}
+
+/// Returns whether every node is either up or has been down long enough to be replaced.
+fn is_stable(view: &View, time: WallTime) -> bool {
+    view.nodes
+        .values()
+        .filter_map(|node| node.down)
+        .all(|since| is_due_for_replacement(since, time))
 }
 
 /// The log end of each replica of a partition.
@@ -175,8 +185,9 @@ pub struct Failover {
     cached_pins: CachedPins,
     /// Planned rebalancing moves that have not been turned into metadata changes yet.
     preferences: BTreeMap<PartitionId, Preference>,
-    /// The replica moves in progress that have a fixed source (rule B10).
-    moves: BTreeMap<PartitionId, Move>,
+    /// The replica moves in progress that have fixed sources (rule B10).
+    moves: BTreeMap<PartitionId, Vec<Move>>,
+    copysets: CurrentCopysets,
     surplus: surplus::SurplusNotice,
 }
 
@@ -286,6 +297,9 @@ impl Failover {
         // Decide as if the failing nodes were already down, so that one metadata change can both
         // declare them failed and replace their leaders.
         let after = self.view_after_failures(view, time);
+        if self.copysets.update(&after, now, time, out) {
+            self.balance.on_copysets_changed();
+        }
         match self.round.take() {
             Some(round) => {
                 let is_complete = round.awaited.is_empty();
@@ -306,13 +320,14 @@ impl Failover {
     }
 
     fn forget_ended_moves(&mut self, view: &View) {
-        self.moves.retain(|id, Move { from, to, .. }| {
+        self.moves.retain(|id, moves| {
             let Some(partition) = view.partitions.get(id) else { return false };
             let replicas = &partition.replicas;
             let has_surplus = replicas.len() > view.replicas_wanted(&partition.config);
-            // The change that adds the target may not have committed yet.
-            let is_running = has_surplus && replicas.contains(to) || self.pending.contains_key(id);
-            is_running && replicas.contains(from)
+            let has_targets = moves.iter().all(|step| replicas.contains(&step.to));
+            // The change that adds the targets may not have committed yet.
+            let is_running = has_surplus && has_targets || self.pending.contains_key(id);
+            is_running && moves.iter().any(|step| replicas.contains(&step.from))
         });
     }
 
@@ -330,6 +345,7 @@ impl Failover {
                 corrupt: &self.corrupt,
                 pins: &self.cached_pins.pins,
                 moves: &self.moves,
+                copysets: &self.copysets.sets,
             };
             self.preferences = self.balance.plan(&elector, now, time, out);
             self.to_check.extend(self.preferences.keys());
@@ -397,13 +413,19 @@ impl Failover {
     }
 
     fn elector<'a>(&'a self, view: &'a View) -> Elector<'a> {
-        Elector { view, corrupt: &self.corrupt, pins: &self.cached_pins.pins, moves: &self.moves }
+        Elector {
+            view,
+            corrupt: &self.corrupt,
+            pins: &self.cached_pins.pins,
+            moves: &self.moves,
+            copysets: &self.copysets.sets,
+        }
     }
 
     /// Combines a partition's rebalancing move with its leader's report of a slow member, if that
     /// report is current and not rate-limited.
     fn preference(&self, partition: &Partition) -> Preference {
-        let preference = self.preferences.get(&partition.id).copied().unwrap_or_default();
+        let preference = self.preferences.get(&partition.id).cloned().unwrap_or_default();
         let is_rate_limited = self.slow_elections.contains_key(&partition.id);
         let slow_reporter = match self.slow_reports.get(&partition.id) {
             Some(report) if report.epoch == partition.epoch && !is_rate_limited => Some(report.by),
@@ -582,7 +604,7 @@ impl Failover {
         let none = ReplicaEnds::new();
         let busy = round.busy_nodes();
         let mut retry = BTreeSet::new();
-        for id in std::mem::take(&mut self.to_check) {
+        for id in self.take_checks(view) {
             let Some(partition) = view.partitions.get(&id) else { continue };
             if self.is_stale(round, id) {
                 retry.insert(id);
@@ -642,8 +664,8 @@ impl Failover {
                     id,
                     PendingDecision { version: partition.version, retry_at: now + RETRY_INTERVAL },
                 );
-                if let Some((from, to)) = preference.old_replica.zip(preference.new_replica) {
-                    self.moves.insert(id, Move { partition: id, from, to });
+                if !preference.moves.is_empty() {
+                    self.moves.insert(id, preference.moves);
                 }
                 changes.push(change);
             }
@@ -652,6 +674,19 @@ impl Failover {
         self.preferences.clear();
         self.to_check = retry;
         self.propose(changes, time, out);
+    }
+
+    /// Takes the partitions to check. After a mass failure, those with one copy left come first, so
+    /// that their changes are the first to commit (rule C14).
+    fn take_checks(&mut self, view: &View) -> Vec<PartitionId> {
+        let mut ids = Vec::from_iter(std::mem::take(&mut self.to_check));
+        if view.nodes.are_several_down() {
+            let can_wait = |id: &PartitionId| {
+                !view.partitions.get(id).is_some_and(|it| view.has_one_copy_left(it))
+            };
+            ids.sort_by_cached_key(can_wait);
+        }
+        ids
     }
 
     /// Drops reports about deleted partitions, former ISR members and past leader epochs.

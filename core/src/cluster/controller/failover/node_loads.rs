@@ -9,7 +9,8 @@
 //!
 //! The target of a move must end clearly below the source's former level, so under steady demand no
 //! placement recurs. Otherwise a partition that is larger than a share would overload every node
-//! that gets it, and move forever.
+//! that gets it, and move forever. For a move to another copyset, this holds for the mean levels of
+//! its targets and its sources.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +40,10 @@ const GAIN_MIN_OF_MOVED: u64 = 10;
 
 /// A partition that may move, with its demand in bytes per second.
 pub(super) type Movable<'a> = (&'a Partition, u64);
+
+/// Returns the ways in which a partition's load may leave a node. Each is the move of one replica or
+/// leadership, or the moves to another copyset.
+pub(super) type Options<'a> = dyn Fn(&Partition, DiskId) -> Vec<Vec<Move>> + 'a;
 
 #[derive(Debug)]
 struct NodeLoad {
@@ -128,16 +133,15 @@ impl NodeLoads {
         }
     }
 
-    /// Plans up to `limit` moves that reduce `imbalance`, from the most loaded node first.
-    /// `options` returns the nodes to which a partition's load may move from a given node.
-    /// Partitions that get a move are removed from `movable`.
+    /// Plans the moves of up to `limit` partitions that reduce `imbalance`, from the most loaded
+    /// node first. Partitions that get moves are removed from `movable`.
     pub(super) fn shed(
         &mut self,
         imbalance: &Imbalance,
         movable: &mut Vec<Movable<'_>>,
-        options: &dyn Fn(&Partition, DiskId) -> Vec<DiskId>,
+        options: &Options<'_>,
         limit: usize,
-    ) -> Vec<Move> {
+    ) -> Vec<Vec<Move>> {
         let mut sources: BTreeSet<DiskId> =
             self.nodes.keys().copied().filter(|disk| self.level(*disk) > FAIR).collect();
         let mut moves = Vec::new();
@@ -149,14 +153,16 @@ impl NodeLoads {
                 true => None,
                 false => self.best_move(from, &targets, movable, options),
             };
-            let Some((at, to)) = best else {
+            let Some((at, steps)) = best else {
                 sources.remove(&from);
                 continue;
             };
-            let (partition, bytes) = movable.remove(at);
-            self.nodes.entry(from).and_modify(|node| node.bytes -= bytes);
-            self.nodes.entry(to).and_modify(|node| node.bytes += bytes);
-            moves.push(Move { partition: partition.id, from, to });
+            let (_, bytes) = movable.remove(at);
+            for step in &steps {
+                self.nodes.entry(step.from).and_modify(|node| node.bytes -= bytes);
+                self.nodes.entry(step.to).and_modify(|node| node.bytes += bytes);
+            }
+            moves.push(steps);
         }
         moves
     }
@@ -200,31 +206,38 @@ impl NodeLoads {
         taking.filter(|to| level > FAIR && self.level(*to) < TAKE_UNTIL).collect()
     }
 
-    /// Returns the index in `movable` and the target of the move that leaves the higher of its two
-    /// nodes lowest. Ties go to the less loaded target.
+    /// Returns the index in `movable` and the moves that leave the highest of their source and their
+    /// targets lowest. Ties go to the less loaded targets.
     fn best_move(
         &self,
         from: DiskId,
         targets: &BTreeSet<DiskId>,
         movable: &[Movable<'_>],
-        options: &dyn Fn(&Partition, DiskId) -> Vec<DiskId>,
-    ) -> Option<(usize, DiskId)> {
+        options: &Options<'_>,
+    ) -> Option<(usize, Vec<Move>)> {
         let source = self.level(from);
-        let moves = movable.iter().enumerate().flat_map(|(at, &(partition, bytes))| {
+        let all = movable.iter().enumerate().flat_map(|(at, &(partition, bytes))| {
             let possible = options(partition, from).into_iter();
-            possible.filter(|to| targets.contains(to)).filter_map(move |to| {
-                let before = self.level(to);
-                let moved = self.level_of(to, bytes);
+            let wanted = possible.filter(|moves| moves.iter().any(|it| targets.contains(&it.to)));
+            wanted.filter_map(move |moves| {
+                let mean = |level: &dyn Fn(&Move) -> u64| {
+                    moves.iter().map(level).sum::<u64>() / moves.len() as u64
+                };
+                let sources = mean(&|step| self.level(step.from));
+                let before = mean(&|step| self.level(step.to));
+                let moved = mean(&|step| self.level_of(step.to, bytes));
+                let after = |step: &Move| self.level(step.to) + self.level_of(step.to, bytes);
+                let highest = moves.iter().map(after).max()?;
+                let gain_min = GAIN_MIN.max(moved / GAIN_MIN_OF_MOVED);
                 let is_gain = match is_planted("load-moves-without-gain") {
                     true => before < source,
-                    false => before + moved + GAIN_MIN.max(moved / GAIN_MIN_OF_MOVED) <= source,
+                    false => before + moved + gain_min <= sources && highest < source,
                 };
-                let higher =
-                    (before + moved).max(source.saturating_sub(self.level_of(from, bytes)));
-                is_gain.then_some(((higher, before + moved, Reverse(at)), (at, to)))
+                let higher = highest.max(source.saturating_sub(self.level_of(from, bytes)));
+                is_gain.then_some(((higher, highest, Reverse(at)), (at, moves)))
             })
         });
-        moves.min().map(|(_, found)| found)
+        all.min().map(|(_, found)| found)
     }
 
     /// Returns a node's load relative to its share, on a scale where the share is `FAIR`.

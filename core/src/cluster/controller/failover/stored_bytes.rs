@@ -1,7 +1,9 @@
 //! Balancing by stored bytes (rule B11): a node with too many exchanges a large replica for a small
-//! one. That keeps the counts, so balancing by count has nothing to undo.
+//! one. That keeps the counts, so balancing by count has nothing to undo. With copysets, the two
+//! partitions exchange their whole sets.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::copy_budget::{CopyBudget, STEP_MOVES_MAX};
@@ -9,7 +11,7 @@ use super::demand::LOAD_STALE_AFTER;
 use super::election::Elector;
 use crate::cluster::load::SizeReport;
 use crate::cluster::metadata::{Node, Partition, Pins, View};
-use crate::cluster::placement::{Candidates, Move, WeightedLoad};
+use crate::cluster::placement::{Candidates, Copyset, CopysetKind, Move, WeightedLoad};
 use crate::ids::{DiskId, PartitionId};
 use crate::time::Time;
 
@@ -52,14 +54,14 @@ impl StoredBytes {
         (now.since(*at) < LOAD_STALE_AFTER).then_some(report)
     }
 
-    /// Runs one step for each report, and returns the moves to start now.
+    /// Runs one step for each report, and returns the moves of each partition to start now.
     pub(super) fn plan(
         &mut self,
         elector: &Elector<'_>,
         was_full: &dyn Fn(DiskId) -> bool,
         rates: Option<&BTreeMap<PartitionId, u64>>,
         now: Time,
-    ) -> Vec<Move> {
+    ) -> Vec<Vec<Move>> {
         let nodes = &elector.view.nodes;
         if !std::mem::take(&mut self.is_due) || nodes.values().any(|node| node.leaving.is_some()) {
             return Vec::new();
@@ -79,7 +81,11 @@ impl StoredBytes {
         exchanges.retain(|moves| budget.try_start(moves));
         let moves_from = *self.moves_from.get_or_insert(now + IMBALANCE_MIN);
         let is_urgent = nodes.values().any(|node| node.is_full);
-        if is_urgent || moves_from <= now { exchanges.concat() } else { Vec::new() }
+        if !is_urgent && now < moves_from {
+            return Vec::new();
+        }
+        let moves = exchanges.concat();
+        moves.chunk_by(|a, b| a.partition == b.partition).map(<[Move]>::to_vec).collect()
     }
 }
 
@@ -92,6 +98,7 @@ impl SizeReport {
             corrupt: &BTreeSet::new(),
             pins: &Pins::of(view),
             moves: &BTreeMap::new(),
+            copysets: view.settings.copysets(),
         };
         let is_full = |disk| view.nodes.is_full(disk);
         let mut partitions = view.partitions.values();
@@ -193,7 +200,7 @@ impl<'a> Planner<'a> {
         targets
     }
 
-    /// Returns the move of a large replica to `to`, and that of a small one back.
+    /// Returns the moves of a large partition from `from` to `to`, and those of a small one back.
     fn exchange(&mut self, from: DiskId, to: DiskId) -> Option<Vec<Move>> {
         let source = self.loads[&from];
         let target = self.loads[&to];
@@ -204,22 +211,82 @@ impl<'a> Planner<'a> {
         }
         self.list_partitions(from);
         self.list_partitions(to);
+        let mut sets = CopysetKind::ALL.into_iter().flat_map(|kind| {
+            let sets = self.elector.copysets.of(kind).iter();
+            sets.filter(move |set| set.contains(&to) && !set.contains(&from))
+                .map(move |set| (kind, set))
+        });
+        sets.find_map(|(kind, set)| self.exchange_sets(from, kind, set, to))
+            .or_else(|| self.exchange_replicas(from, to, difference))
+    }
+
+    /// Exchanges single replicas between two nodes whose bytes differ by `difference`.
+    fn exchange_replicas(&self, from: DiskId, to: DiskId, difference: u64) -> Option<Vec<Move>> {
+        let was_full = (self.was_full)(from);
+        // Relieving a full disk matters more than keeping to the copysets.
+        let may_move = |one: &Partition| {
+            was_full || self.elector.copysets.of(self.elector.kind(one)).is_empty()
+        };
         let mut moves = Vec::new();
         let mut returned = 0;
         // A disk that was full gets nothing back. Balancing by count leaves it out.
-        if !(self.was_full)(from) {
-            let (size, small) = self.held[&to].iter().find(|(_, one)| self.fits(one, to, from))?;
+        if !was_full {
+            let (size, small) =
+                self.held[&to].iter().find(|(_, one)| may_move(one) && self.fits(one, to, from))?;
             moves.push(Move { partition: small.id, from: to, to: from });
             returned = *size;
         }
-        // The gain is worth both copies, and the target stays clearly below the source's present
-        // level, so no placement recurs.
-        let useful = (returned + returned / 2 + 1)..=(returned + difference / 4 * 3);
-        let mut largest_first = self.held[&from].iter().rev();
-        let (_, large) =
-            largest_first.find(|(size, one)| useful.contains(size) && self.fits(one, from, to))?;
+        let useful = useful_sizes(returned, difference);
+        let (_, large) = self.held[&from].iter().rev().find(|(size, one)| {
+            useful.contains(size) && may_move(one) && self.fits(one, from, to)
+        })?;
         moves.push(Move { partition: large.id, from, to });
         Some(moves)
+    }
+
+    /// Moves a large partition of `from` to `set`, and a small one of that set to the nodes that
+    /// the large one leaves. `to` is a member of `set`.
+    fn exchange_sets(
+        &self,
+        from: DiskId,
+        kind: CopysetKind,
+        set: &Copyset,
+        to: DiskId,
+    ) -> Option<Vec<Move>> {
+        if set.iter().any(|disk| (self.was_full)(*disk) || !self.loads.contains_key(disk)) {
+            return None;
+        }
+        let may_move = |one: &Partition| self.elector.kind(one) == kind && self.is_unmoved(one);
+        let is_on_set = |one: &Partition| one.replicas.iter().all(|disk| set.contains(disk));
+        let small = self.held[&to].iter().find(|(_, one)| may_move(one) && is_on_set(one));
+        let mut largest_first = self.held[&from].iter().rev().filter(|(_, one)| may_move(one));
+        largest_first.find_map(|(size, large)| {
+            let mut moves = Move::between(large.id, &large.replicas, set);
+            let difference = self.difference_of(&moves);
+            let mut returned = 0;
+            if !large.replicas.iter().any(|disk| (self.was_full)(*disk)) {
+                let (size, small) = small?;
+                moves.extend(Move::between(small.id, set, &large.replicas));
+                returned = *size;
+                if self.elector.copysets.excludes(kind, &large.replicas) {
+                    return None;
+                }
+            }
+            let is_useful = useful_sizes(returned, difference).contains(size);
+            (difference >= DIFFERENCE_MIN && is_useful).then_some(moves)
+        })
+    }
+
+    /// Returns the bytes with which these moves would reverse the difference between their sources
+    /// and their targets. Moving fewer brings the nodes closer to their shares.
+    fn difference_of(&self, moves: &[Move]) -> u64 {
+        const SCALE: u128 = 1 << 32;
+        let per_byte = |disk: DiskId| SCALE / u128::from(self.loads[&disk].weight);
+        let level = |disk: DiskId| u128::from(self.loads[&disk].held) * per_byte(disk);
+        let sources: u128 = moves.iter().map(|step| level(step.from)).sum();
+        let targets: u128 = moves.iter().map(|step| level(step.to)).sum();
+        let change: u128 = moves.iter().map(|step| per_byte(step.from) + per_byte(step.to)).sum();
+        (2 * sources.saturating_sub(targets) / change.max(1)) as u64
     }
 
     fn list_partitions(&mut self, disk: DiskId) {
@@ -239,9 +306,8 @@ impl<'a> Planner<'a> {
 
     /// Returns whether a partition's replica may move between two nodes.
     fn fits(&self, partition: &Partition, from: DiskId, to: DiskId) -> bool {
-        let Partition { id, replicas, .. } = partition;
-        if replicas.contains(&to) || self.moved.contains(id) || self.elector.moves.contains_key(id)
-        {
+        let replicas = &partition.replicas;
+        if replicas.contains(&to) || !self.is_unmoved(partition) {
             return false;
         }
         // A replica on a full disk would be dropped in place of the source.
@@ -256,7 +322,17 @@ impl<'a> Planner<'a> {
         crowding(to) <= crowding(from)
     }
 
+    fn is_unmoved(&self, partition: &Partition) -> bool {
+        !self.moved.contains(&partition.id) && !self.elector.moves.contains_key(&partition.id)
+    }
+
     fn zone(&self, disk: DiskId) -> Option<&str> {
         self.elector.view.nodes.zone_name(disk)
     }
+}
+
+/// Returns the sizes that are worth exchanging for `returned` bytes: the gain is worth both copies,
+/// and the target stays clearly below the source's present level, so no placement recurs.
+fn useful_sizes(returned: u64, difference: u64) -> RangeInclusive<u64> {
+    (returned + returned / 2 + 1)..=(returned + difference / 4 * 3)
 }
