@@ -24,6 +24,7 @@ pub mod pattern;
 pub mod placement;
 pub mod readiness;
 pub mod remote;
+pub mod risk;
 pub mod routes;
 pub mod subscription;
 pub mod time;

@@ -63,6 +63,9 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/cluster/gossip/member.rs", Some("Load")),
     ("core/src/cluster/gossip/update.rs", None),
     ("core/src/cluster/remote.rs", None),
+    // `sprawl-sim verify` reads a description from a node's API, and prints its risks as JSON.
+    ("core/src/cluster/risk/description.rs", None),
+    ("core/src/cluster/risk/mod.rs", Some("Risk")),
     ("core/src/cluster/pattern.rs", None),
     ("core/src/cluster/subscription.rs", None),
     ("core/src/cluster/topic.rs", None),
