@@ -12,6 +12,7 @@ use crate::authentication::{Authentication, Authenticator};
 use crate::authorization::{Access, AccessState};
 use crate::cluster::Cluster;
 use crate::cluster::health::Health;
+use crate::cluster::placement::{Placement, PlacementState};
 use crate::cluster::probes::{ProbeState, Probes};
 use crate::consequences::Consequences;
 use crate::groups::Groups;
@@ -45,6 +46,7 @@ pub(crate) struct Areas {
     messages: AdmissionGate,
     monitoring: Option<Arc<Monitor>>,
     mqtt: OnceLock<Box<dyn TopicMapping>>,
+    placement: PlacementState,
     pools: PoolState,
     probes: ProbeState,
     quotas: QuotaState,
@@ -71,6 +73,7 @@ impl Areas {
             messages: AdmissionGate::new(settings.limits.bodies_bytes_max / 4),
             monitoring: monitor.map(Monitor::new),
             mqtt: OnceLock::new(),
+            placement: PlacementState::default(),
             pools: PoolState::default(),
             probes: ProbeState::default(),
             quotas: QuotaState::default(),
@@ -150,6 +153,11 @@ impl Service {
     /// Returns the handle for MQTT sessions and retained messages.
     pub fn mqtt(&self) -> MqttStore<'_> {
         MqttStore::new(self, &self.0.areas.mqtt)
+    }
+
+    /// Returns the handle for the placement of replicas.
+    pub fn placement(&self) -> Placement<'_> {
+        Placement::new(self, &self.0.areas.placement)
     }
 
     /// Returns the handle for fair shares.

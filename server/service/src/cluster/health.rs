@@ -13,8 +13,10 @@ use sprawl_core::state_machine::DiskSpace;
 use sprawl_io::call::ExitReason;
 
 use super::availability::Availability;
+use super::loss_health::{check_losses, check_zones};
 use super::node::SHARDS_WAIT_MAX;
 use super::partition_health::{check_concerns, check_damage, check_metadata};
+use super::placement::PlacementSummary;
 use crate::authorization::Need;
 use crate::cluster::health_code::HealthCode;
 use crate::{Caller, Service, ServiceError};
@@ -71,6 +73,8 @@ pub struct HealthReport {
     pub findings: Vec<HealthFinding>,
     /// The state of the partitions, which gives the effect of a failure on clients.
     pub availability: Availability,
+    /// The risks of the placement, unless they were not ready in time.
+    pub placement: Option<PlacementSummary>,
 }
 
 /// The health checks of the node.
@@ -91,7 +95,8 @@ impl<'a> Health<'a> {
         let view = self.service.cluster().observed_view(&raft);
         let availability = Availability::of(&view, &raft);
         let findings = self.findings(&view, availability.has_controller).await;
-        Ok(HealthReport { cluster_size: view.nodes.len(), findings, availability })
+        let placement = self.service.placement().summary(&raft).await;
+        Ok(HealthReport { cluster_size: view.nodes.len(), findings, availability, placement })
     }
 
     async fn findings(self, view: &View, has_controller: bool) -> Vec<HealthFinding> {
@@ -121,6 +126,7 @@ impl<'a> Health<'a> {
         findings.extend(self.service.memory().check_memory(&shards).await);
         findings.extend(check_damage(view, self.service.identity().disk, &damage.replicas));
         findings.extend(check_concerns(view, &concerns));
+        findings.extend(check_losses(self.service, view, has_controller));
         findings.extend(check_metadata(view, self.service.node().creation_policy()));
         findings.extend(self.check_serving(view, &shards));
         findings.extend(self.check_archiving(&shards));
@@ -128,6 +134,7 @@ impl<'a> Health<'a> {
         findings.extend(self.check_quorum(view, has_controller));
         findings.extend(check_feature_level(view));
         findings.extend(self.check_nodes(view, has_controller));
+        findings.extend(check_zones(view));
         findings.extend(self.check_links(view));
         findings.extend(self.check_clock().await);
         findings.extend(self.check_seeds());

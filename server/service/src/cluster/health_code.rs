@@ -119,6 +119,12 @@ pub enum HealthCode {
     MemoryExhausted,
     /// Compactions in the object store have been due for an hour, or cannot cover all segments.
     CompactionBehind,
+    /// Only nodes that are down have complete replicas of some partitions.
+    PartitionsStranded,
+    /// No node has a complete replica of some partitions.
+    PartitionsLost,
+    /// One of three or more zones has so many of the nodes that it holds a majority of the voters.
+    ZonesUneven,
 }
 
 impl HealthCode {
@@ -184,6 +190,9 @@ impl HealthCode {
             Self::CompactionBehind => "compaction_behind",
             Self::KafkaRequestsTooLarge => "kafka_requests_too_large",
             Self::HotKey => "hot_key",
+            Self::PartitionsStranded => "partitions_stranded",
+            Self::PartitionsLost => "partitions_lost",
+            Self::ZonesUneven => "zones_uneven",
         }
     }
 }

@@ -61,7 +61,13 @@ fn causes_of(code: Code) -> &'static [Code] {
     match code {
         Code::NoClusterLeader => &[Code::DiskStalled, Code::NodesDown],
         Code::NodeNotRegistered => &[Code::DiskStalled, Code::ForeignSeeds, Code::NodesDown],
-        Code::PartitionsLeaderless => &[Code::NodesDown, Code::PartitionsDamaged],
+        Code::PartitionsLeaderless => {
+            &[Code::NodesDown, Code::PartitionsDamaged, Code::PartitionsLost]
+        }
+        // With a controller, these are incidents of their own, because a symptom shows no remedy.
+        Code::PartitionsStranded | Code::PartitionsLost => {
+            &[Code::NoClusterLeader, Code::NodeNotRegistered]
+        }
         Code::PartitionsFrozen => &[Code::NodesDown, Code::DiskStalled, Code::DiskFull],
         Code::ShardsUnresponsive | Code::Overloaded | Code::DiskSlow => &[Code::DiskStalled],
         Code::DiskFilling => &[Code::DiskFull, Code::DiskNearlyFull],
@@ -108,6 +114,9 @@ fn effect_of(code: Code, availability: Availability) -> Option<String> {
             "this node stores nothing, so publishes fail in the partitions that depend on it"
         }
         Code::CommitsStalled => "publishes to these partitions time out",
+        Code::PartitionsStranded | Code::PartitionsLost => {
+            "publishes and reads fail in these partitions"
+        }
         Code::PartitionsDamaged => "consumers cannot read the damaged entries",
         Code::ArchiveObjectsUnreadable | Code::ObjectStoreUnusable => {
             "reads of archived messages can fail"
@@ -128,6 +137,7 @@ fn effect_of(code: Code, availability: Availability) -> Option<String> {
         | Code::DiskFilling
         | Code::ArchivingFailed
         | Code::NearLimit
+        | Code::ZonesUneven
         | Code::CertificateExpiring => "none yet",
         _ => return None,
     };
@@ -156,7 +166,8 @@ mod tests {
             HealthFinding { code, subject: "", severity, detail: "a (b; c); d; e".to_owned() }
         };
         let findings = codes.iter().map(finding).collect();
-        HealthReport { cluster_size: 3, findings, availability: Availability::default() }
+        let availability = Availability::default();
+        HealthReport { cluster_size: 3, findings, availability, placement: None }
     }
 
     #[test]
@@ -174,6 +185,13 @@ mod tests {
         assert_eq!(roots, [(Code::NodesDown, 4), (Code::CaExpiring, 0)]);
         assert_eq!(incidents[0].severity, Severity::Critical);
         assert_eq!((incidents[0].cause, incidents[0].remedy), ("a (b; c)", Some("d; e")));
+    }
+
+    #[test]
+    fn stranded_partitions_keep_their_remedy_while_there_is_a_controller() {
+        let codes = [Code::PartitionsStranded, Code::NodesDown, Code::NoClusterLeader];
+        assert_eq!(report(&codes[..2]).incidents().len(), 2);
+        assert_eq!(report(&codes).incidents().len(), 1);
     }
 
     #[test]

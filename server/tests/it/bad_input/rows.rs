@@ -183,7 +183,7 @@ const CONFIGURE: [(&str, u16, &str); 26] = [
 const MESSAGES: &str = "/topics/{topic}/messages";
 const PULL: &str = "/subscriptions/{id}/messages";
 
-const FIELDS: [FieldCase; 62] = [
+const FIELDS: [FieldCase; 65] = [
     ("GET", MESSAGES, "?offset=x", "", 400, "offset: 'x'"),
     (
         "GET",
@@ -247,6 +247,9 @@ const FIELDS: [FieldCase; 62] = [
     ("GET", "/dht", "?detailed=very", "", 422, "detailed: must be true or false, got 'very'"),
     ("POST", "/cluster/leave", "?at_once=2", "", 422, "at_once: must be true or false, got '2'"),
     ("POST", "/cluster/leave", "", "", 409, "the last node"),
+    ("GET", "/cluster/placement", "?failed_nodes=0", "", 422, "failed_nodes: must be from 1"),
+    ("GET", "/cluster/placement", "?failed_nodes=x", "", 400, "failed_nodes: 'x' is not"),
+    ("PATCH", "/cluster/placement", "", r#"{"copysets_per_node":17}"#, 422, "from 0 to 16"),
     ("GET", "/clients", "?limit=0", "", 422, "limit"),
     ("GET", "/clients", "?protocol=amqp", "", 422, "protocol"),
     ("GET", "/clients", "?address=10.0.0.0/33", "", 422, "address"),

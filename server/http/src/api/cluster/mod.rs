@@ -7,6 +7,7 @@ pub(crate) mod defaults;
 pub(crate) mod dht;
 pub(crate) mod membership;
 pub(crate) mod nodes;
+pub(crate) mod placement;
 pub(crate) mod status;
 
 use std::sync::Arc;

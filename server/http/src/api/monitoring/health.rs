@@ -13,6 +13,7 @@ use sprawl_server_service::{Caller, Service, VERSION};
 use utoipa::ToSchema;
 
 use crate::api::ApiState;
+use crate::api::cluster::placement::FailureRisk;
 use crate::api::json;
 use crate::problem::Problem;
 
@@ -80,6 +81,11 @@ pub(crate) struct Health<'a> {
     incidents: Vec<HealthIncident>,
     /// The problems found. Empty if the node is healthy.
     findings: Vec<Finding>,
+    /// The risks that `/cluster/placement` gives, without their bytes. They do not affect `status`.
+    /// Empty if they were not ready in time.
+    risks: Vec<FailureRisk>,
+    /// Number of partitions that have yet to move into a copyset, or `null` if it is unknown.
+    partitions_outside_copysets: Option<usize>,
 }
 
 /// The response to a successful probe.
@@ -116,6 +122,8 @@ pub(crate) async fn health(
         timestamp: duration::rfc3339(duration::wall_now()),
         incidents: report.incidents().into_iter().map(HealthIncident::from).collect(),
         findings,
+        risks: report.placement.as_ref().map(FailureRisk::all_of).unwrap_or_default(),
+        partitions_outside_copysets: report.placement.as_ref().map(|it| it.outside_copysets),
     };
     Ok(match status {
         Level::Ok | Level::Warning => json(StatusCode::OK, &health),

@@ -420,6 +420,10 @@ routes! {
         GET => cluster::defaults::get_defaults, Monitor, None;
         PATCH => cluster::defaults::update_defaults, Admin, Some("defaults.update");
     }
+    "/cluster/placement" {
+        GET + query => cluster::placement::get_placement, Monitor, None;
+        PATCH => cluster::placement::update_placement, Admin, Some("placement.update");
+    }
 
     // Storage
     "/store" {

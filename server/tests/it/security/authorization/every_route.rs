@@ -156,6 +156,7 @@ impl Fixture {
             "/backups" | "/backups/{name}/restore" | "/store/archives/plan-restore" => json!({}),
             "/backup-schedules/{name}" => json!({"every": "1h"}),
             "/cluster/defaults" => json!({"retention": "30d"}),
+            "/cluster/placement" => json!({"copysets_per_node": 3}),
             "/ai/thresholds" => json!({"cpu_scale_up_threshold": 71}),
             "/auth/login" => json!({"username": "sample", "password": "a long password"}),
             "/auth/sso" => json!({

@@ -22,6 +22,7 @@ mod mqtt;
 mod object_store;
 mod owners;
 mod peer_security;
+mod placement;
 mod queues;
 mod quotas;
 mod repair;
@@ -198,11 +199,13 @@ pub(super) async fn snapshot(
             info.topics.clear();
         }
     }
+    let placement = service.placement().summary(&raft).await;
     let Metrics { cluster, router, storage, .. } = &gathered;
 
     let mut out = MetricWriter::default();
     out.node(state, &gathered, has_shards);
     out.cluster(cluster, service, caller, &raft)?;
+    out.placement(placement);
     if let Some(moves) = &moves {
         let help = "Leadership transfers that this node started to balance load";
         out.counter("sprawl_load_leader_moves", help, moves.leaders);
