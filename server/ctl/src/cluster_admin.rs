@@ -1,5 +1,5 @@
-//! `sprawlctl cluster`: removes nodes, rebalances partitions, sets defaults, and recovers from the
-//! loss of a quorum.
+//! `sprawlctl cluster`: removes nodes, rebalances partitions, shows the risks of their placement,
+//! sets defaults, and recovers from the loss of a quorum.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use reqwest::{Method, Url};
 
 use crate::client::Client;
 use crate::output::{Format, plain, row};
-use crate::{defaults, models, output, recover, show};
+use crate::{defaults, models, output, placement, recover, show};
 
 /// The subcommands of `cluster`.
 #[derive(Debug, Subcommand)]
@@ -31,6 +31,8 @@ pub(crate) enum Command {
     },
     /// Moves replicas and partition leadership to less loaded nodes, and shows the distribution
     Rebalance,
+    /// Shows the chance that a failure of several nodes loses data, or sets the number of copysets
+    Placement(placement::Arguments),
     /// Shows or changes the default settings of topics and consumer groups
     Defaults(Box<defaults::Arguments>),
     /// Rebuilds the cluster from one node's data directory after a majority of the voters is lost
@@ -59,6 +61,9 @@ pub(crate) async fn run(client: &Client, command: Command, format: Format) -> an
             (url.path().to_owned(), at_once)
         }
         Command::Rebalance => return rebalance(client, format).await,
+        Command::Placement(arguments) => {
+            return placement::run(&client.retrying(), arguments, format).await;
+        }
         Command::Defaults(arguments) => {
             return defaults::run(&client.retrying(), *arguments, format).await;
         }

@@ -36,6 +36,7 @@ mod mqtt;
 mod offsets;
 mod output;
 mod owners;
+mod placement;
 mod profiles;
 mod progress;
 mod publish;

@@ -41,6 +41,7 @@ mod monitoring;
 mod mqtt_listener;
 mod nodes;
 mod ordinary_input;
+mod placement;
 mod prediction;
 mod process;
 mod recording_proxy;

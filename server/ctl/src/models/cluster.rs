@@ -65,6 +65,29 @@ models! {
         configured: Vec<String>,
     }
 
+    /// The response of `/cluster/placement`.
+    struct ReplicaPlacement {
+        copysets_per_node: Option<u64>,
+        partitions_outside_copysets: Option<u64>,
+        risks: Vec<FailureRisk>,
+        replica_sets: Vec<Value>,
+    }
+
+    /// The consequences of a kind of failure.
+    struct FailureRisk {
+        failure: Option<String>,
+        failed_nodes: Option<u64>,
+        any_partition_lost: Option<f64>,
+        any_coordinator_lost: Option<f64>,
+        quorum_lost: Option<f64>,
+        too_few_nodes: Option<f64>,
+        mean_lost_partitions: Option<f64>,
+        worst_lost_partitions: Option<f64>,
+        mean_lost_bytes: Option<f64>,
+        worst_lost_bytes: Option<f64>,
+        sampled: bool,
+    }
+
     /// The response of `/dht`.
     struct Dht {
         topic_map: BTreeMap<String, Vec<Placement>>,

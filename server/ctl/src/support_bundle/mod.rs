@@ -32,6 +32,7 @@ const NODE_PATHS: &[&str] = &[
 const CLUSTER_PATHS: &[&str] = &[
     "/topics",
     "/dht",
+    "/cluster/placement",
     "/subscriptions",
     "/consumer-groups",
     "/offsets",
