@@ -283,6 +283,7 @@ scenario("the topology shows zones and nodes, and starts a rebalance", async () 
   await ui.submit();
   await ui.see(/already balanced|Rebalancing has started/);
   await row(/n3Healthyeu-west-c/).waitFor();
+  await row(/Any one zone/).waitFor();
   await row(/gRPC127\.0\.0\.1:\d+Off/).waitFor();
   await ui.page.getByLabel("Busiest links").getByText("n1 ↔ n2").waitFor();
   await ui.inspect("topology");

@@ -66,6 +66,22 @@ export interface Health {
   version: string;
   findings: Finding[];
   incidents: Incident[];
+  /** Nodes of release 0.3.0 send neither of these. */
+  risks?: FailureRisk[];
+  partitions_outside_copysets?: number | null;
+}
+
+/** The consequences of a kind of failure. Chances are from 0 to 1. */
+export interface FailureRisk {
+  failure: string;
+  failed_nodes: number;
+  any_partition_lost: number;
+  any_coordinator_lost: number;
+  quorum_lost: number;
+  too_few_nodes: number;
+  mean_lost_partitions: number;
+  worst_lost_partitions: number;
+  sampled: boolean;
 }
 
 export interface TopicSummary {

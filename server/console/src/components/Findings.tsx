@@ -13,6 +13,9 @@ const PAGES: Record<string, [section: string, label: string]> = {
   no_cluster_leader: ["topology", "Show the nodes"],
   partitions_leaderless: ["topology", "Show the nodes"],
   partitions_frozen: ["topology", "Show the nodes"],
+  partitions_stranded: ["topology", "Show the nodes"],
+  partitions_lost: ["topology", "Show the partitions"],
+  zones_uneven: ["topology", "Show the risks"],
   replicas_behind: ["topology", "Show the nodes"],
   messages_dropped: ["mqtt", "Show the sessions"],
   jobs_failed: ["jobs", "Show the jobs"],
@@ -31,7 +34,14 @@ const PAGES: Record<string, [section: string, label: string]> = {
 };
 
 /** The warnings that can make any page slow or incomplete. */
-const OUTAGES = ["nodes_down", "node_not_registered", "partitions_leaderless", "partitions_frozen"];
+const OUTAGES = [
+  "nodes_down",
+  "node_not_registered",
+  "partitions_leaderless",
+  "partitions_frozen",
+  "partitions_stranded",
+  "partitions_lost",
+];
 
 const isOutage = ({ code }: Incident) => OUTAGES.includes(code);
 const isCritical = ({ status }: Incident) => status === "critical";

@@ -21,6 +21,10 @@ export const compact = known((value) => short.format(value));
 export const rate = known((value) => `${short.format(value)}/s`);
 export const percent = known((value) => `${Number(value.toFixed(1))}%`);
 export const share = known((value) => `${Math.round(value * 100)}%`);
+/** Formats a probability. Only an impossible event gets 0%. */
+export const chance = known((value) =>
+  value > 0 && value < 1e-5 ? "<0.001%" : `${Number((value * 100).toPrecision(3))}%`,
+);
 export const millis = known((value) => `${value.toFixed(1)} ms`);
 
 const SIZE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];

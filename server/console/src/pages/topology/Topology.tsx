@@ -22,6 +22,7 @@ import { openDecommission, openRebalance } from "./actions";
 import { ClusterMap } from "./ClusterMap";
 import { Listeners } from "./Listeners";
 import { Memory } from "./Memory";
+import { Risks } from "./Risks";
 
 const PARTITIONS_LISTED_MAX = 8;
 
@@ -133,6 +134,7 @@ export function Topology() {
             <Card title="Nodes">
               <Nodes status={status} metrics={metrics.data} />
             </Card>
+            <Risks health={health} />
             <Listeners />
             <Memory />
           </>
