@@ -73,6 +73,7 @@ use compaction::CompactionJob;
 use encrypted::{ArchiveKeysStatus, EncryptedStore, NO_ROOT_KEY, is_encrypted_object};
 use error::ArchiveError;
 use health::StoreHealth;
+use metadata_backup::BackedUpPartitions;
 pub(crate) use metadata_backup::MetadataUploader;
 use metered::MeteredStore;
 pub use metered::RequestCounts;
@@ -172,6 +173,8 @@ pub struct ArchiveClient {
     store_marker: Arc<StoreMarkerCache>,
     /// Cached results of node marker checks.
     node_markers: Arc<NodeMarkerCache>,
+    /// The partitions whose states need no upload of the metadata first.
+    backed_up: Arc<BackedUpPartitions>,
     /// Objects that recent reads found missing or corrupt.
     read_failures: Arc<ReadFailures>,
     health: Arc<StoreHealth>,
@@ -271,6 +274,7 @@ impl ArchiveClient {
             view,
             store_marker: Arc::default(),
             node_markers: Arc::default(),
+            backed_up: Arc::default(),
             read_failures: Arc::default(),
             health: StoreHealth::new(),
             partial_transactions: Arc::default(),
@@ -365,6 +369,7 @@ impl ArchiveClient {
                 self.remove(names.collect()).await.map(|()| ArchiveDone::Done)
             }
             ArchiveWork::Keep { origin, state, before } => {
+                self.ensure_metadata_of(cluster, partition).await?;
                 // Keep the states of earlier lineages: they may be newer than this lineage knows.
                 let first = Origin { epoch: origin.epoch.line(), index: EntryIndex(0), ..origin };
                 let older = before

@@ -164,6 +164,9 @@ async fn restore_and_compare(
         Ok(None) => return Some(format!("the archive has no metadata of cluster {before}")),
         Err(error) => return Some(format!("failed to read the archived metadata: {error}")),
     };
+    if let Some(id) = archived.keys().find(|id| !view.partitions.contains_key(*id)) {
+        return Some(format!("partition {id} has a restore point, but no archived metadata"));
+    }
     let is_workload = |name: &str| name.starts_with("mail.") || name.starts_with("groups.");
     for topic in view.topics.values().filter(|topic| is_workload(topic.name.as_str())) {
         let archived_topic = match archive.archived_topic(&view, topic).await {
