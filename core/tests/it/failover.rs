@@ -3,6 +3,7 @@
 
 mod balance;
 mod change_summary;
+mod copysets;
 mod load;
 mod sizes;
 

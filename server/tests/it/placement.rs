@@ -59,7 +59,7 @@ fn sprawlctl_shows_the_risks_and_sets_the_number_of_copysets() {
     assert_eq!(shown["copysets_per_node"], 4);
 
     for (flags, error) in [
-        ("--copysets-per-node 17", "copysets_per_node: must be from 0 to 16"),
+        ("--copysets-per-node 9", "copysets_per_node: must be from 0 to 8"),
         ("--copysets-per-node 1 --failed-nodes 2", "failed_nodes: must be from 1 to"),
     ] {
         let output = placement(flags);

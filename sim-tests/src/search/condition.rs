@@ -46,6 +46,7 @@ const NODE_CONDITIONS: Conditions<NodePlan> = &[
 const CLUSTER_CONDITIONS: Conditions<ClusterPlan> = &[
     ("few-nodes", |plan| (3..=5).contains(&plan.starts_ms.len())),
     ("spare-nodes", |plan| (4..=7).contains(&plan.starts_ms.len())),
+    ("copysets", |plan| (6..=9).contains(&plan.starts_ms.len())),
     ("zones", |plan| plan.zones > 1),
     ("snapshots", |plan| plan.snapshot_entries <= 16),
     ("cut-off-nodes", |plan| plan.lasting.iter().any(|fault| fault.cuts_nodes_off())),

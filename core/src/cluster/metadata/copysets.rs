@@ -56,7 +56,7 @@ impl Settings {
     /// the replicas of users' topics may be on any nodes.
     #[must_use]
     pub fn copysets_per_node(&self) -> u32 {
-        let count = self.number(PER_NODE).unwrap_or(COPYSETS_PER_NODE_DEFAULT.into());
+        let count = self.cluster_number(PER_NODE).unwrap_or(COPYSETS_PER_NODE_DEFAULT.into());
         count.min(COPYSETS_PER_NODE_MAX.into()) as u32
     }
 
@@ -68,7 +68,7 @@ impl Settings {
 
     /// Returns the hash of the nodes for which the stored copysets were planned.
     pub(crate) fn copysets_basis(&self) -> Option<u64> {
-        self.number(BASIS)
+        self.cluster_number(BASIS)
     }
 
     /// Updates the index of copysets after a setting has changed.
@@ -83,7 +83,7 @@ impl Settings {
         }
     }
 
-    fn number(&self, name: &str) -> Option<u64> {
+    fn cluster_number(&self, name: &str) -> Option<u64> {
         let value = &**self.get(&key(name))?;
         if let SettingValue::Number(number) = value { Some(*number) } else { None }
     }

@@ -110,11 +110,15 @@ impl Cluster {
         for _ in 0..400 {
             self.harness.failover.report_load(&report(rates, &Rates::new()), self.harness.now);
             self.tick();
-            if !self.harness.view.settings.is_empty() {
+            if self.has_pins() {
                 return Pins::of(&self.harness.view);
             }
         }
         panic!("nothing was pinned");
+    }
+
+    fn has_pins(&self) -> bool {
+        Pins::of(&self.harness.view) != Pins::default()
     }
 
     fn moves(&self) -> LoadMoves {
@@ -145,6 +149,9 @@ impl Cluster {
     fn assert_balanced(&self, rates: &Rates) {
         let skew = self.skew(rates);
         assert!(skew.iter().all(|ratio| *ratio < TARGET), "led and replicated: {skew:?}");
+        let view = &self.harness.view;
+        let mut settled = view.partitions.values().filter(|one| one.replicas.len() == 3);
+        assert!(settled.all(|one| !view.is_outside_copysets(one)));
     }
 
     /// Asserts that the metadata does not change while `during` runs.
@@ -331,7 +338,7 @@ fn counts_return_when_pins_are_released() {
         let (mut cluster, _) = Cluster::balanced();
         release(&mut cluster);
         cluster.run(120, || None);
-        assert!(cluster.harness.view.settings.is_empty() && is_even(&cluster.harness.view));
+        assert!(!cluster.has_pins() && is_even(&cluster.harness.view));
     }
 }
 
@@ -380,7 +387,7 @@ fn quiet_cluster_releases_pins_only_after_a_change_of_nodes_or_controller() {
         cluster.run(50, idle);
         assert!(!Pins::of(&cluster.harness.view).partitions.is_empty());
         cluster.run(300, idle);
-        assert!(cluster.harness.view.settings.is_empty() && is_even(&cluster.harness.view));
+        assert!(!cluster.has_pins() && is_even(&cluster.harness.view));
     }
 }
 

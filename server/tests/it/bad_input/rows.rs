@@ -249,7 +249,7 @@ const FIELDS: [FieldCase; 65] = [
     ("POST", "/cluster/leave", "", "", 409, "the last node"),
     ("GET", "/cluster/placement", "?failed_nodes=0", "", 422, "failed_nodes: must be from 1"),
     ("GET", "/cluster/placement", "?failed_nodes=x", "", 400, "failed_nodes: 'x' is not"),
-    ("PATCH", "/cluster/placement", "", r#"{"copysets_per_node":17}"#, 422, "from 0 to 16"),
+    ("PATCH", "/cluster/placement", "", r#"{"copysets_per_node":9}"#, 422, "from 0 to 8"),
     ("GET", "/clients", "?limit=0", "", 422, "limit"),
     ("GET", "/clients", "?protocol=amqp", "", 422, "protocol"),
     ("GET", "/clients", "?address=10.0.0.0/33", "", 422, "address"),

@@ -287,6 +287,8 @@ pub(super) const BUGS: &[PlantedBug] = &[
     cluster("lost-copies-stay-lost", "P4a", "CopiesAreMade", &["few-nodes", "wipe"]),
     // Replicas that had to share a zone are not moved when another zone becomes available.
     cluster("crowded-zones-stay", "C9", "CopiesAreSpread", &["spare-nodes", "zones"]),
+    // Partitions that were placed before the copysets changed stay where they are.
+    cluster("scattered-replicas-stay", "C12", "CopiesAreSpread", &["copysets"]),
     // A partition stays frozen, and commits nothing, even after all its ISR members are live again.
     cluster("frozen-for-good", "P4a", "WritableWithin", &["few-nodes"]).gate(Partitions),
     // A Raft voter forgets its vote on restart.

@@ -120,7 +120,7 @@ pub(crate) struct PlacementChange {
     /// rarer but larger, and fewer nodes share the work of a failed one. 0 places replicas on any
     /// nodes.
     #[serde(default, deserialize_with = "integer::optional")]
-    #[schema(minimum = 0, maximum = 16)]
+    #[schema(minimum = 0, maximum = 8)]
     copysets_per_node: Option<u32>,
 }
 

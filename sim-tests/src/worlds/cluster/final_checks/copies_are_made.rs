@@ -1,20 +1,27 @@
 //! CopiesAreMade: each partition has exactly its configured number of replicas.
 //!
 //! CopiesAreSpread: no zone has two more replicas of a partition than a zone that could take
-//! another. With a single zone, the replica counts of any two nodes differ by at most one.
-//! Partitions that are placed by load do not count.
+//! another, and each partition is on one of its copysets. With a single zone, the replica counts of
+//! any two nodes differ by at most one; with copysets, none is far above the mean. Partitions that
+//! are placed by load do not count.
 
 use std::sync::Arc;
 
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{Partition, Pins, View};
-use sprawl_core::cluster::placement::Candidates;
+use sprawl_core::cluster::placement::{COPYSET_NODES_MIN, Candidates};
 use sprawl_core::ids::DiskId;
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 
 use super::{CONVERGE_LIMIT, running_nodes, wait_until};
 use crate::invariants::wording;
 use crate::worlds::cluster::messaging;
 use crate::worlds::cluster::world::World;
+
+/// With copysets, the most replicas of users' topics on a node: a percentage of the mean, and a few
+/// more, because a partition moves to several nodes at once.
+const SKEW_PERCENT_MAX: usize = 120;
+const ROUNDING_REPLICAS: usize = 2;
 
 /// Waits until CopiesAreMade and CopiesAreSpread hold. Returns whether all partitions are fully
 /// replicated.
@@ -63,6 +70,9 @@ fn imbalance(world: &World) -> Option<String> {
     let unpinned =
         |disk: &DiskId| view.partitions.held_by(*disk).filter(|one| !pins.contains(one.id)).count();
     let held: Vec<usize> = view.nodes.keys().map(unpinned).collect();
+    if let Some(detail) = copyset_violation(world, &view) {
+        return Some(detail);
+    }
     if world.plan.zones > 1 {
         let places = Candidates::of(&view);
         let once_full = world.observer.disks_once_full();
@@ -80,8 +90,34 @@ fn imbalance(world: &World) -> Option<String> {
             ))
         });
     }
-    let uneven = held.iter().max()? - held.iter().min()? > 1;
+    let uneven = if view.settings.copysets().is_empty() {
+        held.iter().max()? - held.iter().min()? > 1
+    } else {
+        let limit = held.iter().sum::<usize>() * SKEW_PERCENT_MAX / 100 / held.len();
+        view.nodes.keys().any(|disk| {
+            let counted = view.partitions.held_by(*disk).filter(|one| !pins.contains(one.id));
+            counted.filter(|one| !one.topic.is_internal()).count() > limit + ROUNDING_REPLICAS
+        })
+    };
     uneven.then(|| format!("the nodes hold {} replicas", wording::list(&held)))
+}
+
+/// Describes missing copysets, or a partition that could be on one of its sets and is not.
+fn copyset_violation(world: &World, view: &View) -> Option<String> {
+    let nodes = view.nodes.values().filter(|node| node.takes_partitions()).count();
+    let is_due = nodes >= COPYSET_NODES_MIN && view.level >= SAFE_DEFAULTS_LEVEL;
+    if is_due && view.settings.copysets().is_empty() {
+        return Some(format!("{nodes} nodes have no copysets"));
+    }
+    let once_full = world.observer.disks_once_full();
+    let has_space = |disks: &[DiskId]| !disks.iter().any(|disk| once_full.contains(disk));
+    let stray = view.partitions.values().find(|one| {
+        view.is_outside_copysets(one)
+            && has_space(&one.replicas)
+            && view.copysets_of(one).iter().any(|set| has_space(set))
+    })?;
+    let replicas = wording::list(&stray.replicas);
+    Some(format!("'{}' ({}) is on {replicas}, which is no copyset", stray.topic, stray.id))
 }
 
 pub(super) fn first_under_replicated(world: &World) -> Option<Partition> {

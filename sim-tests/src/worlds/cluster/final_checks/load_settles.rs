@@ -9,6 +9,7 @@ use sprawl_core::cluster::controller::{
 };
 use sprawl_core::cluster::event::ControlRequest;
 use sprawl_core::cluster::metadata::{Partition, View};
+use sprawl_core::cluster::placement::Move;
 use sprawl_core::ids::{DiskId, PartitionId};
 
 use super::copies_are_made::first_under_replicated;
@@ -76,23 +77,30 @@ fn placement(world: &World) -> Placement {
 /// can exceed a node's share, so the mean is not always within reach.
 fn missed_move(view: &View) -> Option<String> {
     let zone = |disk: &DiskId| view.nodes.get(disk).map(|node| &node.zone);
-    let transfers = |one: &Partition| one.replicas.iter().map(|to| (one.leader, *to)).collect();
+    let step = |one: &Partition, from, to| vec![Move { partition: one.id, from, to }];
+    let transfers =
+        |one: &Partition| one.replicas.iter().map(|to| step(one, one.leader, *to)).collect();
     let replica_moves = |one: &Partition| {
+        let sets = view.copysets_of(one);
+        if !sets.is_empty() {
+            return sets.iter().map(|set| Move::between(one.id, &one.replicas, set)).collect();
+        }
         let followers = one.replicas.iter().filter(|disk| **disk != one.leader);
         let moves = followers.flat_map(|from| view.nodes.keys().map(move |to| (*from, *to)));
-        moves.filter(|(from, to)| !one.replicas.contains(to) && zone(from) == zone(to)).collect()
+        let moves = moves.filter(|(from, to)| !one.replicas.contains(to) && zone(from) == zone(to));
+        moves.map(|(from, to)| step(one, from, to)).collect()
     };
     useful_move(view, "led", &|one| vec![one.leader], &transfers)
         .or_else(|| useful_move(view, "replicated", &|one| one.replicas.clone(), &replica_moves))
 }
 
-/// Searches `moves` for one that leaves its target well below where its overloaded source was.
-/// All simulated nodes have the same capacity.
+/// Searches `moves` for a group that relieves an overloaded node, and leaves all of its targets well
+/// below where any of its sources was. All simulated nodes have the same capacity.
 fn useful_move(
     view: &View,
     kind: &str,
     carriers: &dyn Fn(&Partition) -> Vec<DiskId>,
-    moves: &dyn Fn(&Partition) -> Vec<(DiskId, DiskId)>,
+    moves: &dyn Fn(&Partition) -> Vec<Vec<Move>>,
 ) -> Option<String> {
     let mut loads: BTreeMap<DiskId, u64> = view.nodes.keys().map(|disk| (*disk, 0)).collect();
     for partition in view.partitions.values() {
@@ -105,11 +113,15 @@ fn useful_move(
         let id = partition.id;
         let rate = steady_rate(partition.id);
         let load = |disk: &DiskId| loads.get(disk).copied().unwrap_or(0);
-        let is_useful = |(from, to): &(DiskId, DiskId)| {
-            load(from) * 100 > mean * OVERLOAD_PERCENT
-                && load(to) + rate + (rate / 5).max(mean / 20) < load(from)
+        let is_useful = |moves: &Vec<Move>| {
+            let sources = || moves.iter().map(|step| load(&step.from));
+            let target = moves.iter().map(|step| load(&step.to)).max().unwrap_or(0);
+            sources().any(|source| source * 100 > mean * OVERLOAD_PERCENT)
+                && sources().all(|source| target + rate + (rate / 5).max(mean / 20) < source)
         };
-        let (from, to) = moves(partition).into_iter().find(is_useful)?;
+        let moves = moves(partition).into_iter().find(is_useful)?;
+        let from = wording::list(moves.iter().map(|step| step.from));
+        let to = wording::list(moves.iter().map(|step| step.to));
         let all = wording::list(loads.iter().map(|(disk, load)| format!("{load} B/s on {disk}")));
         Some(format!(
             "partition {id} ({rate} B/s) should move from {from} to {to}; the {kind} load is {all}"

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{Pins, View};
+use sprawl_core::cluster::metadata::{Partition, Pins, View};
+use sprawl_core::cluster::placement::Move;
 use sprawl_core::ids::{DiskId, PartitionId};
 
 use super::copies_are_made::{first_moving, first_under_replicated};
@@ -25,7 +26,8 @@ struct Holdings<'a> {
     disk: DiskId,
     zone: &'a str,
     bytes: u64,
-    /// The sizes of the replicas that may move. Traffic has placed the others.
+    /// The sizes of the replicas that may move alone. Traffic has placed the others, or they move
+    /// with their whole copyset.
     movable: BTreeMap<PartitionId, u64>,
 }
 
@@ -42,7 +44,8 @@ pub(super) async fn await_balance(world: &mut World) {
     let is_draining = view.nodes.values().any(|node| node.leaving.is_some());
     if !is_draining
         && first_under_replicated(world).is_none()
-        && let Some(detail) = missed_exchange(&holdings(&view))
+        && let Some(detail) =
+            missed_exchange(&holdings(&view)).or_else(|| missed_set_exchange(&view))
     {
         world.findings.violated("StoredBytesSettle", detail);
     }
@@ -71,6 +74,8 @@ fn replicas(world: &World) -> BTreeMap<PartitionId, Vec<DiskId>> {
 
 fn holdings(view: &View) -> Vec<Holdings<'_>> {
     let pins = Pins::of(view);
+    let moves_alone =
+        |id: PartitionId| !pins.contains(id) && view.copysets_of(&view.partitions[&id]).is_empty();
     let mut all = Vec::new();
     for (&disk, node) in view.nodes.iter() {
         let sizes = || view.partitions.held_by(disk).map(|one| (one.id, steady_size(one.id)));
@@ -78,7 +83,7 @@ fn holdings(view: &View) -> Vec<Holdings<'_>> {
             disk,
             zone: &node.zone,
             bytes: sizes().map(|(_, size)| size).sum(),
-            movable: sizes().filter(|(id, _)| !pins.contains(*id)).collect(),
+            movable: sizes().filter(|(id, _)| moves_alone(*id)).collect(),
         });
     }
     all
@@ -87,11 +92,7 @@ fn holdings(view: &View) -> Vec<Holdings<'_>> {
 /// Describes an exchange that would clearly relieve a node, with the emptiest one of its zone. With
 /// few partitions, the mean is not always within reach. All simulated nodes have the same capacity.
 fn missed_exchange(nodes: &[Holdings<'_>]) -> Option<String> {
-    let mean = nodes.iter().map(|node| node.bytes).sum::<u64>() / nodes.len().max(1) as u64;
-    let mut overloaded = nodes.iter().filter(|node| node.bytes * 100 > mean * OVERLOAD_PERCENT);
-    overloaded.find_map(|from| {
-        let neighbours = nodes.iter().filter(|node| node.zone == from.zone && node.bytes < mean);
-        let to = neighbours.min_by_key(|node| node.bytes)?;
+    uneven_pairs(nodes).find_map(|[from, to]| {
         let (small, small_size) = only_on(to, from).min_by_key(|(_, size)| *size)?;
         let useful = 2 * small_size..=(from.bytes - to.bytes) / 2;
         let (large, large_size) = only_on(from, to).find(|(_, size)| useful.contains(size))?;
@@ -100,6 +101,48 @@ fn missed_exchange(nodes: &[Holdings<'_>]) -> Option<String> {
              {small} ({small_size} B)",
             from.disk, from.bytes, to.disk, to.bytes
         ))
+    })
+}
+
+/// Describes two partitions that would clearly relieve a node by exchanging their copysets.
+fn missed_set_exchange(view: &View) -> Option<String> {
+    let pins = Pins::of(view);
+    let nodes = holdings(view);
+    let bytes = |disk| nodes.iter().find(|node| node.disk == disk).map_or(0, |node| node.bytes);
+    let only_on = |node: DiskId, other: DiskId| {
+        let held = view.partitions.held_by(node).filter(|one| !one.replicas.contains(&other));
+        let in_sets =
+            held.filter(|it| !view.copysets_of(it).is_empty() && !view.is_outside_copysets(it));
+        Vec::from_iter(in_sets.filter(|one| !pins.contains(one.id)))
+    };
+    let kind = |one: &Partition| view.copyset_kind(&one.topic, &one.config);
+    for [from, to] in uneven_pairs(&nodes) {
+        for large in only_on(from.disk, to.disk) {
+            for small in only_on(to.disk, from.disk) {
+                let moves = Move::between(large.id, &large.replicas, &small.replicas);
+                let source = moves.iter().map(|step| bytes(step.from)).min().unwrap_or(0);
+                let target = moves.iter().map(|step| bytes(step.to)).max().unwrap_or(0);
+                let useful = 2 * steady_size(small.id)..=source.saturating_sub(target) / 2;
+                if kind(large) == kind(small) && useful.contains(&steady_size(large.id)) {
+                    return Some(format!(
+                        "partition {} on {} ({} B) should exchange its copyset with partition {} \
+                         on {} ({} B)",
+                        large.id, from.disk, from.bytes, small.id, to.disk, to.bytes
+                    ));
+                }
+            }
+        }
+    }
+    None
+}
+
+/// Returns each overloaded node with the emptiest one of its zone, if that is below the mean.
+fn uneven_pairs<'a>(nodes: &'a [Holdings<'a>]) -> impl Iterator<Item = [&'a Holdings<'a>; 2]> {
+    let mean = nodes.iter().map(|node| node.bytes).sum::<u64>() / nodes.len().max(1) as u64;
+    let overloaded = nodes.iter().filter(move |node| node.bytes * 100 > mean * OVERLOAD_PERCENT);
+    overloaded.filter_map(move |from| {
+        let neighbours = nodes.iter().filter(|node| node.zone == from.zone && node.bytes < mean);
+        Some([from, neighbours.min_by_key(|node| node.bytes)?])
     })
 }
 
