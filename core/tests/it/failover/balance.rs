@@ -23,13 +23,15 @@ impl Harness {
             .collect()
     }
 
-    /// Adds every new replica on a disk with free space to the ISR, as its leader would after
+    /// Adds every new replica on a live node with free space to the ISR, as its leader would after
     /// catch-up.
     pub(super) fn catch_up(&mut self) {
         for partition in self.view.partitions.values().cloned().collect::<Vec<_>>() {
             let Partition { id, epoch, version, leader, .. } = *partition;
             let joining = |disk: &&DiskId| {
-                partition.member(**disk).is_none() && !self.view.nodes.is_full(**disk)
+                partition.member(**disk).is_none()
+                    && self.view.nodes.is_up(**disk)
+                    && !self.view.nodes.is_full(**disk)
             };
             let joining = partition.replicas.iter().filter(joining);
             let state = IsrState::Whole;

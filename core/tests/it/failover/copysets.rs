@@ -168,6 +168,7 @@ impl Cluster {
             assert_eq!(self.harness.view.partitions.count_held_by(disk), 0);
             self.harness.commit(&Change::Retire { disk, boot: Boot(1) });
         }
+        self.settle();
     }
 }
 
@@ -332,5 +333,7 @@ fn new_node_relieves_full_disks_although_no_set_is_usable() {
     (1..=6).for_each(|disk| cluster.harness.set_full(disk, true));
     cluster.join(ZONES[0]);
     cluster.run(60);
-    assert!(cluster.harness.view.partitions.count_held_by(DiskId(7)) >= 10);
+    let loads = cluster.harness.loads();
+    // Nodes 1 and 4 share its zone, and shed replicas until they are below the mean of 135 / 7.
+    assert!(loads[0].0 <= 19 && loads[3].0 <= 19, "{loads:?}");
 }

@@ -44,12 +44,14 @@ impl Cluster {
             harness.commit(&Change::Register(node));
         }
         harness.commit(&Change::Raise { level: FEATURE_LEVEL });
+        harness.failover.clear();
+        // The controller stores the copysets.
+        harness.tick(Duration::ZERO);
         for topic in 0..topics {
             let name = format!("t{topic}").parse().expect("a valid name");
             let config = TopicConfig { replication, ..TopicConfig::default() };
             harness.view.apply(harness.view.version.next(), &Change::create_topic(name, config));
         }
-        harness.failover.clear();
         harness.set_all_log_ends();
         let mut cluster = Self { harness, transfers: BTreeMap::new(), elapsed: Duration::ZERO };
         cluster.run(60, || None);

@@ -302,6 +302,7 @@ impl Balancer {
             moves.retain(|moves| budget.try_start(moves));
         }
         if sizes.is_some() || !elector.copysets.is_empty() {
+            self.load.on_replica_moves(elector, &moves.concat(), now);
             return with_fixed_sources(moves);
         }
         moves.concat().iter().map(|step| (step.partition, Preference::adding(step.to))).collect()

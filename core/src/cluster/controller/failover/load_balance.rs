@@ -52,6 +52,8 @@ const STEP_INTERVAL: Duration = Duration::from_secs(2);
 const STAGED_WAIT: Duration = Duration::from_secs(5);
 /// A partition is busy if its demand is at least a node's mean demand divided by this.
 const BUSY_DIVISOR: u64 = 500;
+/// A partition is light if its demand is at most a node's mean led load divided by this.
+const LIGHT_DIVISOR: u64 = 10;
 
 /// The nodes that may get more load.
 pub(super) struct Targets<'a> {
@@ -153,6 +155,17 @@ impl LoadBalancer {
     /// Notes an operator's request for a rebalance.
     pub(super) fn expedite(&mut self) {
         self.is_requested = true;
+    }
+
+    /// Notes replica moves that start now. A pinned partition whose leader's replica moves gets a
+    /// new leader once the copies are complete, and that one is not to be moved again soon.
+    pub(super) fn on_replica_moves(&mut self, elector: &Elector<'_>, moves: &[Move], now: Time) {
+        for Move { partition, from, .. } in moves {
+            let is_leader = elector.view.partitions[partition].leader == *from;
+            if is_leader && elector.pins.contains(*partition) {
+                self.leader_cooldowns.insert(*partition, now + LOAD_REPLICA_COOLDOWN);
+            }
+        }
     }
 
     /// Runs a step if one is due, and returns the moves to start now.
@@ -271,14 +284,18 @@ impl LoadBalancer {
         let is_copying = |one: &Partition| elector.has_leader(one) && elector.is_unhealthy(one);
         let copying = view.partitions.values().filter(|one| is_copying(one));
         let limit = LOAD_REPLICA_MOVES_MAX - copying.take(LOAD_REPLICA_MOVES_MAX).count();
+        let rates = self.demand.rates(now);
+        let light_max = led.mean() / LIGHT_DIVISOR;
         let new_holders = |one: &Partition, from| {
             if self.replica_cooldowns.contains_key(&one.id) {
                 return Vec::new();
             }
-            // The leader stays where it is, unless it has the only replica or leaves a copyset.
+            // The leader stays where it is, unless it has the only replica, or leaves a copyset
+            // with too little traffic to upset the led load.
             let has_sets = !elector.copysets.of(elector.kind(one)).is_empty();
-            let may_move_leader =
-                one.replicas.len() == 1 || has_sets && !self.leader_cooldowns.contains_key(&one.id);
+            let is_light = rates.and_then(|rates| rates.get(&one.id)) <= Some(&light_max);
+            let may_move_leader = one.replicas.len() == 1
+                || has_sets && is_light && !self.leader_cooldowns.contains_key(&one.id);
             replica_options(elector, &candidates, targets, one, from, may_move_leader)
         };
         let replicas = replicated.shed(&holders, &mut movable, &new_holders, limit);
@@ -334,13 +351,9 @@ impl LoadBalancer {
                 continue;
             }
             let id = moves[0].partition;
-            let partition = &elector.view.partitions[&id];
             self.started.replicas += 1;
             self.replica_cooldowns.insert(id, now + LOAD_REPLICA_COOLDOWN);
-            if moves.iter().any(|step| step.from == partition.leader) {
-                // The leadership moves too, once the copies are complete.
-                self.leader_cooldowns.insert(id, now + LOAD_REPLICA_COOLDOWN);
-            }
+            self.on_replica_moves(elector, &moves, now);
             preferences.insert(id, Preference::moving(moves));
         }
         preferences

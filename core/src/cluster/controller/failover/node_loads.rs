@@ -133,6 +133,11 @@ impl NodeLoads {
         }
     }
 
+    /// Returns the mean load of a node, in bytes per second.
+    pub(super) fn mean(&self) -> u64 {
+        self.bytes / self.nodes.len().max(1) as u64
+    }
+
     /// Plans the moves of up to `limit` partitions that reduce `imbalance`, from the most loaded
     /// node first. Partitions that get moves are removed from `movable`.
     pub(super) fn shed(

@@ -83,7 +83,8 @@ fn missed_move(view: &View) -> Option<String> {
     let replica_moves = |one: &Partition| {
         let sets = view.copysets_of(one);
         if !sets.is_empty() {
-            return sets.iter().map(|set| Move::between(one.id, &one.replicas, set)).collect();
+            let with_leader = sets.iter().filter(|set| set.contains(&one.leader));
+            return with_leader.map(|set| Move::between(one.id, &one.replicas, set)).collect();
         }
         let followers = one.replicas.iter().filter(|disk| **disk != one.leader);
         let moves = followers.flat_map(|from| view.nodes.keys().map(move |to| (*from, *to)));
