@@ -294,7 +294,10 @@ impl Balancer {
         if moves.is_empty() && !self.full.is_empty() {
             moves = self.spread_beside_full_disks(elector, all_nodes.clone(), limit);
         }
-        if moves.is_empty() && moving == 0 {
+        // A partition can move once it has dropped a dead replica, which changes no count.
+        let has_surplus =
+            |one: &Arc<Partition>| one.replicas.len() > view.replicas_wanted(&one.config);
+        if moves.is_empty() && moving == 0 && !view.partitions.values().any(has_surplus) {
             self.stuck = held.collect();
         }
         if let Some(sizes) = sizes {
