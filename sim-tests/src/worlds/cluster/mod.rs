@@ -73,8 +73,8 @@ pub(crate) use event::CLASSES;
 pub(crate) use event::classes;
 pub(crate) use http_api::{HTTP_EVENTS, HttpOptions};
 pub(crate) use mass_failure::{
-    Feature as ProbedFeature, Layout, MassFailurePlan, MassFailureStats, OUTAGE_LIMIT, Placement,
-    Recovery, Scenario, Survivors,
+    COORDINATOR_TOPICS, Feature as ProbedFeature, Layout, MassFailurePlan, MassFailureStats,
+    OUTAGE_LIMIT, Recovery, Scenario, Survivors, coordinator_replicas, even_zones, machine_zones,
 };
 use messaging::SubscriberCounts;
 use observer::ClusterObserver;

@@ -82,6 +82,9 @@ pub(crate) struct ClusterPlan {
     pub(crate) starts_ms: Vec<u64>,
     /// Number of zones that the nodes are spread over.
     pub(crate) zones: u32,
+    /// The zones of the first machines. The others take turns among the zones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) machine_zones: Vec<usize>,
     /// Number of shards of each node.
     #[serde(default = "one_shard")]
     pub(crate) shards: u16,
@@ -257,6 +260,7 @@ impl ClusterPlan {
             seed,
             starts_ms,
             zones,
+            machine_zones: Vec::new(),
             shards: one_shard(),
             snapshot_entries,
             cache_bytes: knobs.pick(&[1, 1_000, CACHE_BYTES, CACHE_BYTES]),
@@ -495,6 +499,11 @@ impl ClusterPlan {
             "/connectors/pause_ms",
         ],
     };
+
+    /// Returns the number of a machine's zone.
+    pub(crate) fn zone_of(&self, machine: usize) -> usize {
+        self.machine_zones.get(machine).copied().unwrap_or(machine % self.zones.max(1) as usize)
+    }
 
     /// Checks that this build can run the plan.
     pub(crate) fn validate(&self) -> anyhow::Result<()> {

@@ -115,10 +115,9 @@ fn network(plan: &ClusterPlan) -> SimNetwork {
 /// Divides the latency between the initial machines of one zone by four, until the faults heal.
 fn shorten_links_within_zones(net: &SimNetwork, plan: &ClusterPlan) {
     let count = plan.starts_ms.len();
-    let zones = plan.zones.max(1) as usize;
     let (min, max) = plan.link.latency_us;
     let pairs = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
-    for (from, to) in pairs.filter(|(from, to)| from % zones == to % zones) {
+    for (from, to) in pairs.filter(|(from, to)| plan.zone_of(*from) == plan.zone_of(*to)) {
         let from = super::machine::ip(from);
         let to = super::machine::ip(to);
         net.set(from, to, |link| link.latency_us = (min / 4, max / 4));

@@ -57,7 +57,7 @@ impl Machine {
         let alone = Cluster::alone(address, (address.ip(), HTTP_PORT).into());
         let cluster = Cluster {
             seeds,
-            zone: format!("z{}", self.number % self.plan.zones.max(1) as usize),
+            zone: format!("z{}", self.plan.zone_of(self.number)),
             snapshot_entries: self.plan.snapshot_entries,
             compresses: self.plan.compresses,
             level: if self.is_old() { OLDEST_LEVEL } else { FEATURE_LEVEL },

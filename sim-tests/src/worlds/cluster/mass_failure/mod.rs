@@ -7,6 +7,7 @@
 //! stay writable.
 
 pub(super) mod core_only;
+mod placement;
 mod plan;
 mod probes;
 mod recovery;
@@ -19,14 +20,16 @@ use std::time::Duration;
 
 use sprawl_core::broker::request::Response;
 use sprawl_core::cluster::metadata::Partition;
+use sprawl_core::cluster::risk::ClusterDescription;
 use sprawl_core::ids::{Offset, TopicName};
 
-pub(crate) use plan::{Layout, MassFailurePlan, Scenario};
+pub(crate) use placement::{COORDINATOR_TOPICS, coordinator_replicas};
+pub(crate) use plan::{Layout, MassFailurePlan, Scenario, even_zones, machine_zones};
 pub(crate) use probes::{Feature, Recovery};
 pub(super) use probes::{Probe, name_for_coordinator, partition};
 use probes::{Probes, SETTLE_LIMIT};
 use survivors::Damage;
-pub(crate) use survivors::{OUTAGE_LIMIT, Placement, Survivors};
+pub(crate) use survivors::{OUTAGE_LIMIT, Survivors};
 use writers::Writers;
 
 use super::final_checks::{running_nodes, under_replicated, wait_until};
@@ -64,8 +67,8 @@ pub(crate) struct MassFailureStats {
     pub(crate) recoveries: Vec<(Feature, Recovery)>,
     /// Time until all partitions were fully replicated again, if the failure was permanent.
     pub(crate) restored_after: Option<Duration>,
-    /// The placement just before the failure, if the run got that far.
-    pub(crate) placement: Option<Placement>,
+    /// The settled placement just before the failure, if the run got that far.
+    pub(crate) placement: Option<ClusterDescription>,
 }
 
 impl MassFailureStats {
@@ -106,7 +109,7 @@ async fn execute(
     if setup::start_clients(world, plan, clients).await.is_none() {
         return;
     }
-    stats.placement = Some(Placement::of(world, &written_topics(plan)));
+    stats.placement = Some(check_placement(world));
     let damage = Damage::of(world, plan);
     let struck = world.began.elapsed();
     clients.writers.on_failure();
@@ -122,6 +125,7 @@ async fn execute(
     if !damage.has_quorum && plan.is_permanent() {
         recovery::recover(world).await;
     } else {
+        await_second_copies(world, &damage, struck).await;
         let after = await_rereplication(world, plan, &damage, struck).await;
         // Restarted machines catch up long before this point, so the time would be meaningless.
         stats.restored_after = if plan.is_permanent() { after } else { None };
@@ -133,6 +137,14 @@ async fn execute(
 
 fn written_topics(plan: &MassFailurePlan) -> BTreeSet<TopicName> {
     (0..plan.partitions).map(topic).collect()
+}
+
+/// Checks the placement that the failure will meet, and describes it.
+fn check_placement(world: &World) -> ClusterDescription {
+    let view = world.observer.newest_view();
+    placement::check_coordinators(&world.findings, &view);
+    let voters = world.observer.voters().pop().unwrap_or_default();
+    ClusterDescription::of(&view, &voters, None)
 }
 
 fn inject_failure(world: &World, plan: &MassFailurePlan) {
@@ -203,8 +215,18 @@ fn check_writers(
     }
 }
 
-/// Checks CopiesAreMade: all surviving partitions are fully replicated again, if enough nodes
-/// remain for all of them. Returns the time since the failure.
+/// Checks LastCopyIsRepaired.
+async fn await_second_copies(world: &mut World, damage: &Damage, struck: Duration) {
+    let are_made = |world: &World| {
+        let view = world.observer.newest_view();
+        placement::last_copy(&view, damage).is_none()
+    };
+    wait_until(world, struck + placement::LAST_COPY_LIMIT, are_made).await;
+    placement::check_last_copies(&world.findings, &world.observer.newest_view(), damage);
+}
+
+/// Checks CopiesAreMade: each surviving partition is fully replicated again, if enough nodes remain
+/// for it. Returns the time since the failure, if they do for all.
 async fn await_rereplication(
     world: &mut World,
     plan: &MassFailurePlan,
@@ -212,19 +234,18 @@ async fn await_rereplication(
     struck: Duration,
 ) -> Option<Duration> {
     let view = world.observer.newest_view();
-    let wanted = view.topics.values().map(|topic| view.replicas_wanted(&topic.config)).max()?;
-    if plan.is_permanent() && world.machines.len() - plan.struck.len() < wanted {
-        return None;
-    }
+    // The coordinators of a large cluster need more nodes than the other topics.
+    let has_room = |one: &Partition| view.replicas_wanted(&one.config) <= plan.remaining();
+    let have_all_room = view.partitions.values().all(|one| has_room(one.as_ref()));
     let lacks = |world: &World| {
         let view = running_nodes(world).first()?.1.view();
-        let mut lacking = under_replicated(&view);
+        let mut lacking = under_replicated(&view).filter(|one| has_room(one.as_ref()));
         let found = lacking.find(|one| !damage.is_lost(&(one.topic.clone(), one.number)));
         found.map(|one| Partition::clone(one))
     };
     let replicated = |world: &World| lacks(world).is_none();
     if wait_until(world, struck + REREPLICATE_LIMIT, replicated).await {
-        return Some(world.began.elapsed() - struck);
+        return have_all_room.then(|| world.began.elapsed() - struck);
     }
     let description = messaging::describe_partition(&running_nodes(world), &lacks(world)?).await;
     world.findings.violated(

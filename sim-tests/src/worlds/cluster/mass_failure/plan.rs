@@ -4,6 +4,7 @@
 use anyhow::anyhow;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
+use sprawl_core::cluster::placement::{COPYSETS_PER_NODE_DEFAULT, COPYSETS_PER_NODE_MAX};
 use sprawl_core::cluster::topic::ConfigPatch;
 
 use super::probes::PROBES_MAX;
@@ -39,6 +40,7 @@ enum RngStream {
     Disk = 50_002,
     Knobs = 50_003,
     Stack = 50_004,
+    Topics = 50_005,
 }
 
 /// Number of partitions that are written to.
@@ -56,17 +58,43 @@ const LOSS_PERMILLE: u64 = 10;
 
 /// Percentage of seeds whose nodes run the production segment store.
 const SEGMENTS_PERCENT: u64 = 50;
+/// Percentage of seeds whose topics have a minimum ISR of 1. Their last copies go on committing, so
+/// only rule C14 repairs them at once.
+const ALONE_PERCENT: u64 = 25;
 /// Most shards of a node.
 const SHARDS_MAX: u64 = 4;
 
 /// The shape of a cluster and of its topics.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Layout {
-    pub(crate) nodes: usize,
-    pub(crate) zones: usize,
+    /// The number of nodes in each zone.
+    pub(crate) zone_sizes: Vec<usize>,
+    pub(crate) copysets_per_node: u32,
     pub(crate) replication: u32,
     pub(crate) min_in_sync: u32,
     pub(crate) partitions: u64,
+}
+
+impl Layout {
+    pub(crate) fn nodes(&self) -> usize {
+        self.zone_sizes.iter().sum()
+    }
+}
+
+/// Returns the sizes of zones that share the nodes evenly.
+pub(crate) fn even_zones(nodes: usize, zones: usize) -> Vec<usize> {
+    (0..zones).map(|zone| (zone..nodes).step_by(zones).count()).collect()
+}
+
+/// Returns the zone of each machine. The zones take turns until they are full, so the first
+/// machines are spread as the controller spreads its voters.
+pub(crate) fn machine_zones(zone_sizes: &[usize]) -> Vec<usize> {
+    let largest = zone_sizes.iter().copied().max().unwrap_or(0);
+    let mut zones = Vec::new();
+    for turn in 0..largest {
+        zones.extend((0..zone_sizes.len()).filter(|zone| zone_sizes[*zone] > turn));
+    }
+    zones
 }
 
 /// The plan of a mass-failure run.
@@ -84,6 +112,9 @@ pub(crate) struct MassFailurePlan {
     pub(crate) replication: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) min_in_sync: Option<u32>,
+    /// The number of copysets that each node is in, unless it is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) copysets_per_node: Option<u32>,
     /// Number of probes of each feature other than publishing.
     #[serde(default)]
     pub(crate) probes: u32,
@@ -101,21 +132,37 @@ impl MassFailurePlan {
     /// Returns the plan of a seed for a cluster of `nodes` nodes.
     pub(crate) fn of_seed(seed: u64, scenario: Scenario, nodes: usize) -> Self {
         let zones = if scenario == Scenario::ByZone { 3 } else { 1 };
-        let layout =
-            Layout { nodes, zones, replication: 3, min_in_sync: 2, partitions: PARTITIONS };
-        Self { replication: None, min_in_sync: None, ..Self::of_layout(seed, scenario, layout) }
+        let layout = Layout {
+            zone_sizes: even_zones(nodes, zones),
+            copysets_per_node: COPYSETS_PER_NODE_DEFAULT,
+            replication: 3,
+            min_in_sync: 2,
+            partitions: PARTITIONS,
+        };
+        let is_alone = SimRng::new(seed, RngStream::Topics as u64).percent(ALONE_PERCENT);
+        let plan = Self::of_layout(seed, scenario, &layout, nodes / 3);
+        Self { replication: None, min_in_sync: is_alone.then_some(1), ..plan }
     }
 
-    /// Returns the plan of a seed for a given layout.
-    pub(crate) fn of_layout(seed: u64, scenario: Scenario, layout: Layout) -> Self {
-        let Layout { nodes, zones, replication, min_in_sync, partitions } = layout;
+    /// Returns the plan of a seed for a given layout. Unless a zone fails, `victims` nodes do.
+    pub(crate) fn of_layout(
+        seed: u64,
+        scenario: Scenario,
+        layout: &Layout,
+        victims: usize,
+    ) -> Self {
+        let Layout { copysets_per_node, replication, min_in_sync, partitions, .. } = *layout;
+        let nodes = layout.nodes();
+        let zones = layout.zone_sizes.len();
+        let zone_of = machine_zones(&layout.zone_sizes);
+        let is_even = layout.zone_sizes == even_zones(nodes, zones);
         let mut rng = SimRng::new(seed, RngStream::Victims as u64);
         let struck: Vec<usize> = match scenario {
             Scenario::ByZone => {
                 let zone = rng.range(0, zones as u64 - 1) as usize;
-                (0..nodes).filter(|number| number % zones == zone).collect()
+                (0..nodes).filter(|number| zone_of[*number] == zone).collect()
             }
-            Scenario::AtRandom | Scenario::Restarts => sample_distinct(nodes / 3, nodes, &mut rng),
+            Scenario::AtRandom | Scenario::Restarts => sample_distinct(victims, nodes, &mut rng),
         };
         let struck = struck.into_iter().map(|number| (number, rng.log_range(200, 5_000)));
         let struck = struck.collect();
@@ -135,6 +182,7 @@ impl MassFailurePlan {
             shards: stack.range(1, SHARDS_MAX) as u16,
             starts_ms: vec![0; nodes],
             zones: zones as u32,
+            machine_zones: if is_even { Vec::new() } else { zone_of },
             link,
             disk: plan::disk_latency(&mut SimRng::new(seed, RngStream::Disk as u64)),
             bucket: None,
@@ -158,6 +206,8 @@ impl MassFailurePlan {
             partitions,
             replication: Some(replication),
             min_in_sync: Some(min_in_sync),
+            copysets_per_node: (copysets_per_node != COPYSETS_PER_NODE_DEFAULT)
+                .then_some(copysets_per_node),
             probes: PROBES_MAX,
             pause_ms: (PAUSE_MS * partitions / PARTITIONS).clamp(PAUSE_MS, PAUSE_MS_MAX),
             before_ms: BEFORE_MS,
@@ -205,6 +255,8 @@ impl MassFailurePlan {
             Err(anyhow!("probes is {}; it must be at most {PROBES_MAX}", self.probes))
         } else if self.probes > 0 && !has_listeners {
             Err(anyhow!("probes need cluster.kafka and cluster.mqtt"))
+        } else if self.copysets_per_node.is_some_and(|count| count > COPYSETS_PER_NODE_MAX) {
+            Err(anyhow!("copysets_per_node must be at most {COPYSETS_PER_NODE_MAX}"))
         } else if self.partitions == 0 || self.pause_ms == 0 {
             Err(anyhow!("partitions and pause_ms must be at least 1"))
         } else {
@@ -219,6 +271,12 @@ impl MassFailurePlan {
             min_in_sync: self.min_in_sync.map(Some),
             ..patch
         }
+    }
+
+    /// Returns the number of machines that run in the end.
+    pub(super) fn remaining(&self) -> usize {
+        let gone = if self.is_permanent() { self.struck.len() } else { 0 };
+        self.cluster.starts_ms.len() - gone
     }
 
     /// Whether the failed machines never restart.
@@ -254,10 +312,29 @@ mod tests {
                     assert_eq!(struck.len(), third);
                     assert!(struck.iter().all(|&number| number < nodes));
                     let zones: BTreeSet<usize> =
-                        struck.iter().map(|number| number % plan.cluster.zones as usize).collect();
+                        struck.iter().map(|number| plan.cluster.zone_of(*number)).collect();
                     assert_eq!(zones.len(), 1, "all victims are in one zone");
                 }
             }
+        }
+    }
+
+    #[test]
+    fn uneven_zone_fails_as_a_whole() {
+        let layout = Layout {
+            zone_sizes: vec![1, 4, 2],
+            copysets_per_node: 1,
+            replication: 3,
+            min_in_sync: 2,
+            partitions: 1,
+        };
+        assert_eq!(machine_zones(&layout.zone_sizes), [0, 1, 2, 1, 2, 1, 1]);
+        for seed in 0..10 {
+            let plan = MassFailurePlan::of_layout(seed, Scenario::ByZone, &layout, 0);
+            let zone = plan.cluster.zone_of(plan.struck[0].0);
+            assert!(plan.struck.iter().all(|one| plan.cluster.zone_of(one.0) == zone));
+            assert_eq!(plan.struck.len(), layout.zone_sizes[zone]);
+            assert_eq!(plan.copysets_per_node, Some(1));
         }
     }
 

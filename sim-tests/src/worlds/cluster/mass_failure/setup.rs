@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use sprawl_core::cluster::event::ControlRequest;
+use sprawl_core::cluster::metadata::copysets_per_node_update;
+use sprawl_core::cluster::placement::COPYSET_NODES_MIN;
 use sprawl_core::cluster::topic::ConfigPatch;
 use sprawl_core::ids::TopicName;
 
 use super::plan::MassFailurePlan;
 use super::probes::Probes;
-use super::{CONVERGE_LIMIT, Clients, written_topics};
+use super::{CONVERGE_LIMIT, Clients, placement, written_topics};
 use crate::worlds::cluster::final_checks::{
     divergence, running_nodes, under_replicated, wait_until,
 };
@@ -16,8 +18,10 @@ use crate::worlds::cluster::world::World;
 
 /// Time for which the probes run before the failure.
 const PROBES_BEFORE: Duration = Duration::from_secs(4);
-/// Interval at which the creation of a topic is repeated.
+/// Interval at which the creation of a topic, or a change of a setting, is repeated.
 const CREATE_INTERVAL: Duration = Duration::from_millis(500);
+/// Time in which the controller normally stores the copysets after a change of the nodes.
+const COPYSETS_DELAY: Duration = Duration::from_millis(500);
 
 /// Starts the clients, and returns when the failure is due. Returns `None` after a violation.
 pub(super) async fn start_clients(
@@ -26,6 +30,7 @@ pub(super) async fn start_clients(
     Clients { writers, probes }: &Clients,
 ) -> Option<()> {
     await_clear(world, "Converges", divergence).await?;
+    await_copysets(world, plan).await?;
     let mut topics = Probes::topics(plan);
     // Otherwise the first publish creates the topic.
     if plan.replication.is_some() || plan.min_in_sync.is_some() {
@@ -49,7 +54,32 @@ pub(super) async fn start_clients(
         await_clear(world, "CopiesAreMade", lacks_replicas).await?;
     }
     world.run_until(due).await;
-    Some(())
+    await_clear(world, "ReplicasKeepToCopysets", unsettled_placement).await
+}
+
+/// Sets the plan's number of copysets, and waits for the sets of the whole cluster. Topics that are
+/// created before them would have to move.
+async fn await_copysets(world: &mut World, plan: &MassFailurePlan) -> Option<()> {
+    let limit = world.began.elapsed() + CONVERGE_LIMIT;
+    let present = |world: &World| world.observer.newest_view().settings.copysets_per_node();
+    let count = plan.copysets_per_node.unwrap_or(present(world));
+    while present(world) != count {
+        if world.began.elapsed() > limit {
+            let detail = "the number of copysets per node was not set".to_owned();
+            world.findings.violated("ProposalsAgreed", detail);
+            return None;
+        }
+        if let Some((_, node)) = running_nodes(world).pop() {
+            let request = ControlRequest::Set(vec![copysets_per_node_update(count)]);
+            tokio::spawn(async move { node.control(request).await });
+        }
+        world.run_until(world.began.elapsed() + CREATE_INTERVAL).await;
+    }
+    if world.machines.len() >= COPYSET_NODES_MIN {
+        // The stored sets may still be those from before the last node joined.
+        world.run_until(world.began.elapsed() + COPYSETS_DELAY).await;
+    }
+    await_clear(world, "ReplicasKeepToCopysets", unsettled_placement).await
 }
 
 async fn create_topics(
@@ -76,6 +106,10 @@ async fn create_topics(
         topics.retain(|(name, _)| !views.iter().all(|view| view.topics.contains_key(name)));
     }
     Some(())
+}
+
+fn unsettled_placement(world: &World) -> Option<String> {
+    placement::unsettled(&world.observer.newest_view())
 }
 
 /// Describes a partition that is not fully replicated.

@@ -1,11 +1,11 @@
-//! The effect of a mass failure on each partition, and the placement that decided it.
+//! The effect of a mass failure on each partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
 use sprawl_core::cluster::metadata::{Partition, View};
-use sprawl_core::ids::{DiskId, TopicName};
+use sprawl_core::ids::{DiskId, PartitionId, TopicName};
 
 use super::plan::MassFailurePlan;
 use crate::worlds::cluster::machine::Machine;
@@ -63,6 +63,9 @@ impl Outlook {
 pub(super) struct Damage {
     pub(super) partitions: BTreeMap<PartitionName, (Survivors, Outlook)>,
     pub(super) has_quorum: bool,
+    pub(super) failed_disks: BTreeSet<DiskId>,
+    /// The partitions that keep a single copy, and that rule C14 repairs at once.
+    pub(super) last_copies: Vec<PartitionId>,
     /// The outlook of a partition that needs the failed machines.
     without_enough: Outlook,
 }
@@ -107,7 +110,19 @@ impl Damage {
         };
         let all = view.partitions.values();
         let partitions = all.map(|one| ((one.topic.clone(), one.number), classify(one))).collect();
-        Self { partitions, has_quorum, without_enough }
+
+        // A single node that is down may be in a rolling restart, and gets time to return.
+        let is_repair_urgent = plan.is_permanent() && disks.len() > 1 && remaining > 1;
+        let mut last_copies = Vec::new();
+        for partition in view.partitions.values() {
+            if is_repair_urgent
+                && view.replicas_wanted(&partition.config) > 1
+                && classify(partition) == (Survivors::Left(1), Outlook::FailsOver)
+            {
+                last_copies.push(partition.id);
+            }
+        }
+        Self { partitions, has_quorum, failed_disks: disks.clone(), last_copies, without_enough }
     }
 
     /// Returns the requirement on a client of these partitions. Without a metadata quorum, no
@@ -119,42 +134,6 @@ impl Damage {
 
     pub(super) fn is_lost(&self, name: &PartitionName) -> bool {
         self.partitions.get(name).is_some_and(|&(_, outlook)| outlook == Outlook::Lost)
-    }
-}
-
-/// The machines that hold each partition, by their numbers.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Placement {
-    /// The replicas of the writers' partitions.
-    pub(crate) partitions: Vec<Vec<usize>>,
-    /// The replicas of the partitions that hold coordinators, MQTT sessions and jobs.
-    pub(crate) coordinators: Vec<Vec<usize>>,
-    /// The voters of the metadata Raft group.
-    pub(crate) voters: Vec<usize>,
-}
-
-impl Placement {
-    /// Reads the placement from the newest view. `written` are the writers' topics.
-    pub(super) fn of(world: &World, written: &BTreeSet<TopicName>) -> Self {
-        let view = world.observer.newest_view();
-        let numbers = |is_wanted: &dyn Fn(&Machine) -> bool| -> Vec<usize> {
-            world.machines.iter().filter(|one| is_wanted(one)).map(|one| one.number).collect()
-        };
-        let mut placement = Self::default();
-        for partition in view.partitions.values() {
-            let replicas =
-                numbers(&|one| disk_of(one).is_some_and(|id| partition.replicas.contains(&id)));
-            if written.contains(&partition.topic) {
-                placement.partitions.push(replicas);
-            } else if partition.topic.is_internal() {
-                placement.coordinators.push(replicas);
-            }
-        }
-        let voters = world.observer.voters().pop().unwrap_or_default();
-        placement.voters = numbers(&|one| {
-            world.observer.raft_id(one.number).is_some_and(|id| voters.contains(&id))
-        });
-        placement
     }
 }
 

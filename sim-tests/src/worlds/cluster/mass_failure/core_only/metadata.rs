@@ -10,7 +10,7 @@ use std::time::Duration;
 use sprawl_core::cluster::consensus::{RaftChange, RaftStatus};
 use sprawl_core::cluster::controller::voters_wanted;
 use sprawl_core::cluster::event::{ControlEffect, ControlInput};
-use sprawl_core::cluster::metadata::{Change, FEATURE_LEVEL, View};
+use sprawl_core::cluster::metadata::{Change, FEATURE_LEVEL, View, copysets_per_node_update};
 use sprawl_core::ids::{ClusterId, NodeId};
 use sprawl_core::wire;
 
@@ -35,7 +35,7 @@ pub(super) struct MetadataLog {
     pub(super) view: Arc<View>,
     /// The members, by machine.
     members: Vec<Member>,
-    voters: BTreeSet<NodeId>,
+    pub(super) voters: BTreeSet<NodeId>,
     leader: Option<usize>,
     term: u64,
     /// The end of the election in progress.
@@ -63,7 +63,11 @@ pub(super) struct Proposal {
 
 impl MetadataLog {
     /// Returns the log of a cluster that has registered the first boot of each node.
-    pub(super) fn bootstrap(nodes: &[Node], findings: &Findings) -> Self {
+    pub(super) fn bootstrap(
+        nodes: &[Node],
+        copysets_per_node: Option<u32>,
+        findings: &Findings,
+    ) -> Self {
         let mut log = Self { elected_at: Some(Duration::ZERO), ..Self::default() };
         log.append(&Change::Bootstrap { cluster: CLUSTER });
         for node in nodes {
@@ -75,7 +79,10 @@ impl MetadataLog {
         log.append(&raise);
         let effects = [ControlEffect::Decide(raise), ControlEffect::PublishView(log.view.clone())];
         FeatureLevels::on_control_effects(&effects, findings);
-        // Consecutive machines are in different zones.
+        if let Some(count) = copysets_per_node {
+            log.append(&Change::Set { updates: vec![copysets_per_node_update(count)] });
+        }
+        // Consecutive machines are in different zones, as far as the zones' sizes allow.
         log.voters = log.members[..voters_wanted(nodes.len())].iter().map(|one| one.id).collect();
         log
     }

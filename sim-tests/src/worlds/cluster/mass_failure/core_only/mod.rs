@@ -124,7 +124,7 @@ impl World {
             last_number: 0,
             chain: Digest::default(),
             network: Network::new(&nodes),
-            metadata: MetadataLog::bootstrap(&nodes, &findings),
+            metadata: MetadataLog::bootstrap(&nodes, plan.copysets_per_node, &findings),
             clients: Clients::new(plan.partitions),
             nodes,
             observer,
@@ -192,6 +192,8 @@ impl World {
 
 #[cfg(test)]
 mod tests {
+    use sprawl_core::cluster::risk::Failure;
+
     use super::*;
     use crate::worlds::cluster::Scenario;
     use crate::worlds::on_new_thread;
@@ -208,12 +210,41 @@ mod tests {
 
     #[test]
     fn partitions_with_one_survivor_resume_together_and_lost_ones_refuse_reads() {
-        // Each survivor has to send about 130 snapshots.
+        // Without copysets, every three nodes share partitions, and each survivor has to send about
+        // 130 snapshots.
         let plan = MassFailurePlan::of_seed(1, Scenario::AtRandom, 9);
+        let plan = MassFailurePlan { min_in_sync: None, copysets_per_node: Some(0), ..plan };
         let plan = MassFailurePlan { partitions: 3_600, ..plan }.on_core_only();
         let (outcome, _) = on_new_thread(|| run(&plan, RunOptions::quiet()));
         assert_eq!(outcome.violations, BTreeMap::new());
         let (stored, read_back, lost) = outcome.messages;
         assert!(lost > 0 && stored == read_back + lost, "{:?}", outcome.messages);
+    }
+
+    #[test]
+    fn failure_meets_copysets_and_coordinators_that_outlive_a_third() {
+        let plan = MassFailurePlan::of_seed(1, Scenario::ByZone, 9).on_core_only();
+        let (outcome, stats) = on_new_thread(|| run(&plan, RunOptions::quiet()));
+        assert_eq!(outcome.violations, BTreeMap::new());
+        let risk = stats.placement.expect("the run reached its failure").risk(Failure::Third);
+        assert!(risk.any_partition_lost <= 0.08 && risk.any_coordinator_lost <= 0.0, "{risk:?}");
+    }
+
+    #[cfg(zoo)]
+    #[test]
+    fn few_coordinator_replicas_and_a_late_repair_are_caught() {
+        let plan = MassFailurePlan::of_seed(1, Scenario::AtRandom, 9).on_core_only();
+        let plan = MassFailurePlan { min_in_sync: Some(1), copysets_per_node: Some(0), ..plan };
+        for (bug, expected) in [
+            (None, None),
+            (Some("coordinators-keep-three-replicas"), Some("CoordinatorsHaveFiveReplicas")),
+            (Some("last-copy-waits"), Some("LastCopyIsRepaired")),
+        ] {
+            let (outcome, _) = on_new_thread(|| {
+                sprawl_core::zoo::plant_named(bug);
+                run(&plan, RunOptions::quiet())
+            });
+            assert_eq!(outcome.violations.keys().next().copied(), expected, "{bug:?}");
+        }
     }
 }

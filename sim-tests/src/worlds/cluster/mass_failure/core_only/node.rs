@@ -160,7 +160,7 @@ impl Node {
             name: format!("n{machine}"),
             address,
             http: address,
-            zone: format!("z{}", machine % plan.cluster.zones as usize),
+            zone: format!("z{}", plan.cluster.zone_of(machine)),
             capacity: CAPACITY_NORMAL,
             level: FEATURE_LEVEL,
             clean: true,

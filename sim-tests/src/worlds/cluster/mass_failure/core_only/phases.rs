@@ -4,29 +4,31 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use sprawl_core::cluster::metadata::{Change, View};
+use sprawl_core::cluster::risk::ClusterDescription;
 use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::ids::{DiskId, TopicName};
 use sprawl_core::state_machine::Machine as _;
 
 use super::clients::Goal;
 use super::{Event, World};
-use crate::worlds::cluster::mass_failure::probes::PROBES_MAX;
+use crate::worlds::cluster::mass_failure::placement::{self, COORDINATOR_TOPICS};
 use crate::worlds::cluster::mass_failure::survivors::{Damage, Outlook};
 use crate::worlds::cluster::mass_failure::writers::RESPONSE_TIMEOUT;
 use crate::worlds::cluster::mass_failure::{
-    CONVERGE_LIMIT, MassFailureStats, OUTAGE_LIMIT, Placement, REREPLICATE_LIMIT, WAIT_MAX,
-    check_writers,
+    CONVERGE_LIMIT, MassFailureStats, OUTAGE_LIMIT, REREPLICATE_LIMIT, WAIT_MAX, check_writers,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time over which the clients spread their first write, and their final read.
 const SPREAD: Duration = Duration::from_secs(1);
-const COORDINATOR_TOPICS: [&str; 3] = ["_sys.groups", "_sys.sessions", "_sys.transactions"];
+/// The most partitions whose return to the copysets is awaited after the repair. No node of this
+/// world reports sizes, so the controller moves only 16 partitions at a time.
+const GATHERED_PARTITIONS_MAX: u64 = 300;
 
 impl World {
     pub(super) fn run(&mut self, stats: &mut MassFailureStats) -> Option<()> {
         self.set_up()?;
-        stats.placement = Some(self.placement());
+        stats.placement = Some(self.check_placement());
         let struck = self.now;
         let damage = self.inject_failure();
         let all = self.clients.all.iter();
@@ -42,13 +44,17 @@ impl World {
         self.check_bounds();
         self.clients.give_up();
         self.advance(RESPONSE_TIMEOUT)?;
+        self.await_second_copies(&damage, struck)?;
         self.await_clear("Converges", CONVERGE_LIMIT, Self::divergence)?;
-        let remaining = self.nodes.len() - self.plan.struck.len();
-        let has_room = remaining >= self.metadata.view.replicas_wanted(&self.topic_config());
+        let wanted = self.metadata.view.replicas_wanted(&self.topic_config());
+        let has_room = self.plan.remaining() >= wanted;
         if !self.plan.is_permanent() || damage.has_quorum && has_room {
             let limit = REREPLICATE_LIMIT.saturating_sub(self.now - struck);
             self.await_clear("CopiesAreMade", limit, |world| world.lacks_replicas(&outlooks))?;
             stats.restored_after = self.plan.is_permanent().then(|| self.now - struck);
+            if self.plan.partitions <= GATHERED_PARTITIONS_MAX {
+                self.await_strays(&damage)?;
+            }
         }
         self.read_back(&outlooks)
     }
@@ -64,6 +70,7 @@ impl World {
         self.schedule(Duration::ZERO, Event::RaftHeartbeat);
         self.advance(SPREAD)?;
         self.await_clear("Converges", CONVERGE_LIMIT, Self::divergence)?;
+        self.await_clear("ReplicasKeepToCopysets", CONVERGE_LIMIT, Self::unsettled_placement)?;
         self.observer.log_world("the topics are created");
         let config = self.topic_config();
         let names = self.clients.all.iter().map(|client| client.topic.clone());
@@ -76,6 +83,7 @@ impl World {
         let outlooks = vec![Outlook::FailsOver; self.clients.all.len()];
         self.await_clear("CopiesAreMade", CONVERGE_LIMIT, |world| world.lacks_replicas(&outlooks))?;
         self.advance(Duration::from_millis(self.plan.before_ms))?;
+        self.await_clear("ReplicasKeepToCopysets", CONVERGE_LIMIT, Self::unsettled_placement)?;
         // Some of these messages are in flight at the failure, and leave logs of different lengths.
         let pause = Duration::from_millis(self.plan.pause_ms);
         for number in 0..self.clients.all.len() {
@@ -90,25 +98,17 @@ impl World {
         TopicConfig { replication, min_in_sync: self.plan.min_in_sync, ..default }
     }
 
-    fn placement(&self) -> Placement {
+    /// Checks the placement that the failure will meet, and describes it.
+    fn check_placement(&self) -> ClusterDescription {
         // No coordinator runs here, but the risks depend on where they would be.
         let mut view = View::clone(&self.metadata.view);
-        for name in COORDINATOR_TOPICS {
+        for (name, partitions) in COORDINATOR_TOPICS {
             let name = name.parse().expect("the topic name is valid");
-            let config = TopicConfig { partitions: PROBES_MAX, ..TopicConfig::default() };
+            let config = TopicConfig { partitions, ..TopicConfig::default() };
             view.apply(view.version.next(), &Change::create_topic(name, config));
         }
-        let mut placement =
-            Placement { voters: self.metadata.voter_machines(), ..Placement::default() };
-        for partition in view.partitions.values() {
-            let machines = partition.replicas.iter().map(|disk| self.network.by_disk[disk]);
-            if partition.topic.is_internal() {
-                placement.coordinators.push(machines.collect());
-            } else {
-                placement.partitions.push(machines.collect());
-            }
-        }
-        placement
+        placement::check_coordinators(&self.findings, &view);
+        ClusterDescription::of(&view, &self.metadata.voters, None)
     }
 
     fn inject_failure(&mut self) -> Damage {
@@ -144,6 +144,26 @@ impl World {
                 break;
             }
         }
+        Some(())
+    }
+
+    /// Checks LastCopyIsRepaired.
+    fn await_second_copies(&mut self, damage: &Damage, struck: Duration) -> Option<()> {
+        let deadline = struck + placement::LAST_COPY_LIMIT;
+        while self.now < deadline && placement::last_copy(&self.metadata.view, damage).is_some() {
+            self.advance(POLL_INTERVAL)?;
+        }
+        placement::check_last_copies(&self.findings, &self.metadata.view, damage);
+        Some(())
+    }
+
+    /// Checks ReplicasKeepToCopysets after the repair.
+    fn await_strays(&mut self, damage: &Damage) -> Option<()> {
+        let deadline = self.now + placement::GATHER_LIMIT;
+        while self.now < deadline && placement::stray(&self.metadata.view, damage).is_some() {
+            self.advance(POLL_INTERVAL)?;
+        }
+        placement::check_strays(&self.findings, &self.metadata.view, damage);
         Some(())
     }
 
@@ -192,6 +212,10 @@ impl World {
             let name = &node.registration.name;
             (wrong > 0).then(|| format!("the gossip of {name} is wrong about {wrong} nodes"))
         })
+    }
+
+    fn unsettled_placement(&self) -> Option<String> {
+        placement::unsettled(&self.metadata.view)
     }
 
     fn waiting_client(&self) -> Option<String> {

@@ -23,7 +23,7 @@ use super::survivors::Damage;
 use crate::worlds::cluster::world::World;
 use crate::worlds::cluster::{kafka, mqtt};
 
-/// The most probes per feature: the number of partitions of each coordinator.
+/// The most probes per feature: the number of each coordinator's partitions that serve clients.
 pub(super) const PROBES_MAX: u32 = 4;
 /// Time from the end of the writes within which the clients of a lost coordinator have an error,
 /// and the others have checked their results. A node retries the calls of an MQTT session for 30 s,
