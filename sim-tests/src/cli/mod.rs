@@ -78,7 +78,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Simulate the loss of a zone or of a third of the nodes, and judge a cluster's layout
+    /// Judge whether a real or planned cluster survives a failure, and simulate its recovery
     Verify(verify::VerifyArgs),
     /// Run a range of seeds
     Run(run::RunArgs),

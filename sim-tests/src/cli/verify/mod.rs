@@ -1,61 +1,72 @@
-//! `verify`: runs the mass-failure world with an operator's layout, and judges that layout.
+//! `verify`: judges whether a real or an imagined cluster survives a failure, and simulates its
+//! recovery in the mass-failure world.
+//!
+//! The verdict comes from the core's risk model, as the figures of health and the console do. It
+//! examines every possible failure, whereas a run tries one.
 
+mod input;
+mod new_cluster;
 mod report;
-mod risk;
+mod runs;
+mod search;
+mod spec;
 mod verdict;
+mod wording;
 
-use std::collections::BTreeMap;
-use std::time::Instant;
+use std::path::PathBuf;
 
 use anyhow::bail;
-use clap::{Args, ValueEnum, value_parser};
-use indicatif::{ProgressBar, ProgressStyle};
-use serde::Serialize;
-use sprawl_core::cluster::placement::OWNERS_MAX;
+use clap::{Args, value_parser};
+use sprawl_core::cluster::metadata::NODES_MAX;
+use sprawl_core::cluster::placement::{
+    COPYSETS_PER_NODE_DEFAULT, COPYSETS_PER_NODE_MAX, OWNERS_MAX,
+};
+use sprawl_core::cluster::risk::{ClusterDescription, Failure};
 
-use report::{FailedRun, Report, Results};
-use verdict::Requirement;
+use new_cluster::NewCluster;
+use report::Report;
+use runs::{NODES_MIN, PARTITIONS_MAX, RecoveryArgs};
+use spec::{ClusterSpec, TopicGroup};
+use verdict::{Requirement, parse_chance, parse_failure};
 
-use super::failures::save_plan;
-use super::select::BugArg;
-use super::summary::RecoveryTimes;
-use super::sweep::run_parallel;
-use super::watchdog::run_watched;
-use super::{checkout, exit};
-use crate::search::case::{RunResult, TestCase};
-use crate::trace::RunOptions;
-use crate::worlds::cluster::{Layout, MassFailurePlan, Scenario};
+use super::exit;
+use crate::worlds::cluster::even_zones;
 
-/// The smallest cluster that can lose a node, and the largest that is simulated.
-const NODES_MIN: usize = 3;
-const NODES_MAX: usize = 300;
-const PARTITIONS_MAX: u64 = 100_000;
-/// The largest layout that is simulated with whole nodes.
-const WHOLE_NODES_MAX: usize = 60;
-const WHOLE_PARTITIONS_MAX: u64 = 1_000;
-/// The most replicas that parallel runs hold by default, which bounds their memory.
-const PARALLEL_REPLICAS_MAX: u64 = 300_000;
-
-/// The part of each node that a run executes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
-#[serde(rename_all = "snake_case")]
-enum Depth {
-    /// Whole nodes, with clients of every feature
-    Nodes,
-    /// Gossip, the controller, the metadata and the shards, with publishers only
-    Core,
-}
+/// The options that describe an imagined cluster. A real one has all of that already.
+const LAYOUT_OPTIONS: [&str; 7] = [
+    "nodes",
+    "zones",
+    "zone_sizes",
+    "replication",
+    "min_in_sync",
+    "partitions",
+    "copysets_per_node",
+];
 
 #[derive(Args)]
 #[command(after_help = "Exit codes: 0 the layout passes, 1 it does not, 10 to 14 a run failed, \
-                        2 usage error.")]
+                        2 usage error or unreadable cluster.")]
 pub(super) struct VerifyArgs {
-    /// Number of nodes, 3 to 300
+    /// Verify a running cluster, through sprawlctl [default URL: that of sprawlctl]
+    #[arg(long, value_name = "URL", conflicts_with_all = LAYOUT_OPTIONS)]
+    cluster: Option<Option<String>>,
+    /// Verify the running cluster of this profile of sprawlctl
+    #[arg(long, value_name = "NAME", conflicts_with_all = LAYOUT_OPTIONS)]
+    profile: Option<String>,
+    /// Verify the cluster of a support bundle, or of `sprawlctl cluster placement -o json`; - is
+    /// standard input
+    #[arg(long, conflicts_with_all = LAYOUT_OPTIONS, conflicts_with_all = ["cluster", "profile"])]
+    file: Option<PathBuf>,
+    /// Number of nodes, 3 to 1000; the runs have at most 300
     #[arg(long, default_value_t = 3)]
     nodes: usize,
     /// Number of zones, over which the nodes are spread evenly
     #[arg(long, default_value_t = 1)]
     zones: usize,
+    /// Number of nodes in each zone, such as 5,3,3
+    #[arg(long, value_name = "SIZES", value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["nodes", "zones"])]
+    zone_sizes: Vec<usize>,
     /// Replication factor of the topics, 1 to 5
     #[arg(long, default_value_t = 3)]
     replication: u32,
@@ -65,41 +76,47 @@ pub(super) struct VerifyArgs {
     /// Number of partitions in the cluster, at most 100000
     #[arg(long, default_value_t = 60, value_parser = value_parser!(u64).range(1..=PARTITIONS_MAX))]
     partitions: u64,
-    /// The parts to run [default: nodes up to 60 nodes and 1000 partitions, core beyond]
-    #[arg(long, value_enum)]
-    simulate: Option<Depth>,
-    /// Simulate only this kind of failure [default: all]
-    #[arg(long, value_enum)]
-    scenario: Option<Scenario>,
-    /// Failure that the layout must survive to pass [default: zone, or third with one zone]
-    #[arg(long, value_enum)]
-    survive: Option<Requirement>,
-    /// Number of runs of each kind of failure
-    #[arg(long, default_value_t = 4, value_parser = value_parser!(u64).range(1..=10_000))]
-    seeds: u64,
-    /// First seed
-    #[arg(long, default_value_t = 0)]
-    from: u64,
-    /// Number of parallel runs [default: one per core, fewer for large layouts]
-    #[arg(long)]
-    jobs: Option<usize>,
+    /// Number of copysets that each node is in; 0 places replicas on any nodes
+    #[arg(long, value_name = "COUNT", default_value_t = COPYSETS_PER_NODE_DEFAULT)]
+    copysets_per_node: u32,
+    /// Failure to judge: zone, third, or a number of random nodes [default: zone, or third with one
+    /// zone]
+    #[arg(long, value_name = "FAILURE", value_parser = parse_failure)]
+    survive: Option<Failure>,
+    /// Highest acceptable chance that the failure loses a partition, loses the quorum, or leaves
+    /// too few nodes, such as 1%
+    #[arg(long, value_name = "PERCENT", default_value = "0%", value_parser = parse_chance)]
+    max_risk: f64,
+    /// A lower limit for the loss of a coordinator [default: --max-risk]
+    #[arg(long, value_name = "PERCENT", value_parser = parse_chance)]
+    max_coordinator_risk: Option<f64>,
+    /// Another limit for the loss of the quorum [default: --max-risk]
+    #[arg(long, value_name = "PERCENT", value_parser = parse_chance)]
+    max_quorum_risk: Option<f64>,
     /// Print the results as JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    bug: BugArg,
+    recovery: RecoveryArgs,
+}
+
+/// The cluster that is judged.
+struct Subject {
+    spec: ClusterSpec,
+    /// Its placement: the actual one if the cluster is real, and otherwise a calculated one.
+    cluster: ClusterDescription,
+    is_real: bool,
 }
 
 impl VerifyArgs {
     pub(super) fn run(&self) -> u8 {
-        let (layout, requirement) = match self.validated() {
-            Ok(valid) => valid,
+        let report = match self.report() {
+            Ok(report) => report,
             Err(error) => {
-                eprintln!("{error}");
+                eprintln!("{error:#}");
                 return exit::USAGE;
             }
         };
-        let report = Report::new(self.simulate(layout), requirement);
         if self.json {
             println!("{:#}", report.to_json());
         } else {
@@ -108,21 +125,31 @@ impl VerifyArgs {
         report.exit_code()
     }
 
-    /// Returns the layout and the failure that it must survive, unless no cluster can have it.
-    fn validated(&self) -> anyhow::Result<(Layout, Requirement)> {
-        let Self { nodes, zones, replication, partitions, .. } = *self;
+    fn report(&self) -> anyhow::Result<Report> {
+        let subject = self.subject()?;
+        let requirement = self.requirement(&subject.spec)?;
+        let setup = self.recovery.setup(&subject.spec, requirement.failure)?;
+        let runs = setup.map(|setup| self.recovery.run(setup));
+        Ok(Report::new(subject, requirement, runs))
+    }
+
+    fn subject(&self) -> anyhow::Result<Subject> {
+        if let Some(path) = &self.file {
+            return input::read_file(path).map(Subject::real);
+        }
+        if self.cluster.is_some() || self.profile.is_some() {
+            let address = self.cluster.as_ref().and_then(|address| address.as_deref());
+            return input::ask_cluster(address, self.profile.as_deref()).map(Subject::real);
+        }
+        self.imagined_spec().map(Subject::imagined)
+    }
+
+    /// Returns the cluster that the options describe, unless no cluster can be like that.
+    fn imagined_spec(&self) -> anyhow::Result<ClusterSpec> {
+        let Self { replication, partitions, copysets_per_node, .. } = *self;
+        let zone_sizes = self.imagined_zones()?;
+        let nodes: usize = zone_sizes.iter().sum();
         let min_in_sync = self.min_in_sync.unwrap_or(replication.div_ceil(2));
-        let default = if zones > 1 { Requirement::Zone } else { Requirement::Third };
-        let requirement = self.survive.unwrap_or(default);
-        if nodes < NODES_MIN {
-            bail!("--nodes is {nodes}; a cluster needs {NODES_MIN} nodes to survive a failure");
-        }
-        if nodes > NODES_MAX {
-            bail!("--nodes is {nodes}; at most {NODES_MAX} nodes can be simulated");
-        }
-        if !(1..=nodes).contains(&zones) {
-            bail!("--zones is {zones}; {nodes} nodes can be in 1 to {nodes} zones");
-        }
         if !(1..=OWNERS_MAX).contains(&(replication as usize)) {
             bail!("--replication is {replication}; a topic has 1 to {OWNERS_MAX} replicas");
         }
@@ -132,131 +159,76 @@ impl VerifyArgs {
         if !(1..=replication).contains(&min_in_sync) {
             bail!("--min-in-sync is {min_in_sync}; it must be 1 to --replication ({replication})");
         }
-        if requirement == Requirement::Zone && zones == 1 {
-            bail!("--survive zone needs --zones 2 or more: one zone is the whole cluster");
+        if copysets_per_node > COPYSETS_PER_NODE_MAX {
+            bail!("--copysets-per-node must be 0 to {COPYSETS_PER_NODE_MAX}");
         }
-        if self.scenario == Some(Scenario::ByZone) && zones == 1 {
-            bail!("--scenario by-zone needs --zones 2 or more: one zone is the whole cluster");
-        }
-        if self.simulate == Some(Depth::Nodes) && !self.fits_whole_nodes() {
-            bail!(
-                "--simulate nodes takes at most {WHOLE_NODES_MAX} nodes and \
-                 {WHOLE_PARTITIONS_MAX} partitions; use --simulate core"
-            );
-        }
-        Ok((Layout { nodes, zones, replication, min_in_sync, partitions }, requirement))
+        let topics = vec![TopicGroup { replication, min_in_sync, partitions }];
+        Ok(ClusterSpec { zone_sizes, copysets_per_node, topics })
     }
 
-    fn fits_whole_nodes(&self) -> bool {
-        self.nodes <= WHOLE_NODES_MAX && self.partitions <= WHOLE_PARTITIONS_MAX
-    }
-
-    fn depth(&self) -> Depth {
-        self.simulate.unwrap_or(if self.fits_whole_nodes() { Depth::Nodes } else { Depth::Core })
-    }
-
-    fn jobs(&self) -> usize {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let fitting = PARALLEL_REPLICAS_MAX / (self.partitions * u64::from(self.replication));
-        self.jobs.unwrap_or((fitting as usize).clamp(1, cores))
-    }
-
-    /// Runs every seed of every scenario, and shows the progress.
-    fn simulate(&self, layout: Layout) -> Results {
-        let mut scenarios = vec![Scenario::ByZone, Scenario::AtRandom, Scenario::Restarts];
-        scenarios.retain(|&scenario| scenario != Scenario::ByZone || layout.zones > 1);
-        scenarios.retain(|&scenario| self.scenario.is_none_or(|only| only == scenario));
-        let count = scenarios.len() as u64 * self.seeds;
-        let run = |number: u64| {
-            // Each run has its own seed, and so its own placement.
-            let seed = self.from.wrapping_add(number);
-            let scenario = scenarios[(number / self.seeds) as usize];
-            let plan = MassFailurePlan::of_layout(seed, scenario, layout);
-            let case = TestCase::Third(match self.depth() {
-                Depth::Nodes => plan,
-                Depth::Core => plan.on_core_only(),
-            });
-            let result = run_watched(&case, RunOptions::quiet(), &self.bug);
-            (case, result)
-        };
-        let progress = Progress::start(count);
-        let mut runs = BTreeMap::new();
-        run_parallel(0..count, Some(self.jobs()), None, run, |number, done| {
-            runs.insert(number, done);
-            progress.advance();
-            true
-        });
-        progress.bar.finish_and_clear();
-        let mut results = Results {
-            layout,
-            depth: self.depth(),
-            seeds: self.seeds,
-            scenarios: scenarios.iter().map(|&one| (one, RecoveryTimes::default())).collect(),
-            placements: Vec::new(),
-            failed_runs: Vec::new(),
-        };
-        for (number, (case, result)) in runs {
-            results.failed_runs.extend(self.failure_of(&case, &result));
-            if let RunResult::Third(_, stats) = result {
-                results.scenarios[(number / self.seeds) as usize].1.add(&stats);
-                results.placements.extend(stats.placement);
+    fn imagined_zones(&self) -> anyhow::Result<Vec<usize>> {
+        if !self.zone_sizes.is_empty() {
+            let nodes = self.zone_sizes.iter().copied().fold(0_usize, usize::saturating_add);
+            if self.zone_sizes.contains(&0) || !(NODES_MIN..=NODES_MAX).contains(&nodes) {
+                bail!("--zone-sizes must each be above 0, and total {NODES_MIN} to {NODES_MAX}");
             }
+            return Ok(self.zone_sizes.clone());
         }
-        results
+        let Self { nodes, zones, .. } = *self;
+        if nodes < NODES_MIN {
+            bail!("--nodes is {nodes}; a cluster needs {NODES_MIN} nodes to survive a failure");
+        }
+        if nodes > NODES_MAX {
+            bail!("--nodes is {nodes}; a cluster has at most {NODES_MAX} nodes");
+        }
+        if !(1..=nodes).contains(&zones) {
+            bail!("--zones is {zones}; {nodes} nodes can be in 1 to {nodes} zones");
+        }
+        Ok(even_zones(nodes, zones))
     }
 
-    /// Describes a run that failed, and saves its plan.
-    fn failure_of(&self, case: &TestCase, result: &RunResult) -> Option<FailedRun> {
-        let violations = result.violations();
-        let exit_code = match exit::of_violations(violations.keys().copied()) {
-            0 => result.vacuous().map(|_| exit::COVERAGE)?,
-            code => code,
-        };
-        let problems = violations.iter().map(|(invariant, what)| format!("{invariant}: {what}"));
-        let problems = problems.chain(result.vacuous().map(str::to_owned)).collect();
-        let replay = match save_plan(&format!("verify-{}", case.name()), case) {
-            Ok(path) => {
-                format!("{} replay {}{}", self.bug.tool(), path.display(), self.bug.argument())
+    /// Returns the question, unless its failure cannot happen to this cluster.
+    fn requirement(&self, spec: &ClusterSpec) -> anyhow::Result<Requirement> {
+        let has_zones = spec.zone_sizes.len() > 1;
+        let nodes = spec.nodes();
+        let default = if has_zones { Failure::Zone } else { Failure::Third };
+        let failure = self.survive.unwrap_or(default);
+        if failure == Failure::Zone && !has_zones {
+            bail!("--survive zone needs two or more zones: one zone is the whole cluster");
+        }
+        if let Failure::Nodes(count) = failure
+            && count > nodes
+        {
+            bail!("--survive is {count}, but the cluster has only {nodes} nodes");
+        }
+        let mut requirement = Requirement::new(failure, self.max_risk);
+        if let Some(limit) = self.max_coordinator_risk {
+            if limit > self.max_risk {
+                bail!("--max-coordinator-risk is above --max-risk, which covers coordinators too");
             }
-            Err(error) => {
-                format!(
-                    "failed to save the plan in {}: {error}",
-                    checkout::failures_dir().display()
-                )
-            }
-        };
-        Some(FailedRun { exit_code, problems, replay })
+            requirement.max_coordinator_risk = limit;
+        }
+        if let Some(limit) = self.max_quorum_risk {
+            requirement.max_quorum_risk = limit;
+        }
+        Ok(requirement)
     }
 }
 
-/// The progress on standard error: a bar on a terminal, and otherwise a line per run.
-struct Progress {
-    bar: ProgressBar,
-    runs: u64,
-    started: Instant,
-}
-
-impl Progress {
-    fn start(runs: u64) -> Self {
-        let style = ProgressStyle::with_template("{bar:30} {pos}/{len} failures, {eta} left");
-        let bar = ProgressBar::new(runs).with_style(style.expect("the template is valid"));
-        bar.tick();
-        Self { bar, runs, started: Instant::now() }
+impl Subject {
+    fn real(cluster: ClusterDescription) -> Self {
+        Self { spec: ClusterSpec::of(&cluster), cluster, is_real: true }
     }
 
-    fn advance(&self) {
-        self.bar.inc(1);
-        if self.bar.is_hidden() {
-            let done = self.bar.position();
-            let seconds = self.started.elapsed().as_secs();
-            eprintln!("simulated {done} of {} failures in {seconds} s", self.runs);
-        }
+    fn imagined(spec: ClusterSpec) -> Self {
+        Self { cluster: NewCluster::describe(&spec), spec, is_real: false }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use clap::error::ErrorKind;
 
     use super::*;
 
@@ -266,40 +238,81 @@ mod tests {
         args: VerifyArgs,
     }
 
-    fn validated(options: &str) -> anyhow::Result<(Layout, Requirement)> {
-        Command::parse_from(["verify"].into_iter().chain(options.split(' '))).args.validated()
+    fn parse(options: &str) -> Result<VerifyArgs, clap::Error> {
+        let words = ["verify"].into_iter().chain(options.split(' '));
+        Command::try_parse_from(words).map(|command| command.args)
+    }
+
+    fn validated(options: &str) -> anyhow::Result<(ClusterSpec, Requirement)> {
+        let args = parse(options)?;
+        let spec = args.imagined_spec()?;
+        let requirement = args.requirement(&spec)?;
+        args.recovery.setup(&spec, requirement.failure)?;
+        Ok((spec, requirement))
     }
 
     #[test]
     fn defaults_follow_the_layout() {
-        let layout = Layout { nodes: 9, zones: 3, replication: 5, min_in_sync: 3, partitions: 60 };
+        let topics = vec![TopicGroup { replication: 5, min_in_sync: 3, partitions: 60 }];
+        let spec = ClusterSpec { topics, ..ClusterSpec::example(&[3, 3, 3]) };
         assert_eq!(
             validated("--nodes 9 --zones 3 --replication 5").ok(),
-            Some((layout, Requirement::Zone))
+            Some((spec, Requirement::new(Failure::Zone, 0.0)))
         );
-        assert_eq!(validated("--nodes 9").map(|valid| valid.1).ok(), Some(Requirement::Third));
+        let (_, requirement) = validated("--nodes 9").expect("valid options");
+        assert_eq!(requirement.failure, Failure::Third);
+    }
+
+    #[test]
+    fn zones_may_be_uneven_and_limits_may_differ() {
+        let options = "--zone-sizes 5,3,1 --survive 2 --max-risk 25% --max-quorum-risk 0";
+        let (spec, requirement) = validated(options).expect("valid options");
+        assert_eq!(spec.zone_sizes, [5, 3, 1]);
+        let expected = Requirement::new(Failure::Nodes(2), 0.25);
+        assert_eq!(requirement, Requirement { max_quorum_risk: 0.0, ..expected });
     }
 
     #[test]
     fn impossible_layout_is_refused_by_its_option() {
         for options in [
             "--nodes 2",
-            "--nodes 301",
+            "--nodes 1001",
             "--simulate nodes --nodes 61",
             "--simulate nodes --partitions 1001",
             "--scenario by-zone",
             "--zones 0",
             "--zones 4",
+            "--zone-sizes 1,1",
+            "--zone-sizes 3,0",
             "--replication 0",
             "--replication 4",
             "--replication 6 --nodes 9",
             "--min-in-sync 0",
             "--min-in-sync 4",
+            "--copysets-per-node 100",
             "--survive zone",
+            "--survive 4",
+            "--max-coordinator-risk 1%",
         ] {
             let option = options.split(' ').next().expect("there is an option");
             let error = validated(options).expect_err(options);
             assert!(error.to_string().starts_with(option), "{options}");
         }
+    }
+
+    #[test]
+    fn options_cannot_contradict_a_real_cluster() {
+        for options in [
+            "--file a.json --nodes 9",
+            "--file a.json --cluster",
+            "--cluster --replication 5",
+            "--profile prod --zone-sizes 2,2",
+            "--zone-sizes 2,2 --nodes 9",
+            "--skip-runs --seeds 2",
+        ] {
+            let kind = parse(options).err().map(|error| error.kind());
+            assert_eq!(kind, Some(ErrorKind::ArgumentConflict), "{options}");
+        }
+        assert!(parse("--cluster --survive third --skip-runs").is_ok());
     }
 }

@@ -1,199 +1,343 @@
 //! The results of `verify`, as text and as JSON.
 
-use std::time::Duration;
+use serde_json::{Map, Value, json};
+use sprawl_core::cluster::risk::{ClusterDescription, Failure, Risk};
 
-use serde::Serialize;
-use serde_json::{Value, json};
-
-use super::Depth;
-use super::risk::{self, Risk};
-use super::verdict::{Requirement, Weakness, percent};
+use super::Subject;
+use super::runs::{Depth, FailedRun, Runs, Setup};
+use super::search::Remedy;
+use super::spec::{ClusterSpec, is_of_coordinator, zones_of};
+use super::verdict::{Requirement, describe_failure, describe_risk};
+use super::wording::{count, list, number, percent, size};
 use crate::cli::exit;
-use crate::cli::summary::RecoveryTimes;
-use crate::worlds::cluster::{Layout, OUTAGE_LIMIT, Placement, Scenario};
+use crate::worlds::cluster::{OUTAGE_LIMIT, Scenario};
 
-/// A run in which the nodes broke a guarantee, or that proves nothing.
-#[derive(Serialize)]
-pub(super) struct FailedRun {
-    #[serde(skip)]
-    pub(super) exit_code: u8,
-    pub(super) problems: Vec<String>,
-    /// The command that repeats the run, or the reason why its plan could not be saved.
-    pub(super) replay: String,
-}
-
-/// The results of all runs.
-pub(super) struct Results {
-    pub(super) layout: Layout,
-    pub(super) depth: Depth,
-    pub(super) seeds: u64,
-    pub(super) scenarios: Vec<(Scenario, RecoveryTimes)>,
-    pub(super) placements: Vec<Placement>,
-    pub(super) failed_runs: Vec<FailedRun>,
-}
-
-/// The results, with their judgement.
+/// The risks of a cluster and the results of the runs, with their judgement.
 pub(super) struct Report {
-    results: Results,
+    subject: Subject,
     requirement: Requirement,
-    /// A cluster with one zone has no risk for the loss of a zone: it would be certain.
-    zone_risk: Option<Risk>,
-    third_risk: Risk,
-    weaknesses: Vec<Weakness>,
+    runs: Option<Runs>,
+    /// The risk of the required failure.
+    risk: Risk,
+    /// The risks of a zone, if there are several, of a third, and of the required failure.
+    risks: Vec<(Failure, Risk)>,
+    /// The reasons why the cluster does not meet the requirement.
+    problems: Vec<String>,
+    remedy: Option<Remedy>,
 }
 
 impl Report {
-    pub(super) fn new(results: Results, requirement: Requirement) -> Self {
-        let Results { layout, ref placements, .. } = results;
-        let zone_risk =
-            (layout.zones > 1).then(|| Risk::of(layout, placements, &risk::zones(layout)));
-        let third_risk = Risk::of(layout, placements, &risk::thirds(layout.nodes));
-        let risk = match requirement {
-            Requirement::Zone => zone_risk.unwrap_or_default(),
-            Requirement::Third => third_risk,
-        };
-        let scenario = requirement.scenario();
-        let mut weaknesses = requirement.weaknesses(layout, risk);
-        let has_losses = |(run, times): &(_, RecoveryTimes)| *run == scenario && times.has_losses();
-        if weaknesses.is_empty() && results.scenarios.iter().any(has_losses) {
-            weaknesses.push(Weakness {
-                problem: "in a run, the surviving replicas of a partition were not in sync".into(),
-                remedy: "raise the minimum ISR".to_owned(),
-            });
+    pub(super) fn new(subject: Subject, requirement: Requirement, runs: Option<Runs>) -> Self {
+        let required = requirement.failure;
+        let risk = subject.cluster.risk(required);
+        let mut failures = subject.cluster.usual_failures();
+        if !failures.contains(&required) {
+            failures.push(required);
         }
-        Self { results, requirement, zone_risk, third_risk, weaknesses }
+        let risks = failures.into_iter().map(|one| (one, subject.cluster.risk(one))).collect();
+        let mut problems = requirement.problems(&risk);
+        let remedy = (!problems.is_empty()).then(|| Remedy::find(&subject.spec, &requirement));
+
+        // The runs of a real cluster have a placement of their own, which says nothing about it.
+        let times = runs.as_ref().and_then(|runs| runs.of_failure(required));
+        if !subject.is_real
+            && risk.any_partition_lost <= 0.0
+            && times.is_some_and(|times| times.has_losses())
+        {
+            problems.push(
+                "in a run, the surviving replicas of a partition were not in sync; raise the \
+                 minimum ISR"
+                    .to_owned(),
+            );
+        }
+        Self { subject, requirement, runs, risk, risks, problems, remedy }
     }
 
     pub(super) fn exit_code(&self) -> u8 {
         // The lowest code of a run is the most severe.
-        let of_runs = self.results.failed_runs.iter().map(|run| run.exit_code).min();
-        of_runs.unwrap_or(if self.weaknesses.is_empty() { 0 } else { exit::LAYOUT })
+        let of_runs = self.failed_runs().iter().map(|run| run.exit_code).min();
+        of_runs.unwrap_or(if self.problems.is_empty() { 0 } else { exit::LAYOUT })
     }
 
     pub(super) fn print(&self) {
-        let Layout { nodes, zones, replication, min_in_sync, partitions } = self.results.layout;
-        println!(
-            "Layout: nodes {nodes}, zones {zones}, partitions {partitions}, replication \
-             {replication}, minimum ISR {min_in_sync}"
-        );
-        match self.results.depth {
+        println!("Layout: {}", self.subject.spec.describe());
+        if self.subject.is_real {
+            describe_real(&self.subject.cluster).iter().for_each(|line| println!("{line}"));
+        }
+        match &self.runs {
+            Some(runs) => self.print_runs(runs),
+            None => println!("No recovery was simulated."),
+        }
+        self.print_risks();
+        println!("\nVerdict: {}", self.verdict());
+        self.details().iter().for_each(|line| println!("  {line}"));
+        for FailedRun { problems, replay, .. } in self.failed_runs() {
+            println!("  {replay}");
+            problems.iter().for_each(|problem| println!("    {problem}"));
+        }
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        let mut recovery = Map::new();
+        for (scenario, times) in self.runs.iter().flat_map(|runs| &runs.scenarios) {
+            recovery.insert(scenario.name(), times.to_json());
+        }
+        let mut risks = json!({"zone": null});
+        let partitions = self.subject.cluster.partition_count().max(1) as f64;
+        for (failure, risk) in &self.risks {
+            let mut fields = json!(risk);
+            let share = risk.any_partition_lost * risk.mean_lost_partitions / partitions;
+            fields["partitions_lost"] = json!(share);
+            risks[failure.name()] = fields;
+        }
+        let remedy = self.remedy_lines().join(" ");
+        let weakness = |problem: &String| json!({"problem": problem, "remedy": remedy});
+        let weaknesses: Vec<Value> = self.problems.iter().map(weakness).collect();
+        let cheapest = match &self.remedy {
+            Some(Remedy::Cheapest(found)) => {
+                json!({"layout": found.spec.to_json(), "risk": found.risk})
+            }
+            Some(Remedy::Impossible(_)) | None => Value::Null,
+        };
+        let setup = self.runs.as_ref().map(|runs| &runs.setup);
+        let simulated_layout = setup.map(|setup| ClusterSpec::from(&setup.layout).to_json());
+        let passed = self.exit_code() == 0;
+        json!({
+            "layout": self.subject.spec.to_json(),
+            "is_real": self.subject.is_real,
+            "simulated": setup.map(|setup| setup.depth),
+            "simulated_layout": simulated_layout,
+            "seeds": setup.map_or(0, |setup| setup.seeds),
+            "recovery": recovery,
+            "risk": risks,
+            "survive": self.requirement.failure.name(),
+            "max_risk": self.requirement.max_risk,
+            "max_coordinator_risk": self.requirement.max_coordinator_risk,
+            "max_quorum_risk": self.requirement.max_quorum_risk,
+            "passed": passed,
+            "verdict": self.verdict(),
+            "weaknesses": weaknesses,
+            "cheapest": cheapest,
+            "failed_runs": self.failed_runs(),
+        })
+    }
+
+    fn failed_runs(&self) -> &[FailedRun] {
+        self.runs.as_ref().map(|runs| runs.failed.as_slice()).unwrap_or_default()
+    }
+
+    fn print_runs(&self, runs: &Runs) {
+        let simulated = ClusterSpec::from(&runs.setup.layout);
+        if self.subject.is_real || simulated != self.subject.spec {
+            println!("The runs use a new cluster of equal nodes: {}.", simulated.describe());
+        }
+        match runs.setup.depth {
             Depth::Nodes => println!("Simulated: whole nodes, with clients of every feature."),
             Depth::Core => println!(
                 "Simulated: the core of each node (gossip, controller, metadata and one shard), \
                  with publishers only. Raft and CPU time are models."
             ),
         }
-        println!("Runs per failure: {}. All times are simulated.", self.results.seeds);
-        for (scenario, times) in &self.results.scenarios {
-            println!("\n{}", self.title(*scenario));
+        println!("Runs per failure: {}. All times are simulated.", runs.setup.seeds);
+        for (scenario, times) in &runs.scenarios {
+            println!("\n{}", title(&runs.setup, *scenario));
             times.print();
         }
-        self.print_risks();
-        println!("\nVerdict: {}", self.verdict());
-        for Weakness { problem, remedy } in &self.weaknesses {
-            println!("  Problem: {problem}.\n  Remedy:  {remedy}.");
-        }
-        for FailedRun { problems, replay, .. } in &self.results.failed_runs {
-            println!("  {replay}");
-            problems.iter().for_each(|problem| println!("    {problem}"));
-        }
-        if self.exit_code() == 0 && !self.third_risk.is_zero() {
-            let third = Requirement::Third.describe(self.results.layout);
-            println!("  It does not survive every {third}: see the risks above.");
-        }
-    }
-
-    pub(super) fn to_json(&self) -> Value {
-        let scenario =
-            |(scenario, times): &(Scenario, RecoveryTimes)| (scenario.name(), times.to_json());
-        json!({
-            "layout": self.results.layout,
-            "simulated": self.results.depth,
-            "seeds": self.results.seeds,
-            "recovery": serde_json::Map::from_iter(self.results.scenarios.iter().map(scenario)),
-            "risk": {"zone": self.zone_risk, "third": self.third_risk},
-            "survive": self.requirement,
-            "passed": self.exit_code() == 0,
-            "verdict": self.verdict(),
-            "weaknesses": self.weaknesses,
-            "failed_runs": self.results.failed_runs,
-        })
-    }
-
-    fn title(&self, scenario: Scenario) -> String {
-        let Layout { nodes, zones, .. } = self.results.layout;
-        let third = nodes / 3;
-        match scenario {
-            Scenario::ByZone => format!("Loss of 1 of {zones} zones, with its disks"),
-            Scenario::AtRandom => format!("Loss of {third} of {nodes} nodes, with their disks"),
-            Scenario::Restarts => format!("Restart of {third} of {nodes} nodes after a power loss"),
+        let failure = Failure::Nodes(runs.setup.victims);
+        let risks = runs.placements.iter().map(|placement| placement.risk(failure));
+        let worst = risks.max_by(|a, b| a.any_partition_lost.total_cmp(&b.any_partition_lost));
+        if let Some(worst) = worst {
+            println!(
+                "\nWith the worst placement of the runs, the loss of {} takes a partition with a \
+                 chance of {}, and a coordinator with {}.",
+                describe_failure(failure),
+                percent(worst.any_partition_lost),
+                percent(worst.any_coordinator_lost)
+            );
         }
     }
 
     fn print_risks(&self) {
-        type Row = (&'static str, fn(Risk) -> f64);
-        let rows: [Row; 5] = [
-            ("share of the partitions that is lost", |risk| risk.partitions_lost),
-            ("chance that any partition is lost", |risk| risk.any_partition_lost),
-            ("chance that a coordinator is lost", |risk| risk.any_coordinator_lost),
-            ("chance that the quorum is lost", |risk| risk.quorum_lost),
-            ("chance that too few nodes are left", |risk| risk.too_few_nodes),
-        ];
-        println!("\nRisk of loss, from the placement of the replicas");
-        println!("| {:<36} | {:>11} | {:>14} |", "after the loss of", "a zone", "a random third");
-        println!("|{:-<38}|{:-<13}|{:-<16}|", "", "", "");
-        for (what, fraction) in rows {
-            let zone = self.zone_risk.map_or("–".to_owned(), |risk| percent(fraction(risk)));
-            println!("| {what:<36} | {zone:>11} | {:>14} |", percent(fraction(self.third_risk)));
+        let source = if self.subject.is_real { "actual" } else { "calculated" };
+        println!("\nRisk of loss, from the {source} placement of the replicas");
+        let titles = self.risks.iter().map(|(failure, _)| describe_failure(*failure));
+        println!("{}", table_row("after the loss of", titles));
+        println!("|{:-<36}|{}", "", format!("{:-<18}|", "").repeat(self.risks.len()));
+        let print = |what: &str, cell: &dyn Fn(&Risk) -> String| {
+            println!("{}", table_row(what, self.risks.iter().map(|(_, risk)| cell(risk))));
+        };
+        print("nodes that fail", &|risk| risk.failed_nodes.to_string());
+        print("chance that any partition is lost", &|risk| percent(risk.any_partition_lost));
+        print("  partitions then lost, on average", &|risk| number(risk.mean_lost_partitions));
+        print("  partitions then lost, at worst", &|risk| risk.worst_lost_partitions.to_string());
+        if self.risk.mean_lost_bytes.is_some() {
+            print("  data then lost, on average", &|risk| size(risk.mean_lost_bytes.unwrap_or(0)));
+            print("  data then lost, at worst", &|risk| size(risk.worst_lost_bytes.unwrap_or(0)));
+        }
+        print("chance that a coordinator is lost", &|risk| percent(risk.any_coordinator_lost));
+        print("chance that the quorum is lost", &|risk| percent(risk.quorum_lost));
+        print("chance that too few nodes are left", &|risk| percent(risk.too_few_nodes));
+        for (failure, _) in self.risks.iter().filter(|(_, risk)| risk.sampled) {
+            println!("The losses for {} are estimated from a sample.", describe_failure(*failure));
         }
     }
 
     fn verdict(&self) -> String {
-        let failure = self.requirement.describe(self.results.layout);
-        let slowest =
-            self.results.scenarios.iter().filter_map(|(_, times)| times.slowest_failover());
-        let slowest = slowest.max().unwrap_or(Duration::ZERO).as_secs_f64();
-        let clients = match self.results.depth {
-            Depth::Nodes => "Every feature",
-            Depth::Core => "Publishes",
-        };
-        let required = self.requirement.scenario();
-        let is_simulated = self.results.scenarios.iter().any(|(run, _)| *run == required);
+        let failure = describe_failure(self.requirement.failure);
         match self.exit_code() {
-            0 if !is_simulated => format!(
-                "PASS. By its placement, this layout survives every {failure}. That failure was \
-                 not simulated; omit --scenario to include it."
-            ),
-            0 => format!(
-                "PASS. This layout survives every {failure}. {clients} resumed within \
-                 {slowest:.2} s; the limit is {OUTAGE_LIMIT:?}."
-            ),
-            exit::LAYOUT => format!("FAIL. This layout does not survive every {failure}."),
+            0 if self.would_fail_a_third() => {
+                format!("PASS for the loss of {failure}, but not for that of a random third.")
+            }
+            0 if self.risk.is_zero() => format!("PASS for the loss of {failure}."),
+            0 => format!("PASS for the loss of {failure}, within the accepted risk."),
+            exit::LAYOUT => format!("FAIL for the loss of {failure}."),
             exit::COVERAGE => "FAIL. Some runs did too little to prove anything.".to_owned(),
             _ => "FAIL. The nodes broke a guarantee. Report this with the saved plan.".to_owned(),
         }
     }
+
+    /// Returns the lines that explain the verdict.
+    fn details(&self) -> Vec<String> {
+        if self.exit_code() != 0 {
+            let problems = self.problems.iter().map(|problem| format!("Problem: {problem}."));
+            return problems.chain(self.remedy_lines()).collect();
+        }
+        let failure = describe_failure(self.requirement.failure);
+        let mut lines =
+            vec![format!("After the loss of {failure}: {}.", describe_risk(&self.risk))];
+        if let Some(third) = self.risk_of_third()
+            && !third.is_zero()
+            && self.requirement.failure != Failure::Third
+        {
+            lines.push(format!("After the loss of a random third: {}.", describe_risk(third)));
+        }
+        if self.would_fail_a_third() {
+            lines.push("To get a layout for that too, use --survive third.".to_owned());
+        }
+        lines.extend(self.runs.as_ref().map(|runs| self.describe_recovery(runs)));
+        lines
+    }
+
+    fn risk_of_third(&self) -> Option<&Risk> {
+        self.risks.iter().find(|(failure, _)| *failure == Failure::Third).map(|(_, risk)| risk)
+    }
+
+    fn would_fail_a_third(&self) -> bool {
+        self.risk_of_third().is_some_and(|risk| !self.requirement.exceeded(risk).is_empty())
+    }
+
+    fn describe_recovery(&self, runs: &Runs) -> String {
+        let is_simulated = runs.of_failure(self.requirement.failure).is_some();
+        let Some(slowest) = runs.slowest_failover().filter(|_| is_simulated) else {
+            return "No run measured a recovery from that failure.".to_owned();
+        };
+        let clients = match runs.setup.depth {
+            Depth::Nodes => "Every feature",
+            Depth::Core => "Publishes",
+        };
+        let seconds = slowest.as_secs_f64();
+        format!("{clients} resumed within {seconds:.2} s; the limit is {OUTAGE_LIMIT:?}.")
+    }
+
+    fn remedy_lines(&self) -> Vec<String> {
+        match &self.remedy {
+            Some(remedy) => remedy.describe(&self.subject.spec, &self.requirement),
+            None => Vec::new(),
+        }
+    }
+}
+
+/// Names what the layout of a real cluster leaves out.
+fn describe_real(cluster: &ClusterDescription) -> Vec<String> {
+    let mut zones = Vec::new();
+    for (zone, nodes) in zones_of(cluster) {
+        let voters = cluster.nodes.iter().filter(|node| node.voter && node.zone == zone).count();
+        let name = if zone.is_empty() { "no zone" } else { zone };
+        zones.push(format!("{name} ({}, {})", count(nodes, "node"), count(voters, "voter")));
+    }
+    let mut lines = vec![format!("Zones: {}", list(&zones))];
+
+    let down = cluster.nodes.iter().filter(|node| !node.up);
+    let down: Vec<String> = down.map(|node| node.name.clone()).collect();
+    if !down.is_empty() {
+        lines.push(format!("Down, and counted as lost: {}", list(&down)));
+    }
+
+    let topics = || cluster.topics.iter().filter(|topic| !is_of_coordinator(topic));
+    let fewest = topics().map(|topic| topic.replication).min().unwrap_or(0);
+    if topics().any(|topic| topic.replication > fewest) {
+        let weakest = topics().filter(|topic| topic.replication == fewest);
+        let names: Vec<String> = weakest.map(|topic| topic.name.clone()).collect();
+        lines.push(format!("Topics with {}: {}", count(fewest as usize, "replica"), list(&names)));
+    }
+    lines
+}
+
+fn title(setup: &Setup, scenario: Scenario) -> String {
+    let nodes = setup.layout.nodes();
+    let zones = setup.layout.zone_sizes.len();
+    let victims = setup.victims;
+    match scenario {
+        Scenario::ByZone => format!("Loss of 1 of {zones} zones, with its disks"),
+        Scenario::AtRandom => format!("Loss of {victims} of {nodes} nodes, with their disks"),
+        Scenario::Restarts => format!("Restart of {victims} of {nodes} nodes after a power loss"),
+    }
+}
+
+fn table_row(what: &str, cells: impl Iterator<Item = String>) -> String {
+    let mut row = format!("| {what:<34} |");
+    for cell in cells {
+        row += &format!(" {cell:>16} |");
+    }
+    row
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn verdict_after(scenario: Scenario) -> String {
-        let results = Results {
-            layout: Layout { nodes: 3, zones: 3, replication: 3, min_in_sync: 2, partitions: 1 },
-            depth: Depth::Core,
-            seeds: 1,
-            scenarios: vec![(scenario, RecoveryTimes::default())],
-            placements: Vec::new(),
-            failed_runs: Vec::new(),
-        };
-        Report::new(results, Requirement::Zone).verdict()
+    fn nine_nodes() -> Subject {
+        Subject::imagined(ClusterSpec::example(&[3, 3, 3]))
+    }
+
+    fn report(subject: Subject, failure: Failure, max_risk: f64) -> Report {
+        Report::new(subject, Requirement::new(failure, max_risk), None)
     }
 
     #[test]
-    fn verdict_gives_a_time_only_if_its_failure_was_simulated() {
-        assert!(verdict_after(Scenario::ByZone).contains("resumed within"));
-        assert!(verdict_after(Scenario::Restarts).contains("not simulated"));
+    fn pass_for_a_zone_says_that_a_random_third_loses_data() {
+        let passed = report(nine_nodes(), Failure::Zone, 0.0);
+        assert_eq!(passed.exit_code(), 0);
+        assert!(passed.verdict().ends_with("but not for that of a random third."));
+        assert!(passed.details()[1].contains("partitions are lost"));
+
+        let small = Subject::imagined(ClusterSpec::example(&[1, 1, 1]));
+        assert_eq!(report(small, Failure::Zone, 0.0).verdict(), "PASS for the loss of a zone.");
+    }
+
+    #[test]
+    fn verdict_follows_the_failure_and_the_accepted_risk() {
+        let accepted = report(nine_nodes(), Failure::Third, 0.08);
+        assert!(accepted.verdict().ends_with("within the accepted risk."));
+        assert!(accepted.details()[0].contains("partitions are lost"));
+        assert_eq!(report(nine_nodes(), Failure::Nodes(2), 0.0).exit_code(), 0);
+
+        let refused = report(nine_nodes(), Failure::Third, 0.01);
+        assert_eq!(refused.exit_code(), exit::LAYOUT);
+        let json = refused.to_json();
+        assert_eq!(json["passed"], false);
+        assert_eq!(json["cheapest"]["layout"]["replication"], 4);
+        assert_eq!(json["risk"]["third"]["failed_nodes"], 3);
+    }
+
+    #[test]
+    fn real_cluster_is_judged_by_its_actual_state() {
+        let mut cluster = nine_nodes().cluster;
+        cluster.nodes[0].up = false;
+        cluster.nodes[0].name = "n0\u{1b}[2J".to_owned();
+        assert_eq!(describe_real(&cluster)[1], r"Down, and counted as lost: n0\u{1b}[2J");
+        let degraded = report(Subject::real(cluster), Failure::Nodes(2), 0.0);
+        assert_eq!(degraded.exit_code(), exit::LAYOUT);
+        assert!(degraded.remedy_lines()[0].starts_with("Remedy: keep the layout"));
     }
 }

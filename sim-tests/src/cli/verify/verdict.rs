@@ -1,164 +1,186 @@
-//! The judgement of a layout: the risks that make it fail, and their remedies.
+//! The user's question: a failure, and the risks that are acceptable if it happens.
 
-use clap::ValueEnum;
-use serde::Serialize;
-use sprawl_core::cluster::controller::VOTERS_MAX;
+use sprawl_core::cluster::risk::{Failure, Risk};
 
-use super::risk::Risk;
-use crate::worlds::cluster::{Layout, Scenario};
+use super::wording::{count, number, percent, size};
 
-const USE_THREE_REPLICAS: &str = "use a replication factor of 3";
-const USE_THREE_ZONES: &str = "use at least three zones of similar size";
+/// The factor by which a chance may exceed its limit, because both are rounded.
+const ROUNDING_FACTOR: f64 = 1.0 + 1e-9;
 
-/// A failure that a layout must survive.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Requirement {
-    /// The loss of any one zone
-    Zone,
-    /// The loss of any third of the nodes
-    Third,
+/// A failure, and the highest acceptable chance of each consequence, from 0 to 1.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Requirement {
+    pub(super) failure: Failure,
+    /// The limit for the loss of any partition, and for too few nodes.
+    pub(super) max_risk: f64,
+    pub(super) max_coordinator_risk: f64,
+    pub(super) max_quorum_risk: f64,
 }
 
-/// A reason why a layout does not survive a failure.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Weakness {
-    pub(super) problem: String,
-    pub(super) remedy: String,
+/// A consequence of a failure that costs more than time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Harm {
+    Partition,
+    Coordinator,
+    Quorum,
+    TooFewNodes,
 }
 
 impl Requirement {
-    /// Describes the failure, to follow "survives every".
-    pub(super) fn describe(self, layout: Layout) -> String {
-        match self {
-            Self::Zone => "loss of one zone".to_owned(),
-            Self::Third => format!("loss of {} of its nodes", layout.nodes / 3),
-        }
+    /// Returns a requirement with the same limit for every consequence.
+    pub(super) fn new(failure: Failure, max_risk: f64) -> Self {
+        Self { failure, max_risk, max_coordinator_risk: max_risk, max_quorum_risk: max_risk }
     }
 
-    /// Returns the scenario that simulates the failure.
-    pub(super) fn scenario(self) -> Scenario {
-        match self {
-            Self::Zone => Scenario::ByZone,
-            Self::Third => Scenario::AtRandom,
-        }
+    /// Returns the consequences that are likelier than the user accepts.
+    pub(super) fn exceeded(&self, risk: &Risk) -> Vec<Harm> {
+        let is_exceeded = |harm: &Harm| harm.chance(risk) > self.limit(*harm) * ROUNDING_FACTOR;
+        Harm::ALL.into_iter().filter(is_exceeded).collect()
     }
 
-    /// Returns the most nodes that fail.
-    fn failed_nodes(self, layout: Layout) -> usize {
-        match self {
-            Self::Zone => layout.nodes.div_ceil(layout.zones),
-            Self::Third => layout.nodes / 3,
-        }
+    /// Describes each consequence that is too likely, with its limit.
+    pub(super) fn problems(&self, risk: &Risk) -> Vec<String> {
+        let problem = |harm: Harm| {
+            format!("{}; the limit is {}", harm.describe(risk), percent(self.limit(harm)))
+        };
+        self.exceeded(risk).into_iter().map(problem).collect()
     }
 
-    /// Returns the remedy for a failure that leaves fewer nodes than the minimum ISR.
-    fn remedy_for_too_few_nodes(self, layout: Layout) -> String {
-        // The quorum needs a third zone anyway, and then fewer nodes fail together.
-        let zones = layout.zones.max(3);
-        let left = |nodes: usize| nodes - self.failed_nodes(Layout { nodes, zones, ..layout });
-        let mut needed = layout.nodes;
-        while left(needed) < layout.min_in_sync as usize {
-            needed += 1;
+    fn limit(&self, harm: Harm) -> f64 {
+        match harm {
+            Harm::Partition | Harm::TooFewNodes => self.max_risk,
+            Harm::Coordinator => self.max_coordinator_risk,
+            Harm::Quorum => self.max_quorum_risk,
         }
-        if needed == layout.nodes {
-            return USE_THREE_ZONES.to_owned();
-        }
-        format!("lower the minimum ISR to {}, or use {needed} nodes", left(layout.nodes))
-    }
-
-    /// Returns the reasons why a layout with this risk does not survive the failure. It passes once
-    /// all of their remedies are applied.
-    pub(super) fn weaknesses(self, layout: Layout, risk: Risk) -> Vec<Weakness> {
-        let zones = if layout.zones < 3 {
-            "spread the nodes over three zones that fail independently, and plan for the loss of \
-             one (--zones 3 --survive zone)"
-        } else {
-            "plan for the loss of one zone instead (--survive zone)"
-        };
-        // More than three replicas never make a layout pass: the cluster's own topics have three.
-        let replicas = if self == Self::Zone || self.failed_nodes(layout) < 3 {
-            USE_THREE_REPLICAS.to_owned()
-        } else if layout.replication == 1 {
-            format!("{USE_THREE_REPLICAS}; also {zones}")
-        } else {
-            zones.to_owned()
-        };
-        let voters = match self {
-            Self::Zone => USE_THREE_ZONES.to_owned(),
-            Self::Third => format!("there are at most {VOTERS_MAX} voters; {zones}"),
-        };
-        let nodes = self.remedy_for_too_few_nodes(layout);
-        let coordinators = format!("their topics always have three replicas; {zones}");
-        let all = [
-            (risk.any_partition_lost, "a partition loses all of its replicas", replicas),
-            (risk.any_coordinator_lost, "a coordinator loses all of its replicas", coordinators),
-            (risk.quorum_lost, "the metadata loses its quorum, so nothing fails over", voters),
-            (
-                risk.too_few_nodes,
-                "fewer nodes than the minimum ISR are left, so writes stop",
-                nodes,
-            ),
-        ];
-        let possible = all.into_iter().filter(|(probability, ..)| *probability > 0.0);
-        let weakness = |(probability, what, remedy)| Weakness {
-            problem: format!("in {} of such failures, {what}", percent(probability)),
-            remedy,
-        };
-        possible.map(weakness).collect()
     }
 }
 
-/// Formats a fraction. One that is not zero never shows as zero.
-pub(super) fn percent(fraction: f64) -> String {
-    match fraction * 100.0 {
-        0.0 => "0 %".to_owned(),
-        share if share < 0.05 => "under 0.1 %".to_owned(),
-        share => format!("{share:.1} %"),
+impl Harm {
+    const ALL: [Self; 4] = [Self::Partition, Self::Coordinator, Self::Quorum, Self::TooFewNodes];
+
+    fn chance(self, risk: &Risk) -> f64 {
+        match self {
+            Self::Partition => risk.any_partition_lost,
+            Self::Coordinator => risk.any_coordinator_lost,
+            Self::Quorum => risk.quorum_lost,
+            Self::TooFewNodes => risk.too_few_nodes,
+        }
     }
+
+    fn describe(self, risk: &Risk) -> String {
+        let what = match self {
+            Self::Partition => format!("partitions are lost ({})", size_of_loss(risk)),
+            Self::Coordinator => "a coordinator is lost".to_owned(),
+            Self::Quorum => "the metadata loses its quorum, so nothing fails over".to_owned(),
+            Self::TooFewNodes => "fewer nodes than a minimum ISR remain, so writes stop".to_owned(),
+        };
+        format!("in {} of such failures, {what}", percent(self.chance(risk)))
+    }
+}
+
+/// Describes every consequence that is possible, in one clause.
+pub(super) fn describe_risk(risk: &Risk) -> String {
+    let possible = Harm::ALL.into_iter().filter(|harm| harm.chance(risk) > 0.0);
+    let clauses: Vec<String> = possible.map(|harm| harm.describe(risk)).collect();
+    if clauses.is_empty() { "nothing can be lost".to_owned() } else { clauses.join("; ") }
+}
+
+/// Describes a failure, to follow "the loss of".
+pub(super) fn describe_failure(failure: Failure) -> String {
+    match failure {
+        Failure::Zone => "a zone".to_owned(),
+        Failure::Third => "a random third".to_owned(),
+        Failure::Nodes(nodes) => count(nodes, "random node"),
+    }
+}
+
+/// Parses the value of `--survive`.
+pub(super) fn parse_failure(text: &str) -> Result<Failure, String> {
+    match text {
+        "zone" => Ok(Failure::Zone),
+        "third" => Ok(Failure::Third),
+        _ => match text.parse::<usize>() {
+            Ok(nodes) if nodes > 0 => Ok(Failure::Nodes(nodes)),
+            _ => Err("a failure is zone, third, or a number of random nodes from 1".to_owned()),
+        },
+    }
+}
+
+/// Parses a percentage into a fraction. Only 0 needs no sign, because 0.5 could mean either.
+pub(super) fn parse_chance(text: &str) -> Result<f64, String> {
+    let digits = text.strip_suffix('%');
+    match digits.unwrap_or(text).trim().parse::<f64>() {
+        Ok(value) if (0.0..=100.0).contains(&value) && (digits.is_some() || value <= 0.0) => {
+            Ok(value.abs() / 100.0)
+        }
+        _ => Err("a risk is a percentage from 0% to 100%, such as 0.5%".to_owned()),
+    }
+}
+
+fn size_of_loss(risk: &Risk) -> String {
+    let with_bytes = |partitions: String, bytes: Option<u64>| match bytes {
+        Some(bytes) => format!("{partitions} with {}", size(bytes)),
+        None => partitions,
+    };
+    let mean = with_bytes(number(risk.mean_lost_partitions), risk.mean_lost_bytes);
+    let worst = with_bytes(risk.worst_lost_partitions.to_string(), risk.worst_lost_bytes);
+    let bound = if risk.sampled { "in the worst sample" } else { "at worst" };
+    format!("{mean} on average, {worst} {bound}")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const LAYOUT: Layout =
-        Layout { nodes: 9, zones: 1, replication: 3, min_in_sync: 2, partitions: 60 };
-
-    #[test]
-    fn each_risk_has_a_remedy() {
-        assert_eq!(Requirement::Third.weaknesses(LAYOUT, Risk::default()), []);
-        let risk = Risk { any_partition_lost: 0.5, ..Risk::default() };
-        let found = Requirement::Third.weaknesses(LAYOUT, risk);
-        assert_eq!(found.len(), 1);
-        assert!(found[0].problem.starts_with("in 50.0 % of such failures, a partition"));
-        assert!(found[0].remedy.starts_with("spread"));
-        let large = Layout { nodes: 15, ..LAYOUT };
-        assert!(Requirement::Third.weaknesses(large, risk)[0].remedy.starts_with("spread"));
-        let small = Layout { nodes: 3, zones: 3, min_in_sync: 3, ..LAYOUT };
-        let risk = Risk { too_few_nodes: 1.0, ..Risk::default() };
-        let found = Requirement::Zone.weaknesses(small, risk);
-        assert_eq!(found[0].remedy, "lower the minimum ISR to 2, or use 5 nodes");
+    fn risk() -> Risk {
+        Risk {
+            any_partition_lost: 0.07,
+            any_coordinator_lost: 0.01,
+            mean_lost_partitions: 10.5,
+            worst_lost_partitions: 12,
+            mean_lost_bytes: Some(1 << 20),
+            worst_lost_bytes: Some(2 << 20),
+            ..Risk::default()
+        }
     }
 
     #[test]
-    fn remedy_for_a_lost_partition_names_only_what_the_layout_lacks() {
-        let risk = Risk { any_partition_lost: 1.0, ..Risk::default() };
-        let found = Requirement::Third.weaknesses(Layout { zones: 3, ..LAYOUT }, risk);
-        assert_eq!(found[0].remedy, "plan for the loss of one zone instead (--survive zone)");
-        let unreplicated = Layout { replication: 1, min_in_sync: 1, ..LAYOUT };
-        let found = Requirement::Third.weaknesses(unreplicated, risk);
-        assert!(found[0].remedy.starts_with("use a replication factor of 3; also spread"));
+    fn each_chance_is_compared_with_its_limit() {
+        let within = |limit: f64| Requirement::new(Failure::Third, limit);
+        assert!(within(0.0).exceeded(&Risk::default()).is_empty());
+        assert_eq!(within(0.0).exceeded(&risk()), [Harm::Partition, Harm::Coordinator]);
+        assert_eq!(within(0.01).exceeded(&risk()), [Harm::Partition]);
+        assert!(within(0.07).exceeded(&risk()).is_empty());
+        let strict = Requirement { max_coordinator_risk: 0.0, ..within(0.07) };
+        assert_eq!(strict.exceeded(&risk()), [Harm::Coordinator]);
+
+        let stopped = Risk { quorum_lost: 0.5, too_few_nodes: 1e-12, ..Risk::default() };
+        assert_eq!(within(0.0).exceeded(&stopped), [Harm::Quorum, Harm::TooFewNodes]);
+        let lenient = Requirement { max_quorum_risk: 0.5, ..within(0.0) };
+        assert_eq!(lenient.exceeded(&stopped), [Harm::TooFewNodes]);
     }
 
     #[test]
-    fn minimum_isr_is_kept_if_a_third_zone_is_enough() {
-        let layout = Layout { nodes: 3, zones: 2, ..LAYOUT };
-        assert_eq!(Requirement::Zone.remedy_for_too_few_nodes(layout), USE_THREE_ZONES);
+    fn loss_has_its_size_beside_its_chance() {
+        let expected = "in 7 % of such failures, partitions are lost (10.5 with 1.0 MiB on \
+                        average, 12 with 2.0 MiB at worst); the limit is 1 %";
+        assert_eq!(Requirement::new(Failure::Third, 0.01).problems(&risk()), [expected]);
     }
 
     #[test]
-    fn small_risk_is_not_shown_as_none() {
-        assert_eq!([0.0, 0.000_01, 0.012].map(percent), ["0 %", "under 0.1 %", "1.2 %"]);
+    fn risk_is_a_percentage() {
+        for (text, chance) in [("0", 0.0), ("0%", 0.0), ("25 %", 0.25), ("100%", 1.0)] {
+            assert_eq!(parse_chance(text), Ok(chance));
+        }
+        for text in ["", "%", "1", "0.5", "-1%", "101%", "NaN%", "1,5%"] {
+            assert!(parse_chance(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn failure_is_a_word_or_a_number_of_nodes() {
+        assert_eq!(parse_failure("zone"), Ok(Failure::Zone));
+        assert_eq!(parse_failure("5"), Ok(Failure::Nodes(5)));
+        assert!(parse_failure("0").is_err() && parse_failure("half").is_err());
     }
 }
