@@ -456,6 +456,15 @@ const AVAILABILITY: &[Invariant] = &[
     // Idempotent and transactional records, QoS 2 messages and a job's inputs count exactly once.
     // Checked: probes.
     safety("NothingLostOrRepeated"),
+    // From nine nodes on, coordinators have five replicas, so that no third of up to 14 nodes holds
+    // them all. Checked: before a mass failure.
+    safety("CoordinatorsHaveFiveReplicas"),
+    // A partition that keeps one copy and the quorum when several nodes are lost has a second copy
+    // within 30 s. Checked: after a mass failure.
+    liveness("LastCopyIsRepaired"),
+    // Every partition settles on a copyset. Checked: before a mass failure; after it on the core
+    // alone, up to 300 partitions.
+    liveness("ReplicasKeepToCopysets"),
     // After healing, every partition accepts a write within 15 s. In a sweep of clusters, 99 % take
     // at most 5 s. After a mass failure, the limit is 5 s. Checked: final check.
     // Exempt: On a single node, a corrupted topic. It may wait for an operator.

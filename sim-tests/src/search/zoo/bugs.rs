@@ -716,6 +716,10 @@ pub(super) const BUGS: &[PlantedBug] = &[
     third("pull-awaits-failed-nodes", "R7", "ResumesWithin"),
     // Kafka clients are sent to the first replica of a coordinator, even after a failover.
     third("coordinator-never-moves", "–", "ResumesWithin"),
+    // The coordinators of a large cluster keep three replicas, which a third of it can hold.
+    third("coordinators-keep-three-replicas", "C13", "CoordinatorsHaveFiveReplicas"),
+    // After a mass failure, a partition with one copy left waits a minute for its new replicas.
+    third("last-copy-waits", "C14", "LastCopyIsRepaired"),
     // A leader goes on committing while a backup holds its partition.
     cluster("hold-commits-on", "BK1", "BackupIsConsistent", &["few-nodes", "backups"]),
     // A backup takes the partition's state when it reads it, instead of at its cut.
