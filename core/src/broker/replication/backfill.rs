@@ -158,7 +158,9 @@ impl Replication {
         self.fetcher.slot = None;
         let sources = self.backfill_sources(ctx);
         let partition = ctx.view.partitions.get(&self.id);
-        let is_urgent = partition.is_some_and(|it| ctx.view.has_one_copy_left(it));
+        // Requests to a source that does not answer must not hold up other partitions.
+        let is_urgent =
+            !self.fetcher.timed_out && partition.is_some_and(|it| ctx.view.has_one_copy_left(it));
         let slot = ctx.images.acquire_backfill(is_urgent, ctx.now);
         let attempt = self.fetcher.failures;
         let (Some(&to), Some(slot)) = (sources.get(attempt % sources.len().max(1)), slot) else {

@@ -9,6 +9,10 @@ use crate::cluster::placement::{
 };
 use crate::ids::DiskId;
 
+/// With copysets, the difference in leaderships that counts as even. Sets may differ a little in
+/// size, and leadership cannot move between sets that have no node in common.
+const LEADS_TOLERANCE_PERCENT: u64 = 5;
+
 /// Returns whether replica and leader counts are balanced across the nodes that accept new
 /// replicas: to within one, or as far as copysets allow. Partitions that are placed by load do not
 /// count.
@@ -16,14 +20,18 @@ use crate::ids::DiskId;
 pub fn is_even(view: &View) -> bool {
     let pins = Pins::of(view);
     let candidates = Candidates::unpinned(view, &pins);
-    if !are_even(unpinned_leads(view, &candidates, &pins).values().copied()) {
-        return false;
-    }
+    let leads = unpinned_leads(view, &candidates, &pins);
     let copysets = view.settings.copysets();
     if copysets.is_empty() {
-        return are_even(candidates.nodes().iter().map(Candidate::fill));
+        return are_even(candidates.nodes().iter().map(Candidate::fill))
+            && are_even(leads.values().copied());
     }
-    if view.partitions.values().any(|partition| view.is_outside_copysets(partition)) {
+    let highest = leads.values().copied().max_by(WeightedLoad::compare);
+    let has_even_leads = highest.is_none_or(|highest| {
+        let held = highest.held - highest.held * LEADS_TOLERANCE_PERCENT / 100;
+        !leads.values().any(|load| WeightedLoad { held, ..highest }.may_give_to(load))
+    });
+    if !has_even_leads || view.partitions.values().any(|one| view.is_outside_copysets(one)) {
         return false;
     }
     let counted = view.partitions.values().filter(|partition| !pins.contains(partition.id));

@@ -24,8 +24,8 @@ static RESTORED: LazyLock<SettingKey> = LazyLock::new(|| key("metadata.restored"
 
 /// The prefixes of the cluster settings that describe this cluster's nodes and history, or its
 /// access policy, which is restored record by record.
-const OWN_SETTINGS: [&str; 6] =
-    ["access.", "backup.", "balance.", "catalog.", "kafka.listener", "metadata."];
+const OWN_SETTINGS: [&str; 7] =
+    ["access.", "backup.", "balance.", "catalog.", "kafka.listener", "metadata.", "placement."];
 const SCHEDULES: &str = "backup.schedule.";
 /// The topics that a cluster creates by itself, besides the internal ones.
 const OWN_TOPICS: [&str; 2] = ["_audit", "_events"];
@@ -116,6 +116,7 @@ impl ClusterRestore {
             {
                 topic.config.retention = retention;
             }
+            topic.config = view.with_system_replication(&topic.name, &topic.config);
             let config = Arc::new(topic.config.clone());
             for old in topic.partitions.iter().map(|range| &source.partitions[&range.partition]) {
                 view.partitions.last_id = PartitionId(old.id.0 - 1);

@@ -114,12 +114,6 @@ impl Nodes {
         self.get(&disk).is_some_and(|node| node.down.is_none())
     }
 
-    /// Returns whether more nodes are down than a rolling restart explains.
-    #[must_use]
-    pub fn are_several_down(&self) -> bool {
-        self.values().filter(|node| node.down.is_some()).nth(1).is_some()
-    }
-
     /// Returns the number of nodes that are not being decommissioned, capped just above the maximum
     /// replication factor.
     pub(super) fn staying_count(&self) -> usize {

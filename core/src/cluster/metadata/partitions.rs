@@ -196,6 +196,13 @@ impl View {
         partition.in_sync.iter().filter(whole).count() < wanted
     }
 
+    /// Returns whether more nodes with replicas are down than a rolling restart explains.
+    #[must_use]
+    pub fn has_mass_failure(&self) -> bool {
+        let down = self.nodes.iter().filter(|(_, node)| node.down.is_some());
+        down.filter(|(disk, _)| self.partitions.count_held_by(**disk) > 0).nth(1).is_some()
+    }
+
     /// Returns whether a replicated partition has only one complete replica on a live node.
     #[must_use]
     pub fn has_one_copy_left(&self, partition: &Partition) -> bool {

@@ -1,6 +1,6 @@
 //! Chooses a partition's copyset, and plans moves into the sets and between them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::copysets::{Copyset, CopysetKind, Copysets, position};
 use super::set_loads::{SetLoads, without};
@@ -141,7 +141,7 @@ struct SetMovePlanner<'a> {
     usable: BTreeMap<CopysetKind, BTreeMap<usize, UsableSet<'a>>>,
     /// The movable partitions that are outside their sets.
     strays: Vec<&'a Placed>,
-    /// The movable partitions of the kinds that have no usable set, sorted.
+    /// The movable partitions for which no set is usable, sorted.
     without_set: Vec<PartitionId>,
     moves: Vec<Vec<Move>>,
     limit: usize,
@@ -155,9 +155,14 @@ impl<'a> SetMovePlanner<'a> {
         limit: usize,
     ) -> Self {
         let mut usable: BTreeMap<CopysetKind, BTreeMap<usize, UsableSet<'a>>> = BTreeMap::new();
+        // The nodes that have sets of a kind, but no usable one.
+        let mut blocked = BTreeSet::new();
         for kind in CopysetKind::ALL {
-            for (index, set) in copysets.of(kind).iter().enumerate() {
+            let sets = copysets.of(kind);
+            blocked.extend(sets.iter().flatten().map(|disk| (kind, *disk)));
+            for (index, set) in sets.iter().enumerate() {
                 let Some(members) = candidates.indexes(set) else { continue };
+                set.iter().for_each(|disk| _ = blocked.remove(&(kind, *disk)));
                 let set = UsableSet { members, movable: Vec::new() };
                 usable.entry(kind).or_default().insert(index, set);
             }
@@ -179,6 +184,14 @@ impl<'a> SetMovePlanner<'a> {
             let index = position(copysets.of(placed.kind), &placed.replicas);
             match index.and_then(|index| sets.get_mut(&index)) {
                 Some(set) => set.movable.push(placed),
+                // A new node whose sets all have a full disk keeps what it has taken from those.
+                None if placed
+                    .replicas
+                    .iter()
+                    .any(|disk| blocked.contains(&(placed.kind, *disk))) =>
+                {
+                    without_set.push(placed.partition);
+                }
                 None => strays.push(placed),
             }
         }

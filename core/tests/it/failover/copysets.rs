@@ -289,6 +289,7 @@ fn last_copy_is_repaired_at_once_only_after_a_mass_failure() {
     for (failed, expected) in [(1, 2), (2, 3)] {
         let mut cluster = Cluster::at_level(9, FEATURE_LEVEL);
         cluster.create("pair", TopicConfig { replication: 2, ..TopicConfig::default() });
+        cluster.create_topics(0);
         cluster.settle();
         let replicas = cluster.harness.partition().replicas;
         let other = (1..).map(DiskId).find(|disk| !replicas.contains(disk)).expect("a node");
@@ -297,16 +298,13 @@ fn last_copy_is_repaired_at_once_only_after_a_mass_failure() {
     }
 }
 
-#[test]
-fn repair_finds_a_slot_when_most_nodes_of_a_move_fail() {
+/// Returns a cluster whose only partition has five replicas, and five more on the returned nodes.
+fn with_every_slot_taken() -> (Cluster, Vec<DiskId>) {
     let mut cluster = Cluster::at_level(18, FEATURE_LEVEL);
     cluster.create("five", TopicConfig { replication: 5, ..TopicConfig::default() });
-    let Partition { id: partition, epoch, version, replicas, leader, .. } =
-        cluster.harness.partition();
-    let placed: Vec<_> = (1..).map(DiskId).filter(|it| !replicas.contains(it)).take(5).collect();
+    let Partition { id: partition, epoch, version, replicas, .. } = cluster.harness.partition();
+    let targets: Vec<_> = (1..).map(DiskId).filter(|it| !replicas.contains(it)).take(5).collect();
     let [filled, removed, lost, dropped] = [const { Vec::new() }; 4];
-    let mut failed = placed.clone();
-    failed.extend(replicas.iter().find(|disk| **disk != leader));
     let change = PartitionChange {
         partition,
         epoch,
@@ -315,14 +313,67 @@ fn repair_finds_a_slot_when_most_nodes_of_a_move_fail() {
         filled,
         removed,
         lost,
-        placed,
+        placed: targets.clone(),
         dropped,
     };
     cluster.harness.commit(&Change::ChangePartitions { changes: vec![change] });
+    (cluster, targets)
+}
+
+#[test]
+fn repair_takes_the_slot_of_an_empty_replica_when_most_nodes_of_a_move_fail() {
+    let (mut cluster, mut failed) = with_every_slot_taken();
+    let leader = cluster.harness.partition().leader;
+    let follower = cluster.harness.isr().into_iter().find(|it| *it != leader).expect("a follower");
+    failed.push(follower);
     cluster.fail(&failed);
     cluster.harness.tick(REPLACE_AFTER);
+    assert!(cluster.harness.partition().replicas.contains(&follower));
     cluster.settle();
     assert!(!cluster.harness.view.is_under_replicated(&cluster.harness.partition()));
+}
+
+#[test]
+fn decommissioning_finishes_when_most_nodes_of_a_move_leave() {
+    let (mut cluster, _) = with_every_slot_taken();
+    cluster.harness.catch_up();
+    let leaving = cluster.harness.partition().replicas[2..8].to_vec();
+    for &disk in &leaving {
+        cluster.harness.commit(&Change::Decommission { disk, mode: Leaving::Empty });
+    }
+    cluster.settle();
+    let replicas = cluster.harness.partition().replicas;
+    assert!(replicas.len() == 5 && !leaving.iter().any(|disk| replicas.contains(disk)));
+}
+
+#[test]
+fn small_zones_cause_no_endless_exchanges() {
+    let mut cluster = Cluster::new(10, 300);
+    cluster.size = uneven_size;
+    cluster.settle();
+    let replicas = cluster.replicas();
+    cluster.size = |id| uneven_size(id) / 100 * (98 + id.0 % 5);
+    cluster.settle();
+    assert_eq!(cluster.replicas(), replicas);
+}
+
+#[test]
+fn new_node_keeps_what_it_takes_from_the_full_disks_of_its_sets() {
+    let mut cluster = Cluster::new(12, 120);
+    cluster.size = |_| 1 << 30;
+    cluster.settle();
+    cluster.join(ZONES[0]);
+    cluster.harness.tick(Duration::ZERO);
+    let new = DiskId(13);
+    let sets = cluster.harness.view.settings.copysets().of(CopysetKind::Replicas(3)).to_vec();
+    let own = sets.iter().filter(|set| set.contains(&new));
+    let mut full: Vec<DiskId> =
+        own.filter_map(|set| set.iter().copied().find(|it| *it != new)).collect();
+    full.push(DiskId(1));
+    full.iter().for_each(|disk| cluster.harness.set_full(disk.0, true));
+    cluster.run(120);
+    let held = cluster.harness.view.partitions.held_by(new);
+    assert!(held.filter(|one| !one.topic.is_internal()).count() > 0);
 }
 
 #[test]

@@ -227,9 +227,18 @@ impl Elector<'_> {
             return kept;
         }
 
-        // Without a record of a move that can complete, the replicas themselves show its target.
-        let moves = self.moves.get(&partition.id).map_or(&[][..], Vec::as_slice);
-        if moves.is_empty() || moves.iter().any(|step| !kept.contains(&step.to)) {
+        // A part of a move to another set could leave a zone without a replica.
+        let mut moves = self.moves.get(&partition.id).map_or(&[][..], Vec::as_slice);
+        let is_several = moves.len() > 1;
+        let has_failed = |step: &Move| {
+            !kept.contains(&step.to) || is_several && self.view.nodes.is_full(step.to)
+        };
+        if moves.iter().any(has_failed) {
+            moves = &[];
+        }
+        // Without a record of a move, the replicas themselves show its target.
+        let has_sets = !self.copysets.of(self.kind(partition)).is_empty();
+        if has_sets && moves.is_empty() {
             let mut with_space = kept.clone();
             with_space.retain(|disk| !self.view.nodes.is_full(*disk));
             if let Some(set) = self.copysets.latest_among(self.kind(partition), &with_space) {
@@ -241,10 +250,9 @@ impl Elector<'_> {
         let leads = |disk: &DiskId| Some(*disk) == partition.led_by();
         kept.sort_by_key(|disk| (!leads(disk), !self.is_in_sync(partition, *disk)));
         let moved = |kept: &[DiskId]| {
+            let pinned = self.pins.move_source(partition.id, kept).filter(|_| !has_sets);
             let is_open = |step: &&Move| kept.contains(&step.to) && kept.contains(&step.from);
-            let planned = moves.iter().find(is_open);
-            let source =
-                self.pins.move_source(partition.id, kept).or(planned.map(|step| step.from))?;
+            let source = pinned.or(moves.iter().find(is_open).map(|step| step.from))?;
             kept.iter().position(|disk| *disk == source)
         };
         // Drop replicas on full disks first, which frees space there.
@@ -289,7 +297,33 @@ impl Elector<'_> {
         let drops = || partition.replicas.iter().any(|disk| !kept.contains(disk));
         self.has_leader(partition)
             && (self.suffices(partition, kept) && kept.contains(&partition.leader) && drops()
-                || !self.isr_removals(partition, partition.leader).removed.is_empty())
+                || !self.isr_removals(partition, partition.leader).removed.is_empty()
+                || !self.replicas_in_the_way(partition).is_empty())
+    }
+
+    /// Returns the followers to drop because a repair needs their slots. A move of a whole copyset
+    /// can take every slot, and its nodes may then fail, fill up or leave.
+    ///
+    /// The latest replicas go first, because they have the least. An ISR member goes only if the
+    /// others still meet the replication factor.
+    fn replicas_in_the_way(&self, partition: &Partition) -> Vec<DiskId> {
+        let wanted = self.view.replicas_wanted(&partition.config);
+        if partition.replicas.len() + wanted <= REPLICAS_MAX {
+            return Vec::new();
+        }
+        let is_member = |disk: DiskId| partition.member(disk).is_some();
+        let is_useful = |disk: DiskId| {
+            self.is_staying(disk) && (is_member(disk) || !self.view.nodes.is_full(disk))
+        };
+        let latest_first = || partition.replicas.iter().rev().copied();
+        let lacking = wanted.saturating_sub(latest_first().filter(|it| is_useful(*it)).count());
+        let needed = (partition.replicas.len() + lacking).saturating_sub(REPLICAS_MAX);
+
+        let useless = || latest_first().filter(|it| !is_useful(*it) && *it != partition.leader);
+        let in_sync = latest_first().filter(|disk| self.is_in_sync(partition, *disk)).count();
+        let leaving = useless().filter(|disk| self.is_in_sync(partition, *disk));
+        let outsiders = useless().filter(|disk| !is_member(*disk));
+        outsiders.chain(leaving.take(in_sync.saturating_sub(wanted))).take(needed).collect()
     }
 
     /// Decides the partition's change, given the replicas to keep. Returns `None` if nothing needs
@@ -323,19 +357,21 @@ impl Elector<'_> {
             // The leader did not respond and may be down too. A removed member could be the last
             // complete replica.
             removed.clear();
-        } else if self.suffices(partition, kept)
-            && kept.contains(&next_leader)
-            && !ends[&next_leader].is_unverified
-            && !preference.keeps_surplus
-        {
-            // The outgoing leader keeps its replica in this change. It responds to its in-flight
-            // requests once it learns their outcome from the new leader.
-            let steps_down = leader.is_some() && self.view.nodes.is_up(partition.leader);
-            let outgoing_leader = steps_down.then_some(partition.leader);
-            let is_dropped = |disk: &&DiskId| {
-                !kept.contains(disk) && !lost.contains(disk) && Some(**disk) != outgoing_leader
-            };
-            dropped.extend(partition.replicas.iter().filter(is_dropped));
+        } else if !ends[&next_leader].is_unverified && !preference.keeps_surplus {
+            if self.suffices(partition, kept) && kept.contains(&next_leader) {
+                // The outgoing leader keeps its replica in this change. It responds to its
+                // in-flight requests once it learns their outcome from the new leader.
+                let steps_down = leader.is_some() && self.view.nodes.is_up(partition.leader);
+                let outgoing_leader = steps_down.then_some(partition.leader);
+                let is_dropped = |disk: &&DiskId| {
+                    !kept.contains(disk) && !lost.contains(disk) && Some(**disk) != outgoing_leader
+                };
+                dropped.extend(partition.replicas.iter().filter(is_dropped));
+            } else if leader.is_none() {
+                dropped = self.replicas_in_the_way(partition);
+            }
+        }
+        if !dropped.is_empty() {
             dropped.iter().for_each(|disk| candidates.give_up(*disk));
             let is_in_sync = |disk: &&DiskId| partition.member(**disk).is_some();
             removed.extend(dropped.iter().filter(is_in_sync));
@@ -350,15 +386,6 @@ impl Elector<'_> {
             let any_staying = candidates.nodes().iter().any(|node| self.is_staying(node.disk));
             let missing =
                 if any_staying { self.missing_replicas(partition, &removed, time) } else { 0 };
-
-            // A move of a whole copyset can take every slot. If most of these nodes then fail, the
-            // repair needs the slots of the replicas that are down and outside the ISR.
-            let excess = (partition.replicas.len() + missing).saturating_sub(REPLICAS_MAX);
-            let is_stale = |disk: &&DiskId| {
-                !self.view.nodes.is_up(**disk) && partition.member(**disk).is_none()
-            };
-            dropped.extend(partition.replicas.iter().filter(is_stale).take(excess));
-
             let free_slots = REPLICAS_MAX - (partition.replicas.len() - dropped.len());
             let count = missing.min(free_slots);
             placed = self.choose_replicas(partition, count, candidates);
@@ -489,7 +516,7 @@ impl Elector<'_> {
         let mut left = partition.in_sync.iter().filter(|one| !removed.contains(&one.disk));
         let freezes = left.any(|one| !self.view.nodes.is_live(one));
         let is_endangered = self.view.has_one_copy_left(partition)
-            && self.view.nodes.are_several_down()
+            && self.view.has_mass_failure()
             && !is_planted("last-copy-waits");
         let is_urgent = freezes || is_endangered;
         let gone = |disk: &DiskId| match self.view.nodes.get(disk) {

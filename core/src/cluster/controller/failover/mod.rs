@@ -680,7 +680,7 @@ impl Failover {
     /// that their changes are the first to commit (rule C14).
     fn take_checks(&mut self, view: &View) -> Vec<PartitionId> {
         let mut ids = Vec::from_iter(std::mem::take(&mut self.to_check));
-        if view.nodes.are_several_down() {
+        if view.has_mass_failure() {
             let can_wait = |id: &PartitionId| {
                 !view.partitions.get(id).is_some_and(|it| view.has_one_copy_left(it))
             };

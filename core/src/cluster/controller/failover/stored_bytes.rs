@@ -256,21 +256,36 @@ impl<'a> Planner<'a> {
         if set.iter().any(|disk| (self.was_full)(*disk) || !self.loads.contains_key(disk)) {
             return None;
         }
-        let may_move = |one: &Partition| self.elector.kind(one) == kind && self.is_unmoved(one);
-        let is_on_set = |one: &Partition| one.replicas.iter().all(|disk| set.contains(disk));
-        let small = self.held[&to].iter().find(|(_, one)| may_move(one) && is_on_set(one));
-        let mut largest_first = self.held[&from].iter().rev().filter(|(_, one)| may_move(one));
-        largest_first.find_map(|(size, large)| {
+        // A disk that was full gets nothing back.
+        let mut small = None;
+        if !(self.was_full)(from) {
+            let is_on_set = |one: &Partition| {
+                one.replicas.len() == set.len() && one.replicas.iter().all(|it| set.contains(it))
+            };
+            let may_return =
+                |one: &Partition| self.elector.kind(one) == kind && self.is_unmoved(one);
+            small = Some(self.held[&to].iter().find(|(_, one)| is_on_set(one) && may_return(one))?);
+        }
+        let returned = small.map_or(0, |(size, _)| *size);
+        let may_take_small = |one: &Partition| {
+            !one.replicas.iter().any(|disk| (self.was_full)(*disk))
+                && !self.elector.copysets.excludes(kind, &one.replicas)
+        };
+        let size_min = *useful_sizes(returned, 0).start();
+        let largest_first = self.held[&from].iter().rev().take_while(|(size, _)| *size >= size_min);
+        // The nodes of a small zone stay above their share, and `fits` keeps them from trying to
+        // pass bytes to another zone for ever.
+        let mut fitting = largest_first.filter(|(_, one)| {
+            one.replicas.len() == set.len()
+                && self.elector.kind(one) == kind
+                && self.fits(one, from, to)
+                && (small.is_none() || may_take_small(one))
+        });
+        fitting.find_map(|(size, large)| {
             let mut moves = Move::between(large.id, &large.replicas, set);
             let difference = self.difference_of(&moves);
-            let mut returned = 0;
-            if !large.replicas.iter().any(|disk| (self.was_full)(*disk)) {
-                let (size, small) = small?;
+            if let Some((_, small)) = small {
                 moves.extend(Move::between(small.id, set, &large.replicas));
-                returned = *size;
-                if self.elector.copysets.excludes(kind, &large.replicas) {
-                    return None;
-                }
             }
             let is_useful = useful_sizes(returned, difference).contains(size);
             (difference >= DIFFERENCE_MIN && is_useful).then_some(moves)

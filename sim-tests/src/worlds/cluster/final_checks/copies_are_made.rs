@@ -112,9 +112,15 @@ fn copyset_violation(world: &World, view: &View) -> Option<String> {
     let once_full = world.observer.disks_once_full();
     let has_space = |disks: &[DiskId]| !disks.iter().any(|disk| once_full.contains(disk));
     let stray = view.partitions.values().find(|one| {
+        let sets = view.copysets_of(one);
+        let is_blocked = |disk: &DiskId| {
+            let mut own = sets.iter().filter(|set| set.contains(disk)).peekable();
+            own.peek().is_some() && !own.any(|set| has_space(set))
+        };
         view.is_outside_copysets(one)
             && has_space(&one.replicas)
-            && view.copysets_of(one).iter().any(|set| has_space(set))
+            && sets.iter().any(|set| has_space(set))
+            && !one.replicas.iter().any(is_blocked)
     })?;
     let replicas = wording::list(&stray.replicas);
     Some(format!("'{}' ({}) is on {replicas}, which is no copyset", stray.topic, stray.id))
