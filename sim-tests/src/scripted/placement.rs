@@ -25,6 +25,10 @@ fn subscribe(nodes: &Nodes) {
 fn check_placement(nodes: &Nodes, topics: usize) {
     subscribe(nodes);
     nodes.create_topics((0..topics).map(|topic| format!("spread.{topic}")));
+    // With copysets, the counts alone do not show whether the controller has finished.
+    nodes.eventually("the controller has nothing to move", || {
+        nodes.client(0).post("/cluster/rebalance", &Value::Null).ok()["status"] == "balanced"
+    });
     nodes.wait_until_balanced();
     let mut published = Vec::new();
     for topic in 0..topics {

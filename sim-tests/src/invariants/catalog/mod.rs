@@ -320,11 +320,13 @@ const REPLICATION: &[Invariant] = &[
     // Within 60 s of healing, each partition has exactly its target number of in-sync replicas.
     // Checked: final check.
     liveness("CopiesAreMade"),
-    // With one zone, replica counts then differ by at most one between nodes, not counting
-    // partitions that are placed by load. With several, no zone holds two more replicas of a
-    // partition than a zone with a spare node. Checked: final check.
-    // Exempt: A node whose disk was full is no spare node, and with one zone the check first
-    // requests a rebalance. Such a node otherwise gets no new replicas for an hour.
+    // With one zone, replica counts then differ by at most one between nodes, or with copysets
+    // exceed the mean by at most a fifth and two, not counting partitions that are placed by load.
+    // With several, no zone holds two more replicas of a partition than a zone with a spare node.
+    // Each partition is on one of its copysets. Checked: final check.
+    // Exempt: A node whose disk was full is no spare node, its partitions and copysets do not
+    // count, and with one zone the check first requests a rebalance. Such a node otherwise gets no
+    // new replicas for an hour.
     liveness("CopiesAreSpread"),
     // If each entry is intact on some disk, then within 90 s of the last crash every replica holds
     // the original of each damaged entry that it retains, and every partition is fully replicated.

@@ -1,6 +1,7 @@
 //! Conditions on a node's `/cluster/status`.
 
 use serde_json::Value;
+use sprawl_core::cluster::placement::COPYSET_NODES_MIN;
 
 /// Returns the number of voters that a cluster of `count` nodes has.
 pub(super) fn voters_of(count: usize) -> usize {
@@ -33,11 +34,16 @@ pub(crate) fn has_voters(status: &Value, count: usize) -> bool {
     nodes_of(status).iter().filter(is_voter).count() == count
 }
 
-/// Whether the nodes' replica counts, and their leader counts, differ by at most one.
+/// Whether the nodes' replica counts, and their leader counts, differ by at most one. With
+/// copysets, a replica count may instead be up to a fifth above the mean.
 pub(crate) fn is_balanced(status: &Value) -> bool {
     ["partitions", "leads"].into_iter().all(|field| {
         let count = |node: &Value| node[field].as_u64().expect("a number");
         let counts: Vec<u64> = nodes_of(status).iter().map(count).collect();
+        if field == "partitions" && counts.len() >= COPYSET_NODES_MIN {
+            let limit = counts.iter().sum::<u64>() * 6 / 5 / counts.len() as u64;
+            return counts.iter().all(|count| *count <= limit);
+        }
         counts.iter().all(|one| counts.iter().all(|other| one.abs_diff(*other) <= 1))
     })
 }
