@@ -199,8 +199,8 @@ fn changes(present: &ClusterSpec, next: &ClusterSpec) -> Vec<String> {
     if steps.is_empty() {
         // Only a real cluster can be worse than a new one with the same layout.
         steps.push(
-            "keep the layout, start or replace any nodes that are down, and wait until all \
-             replicas are in sync and in their copysets"
+            "keep the layout, start any nodes that are down or follow the steps in `/health`, \
+             and wait until all replicas are in sync and in their copysets"
                 .to_owned(),
         );
     }
