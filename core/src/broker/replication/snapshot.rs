@@ -39,8 +39,8 @@ const RECEIVES_MAX: Limit<usize> = Limit::new(4, "snapshot-receives", &[1]);
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Burst allowance of the backfill rate limit.
 const BURST: Duration = Duration::from_millis(250);
-/// The time for which other backfills yield after an urgent one had to wait. It outlasts the longest
-/// interval between that one's attempts.
+/// The time for which other backfills yield after an urgent one had to wait. It outlasts the
+/// longest interval between that one's attempts.
 const YIELD_TIME: Duration = Duration::from_secs(2);
 
 /// Limits a shard's concurrent snapshot and backfill transfers. Each transfer holds a slot until it

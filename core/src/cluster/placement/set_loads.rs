@@ -9,7 +9,7 @@ use super::Candidates;
 /// The level of one replica on a node of weight 1.
 const SCALE: u64 = 1 << 32;
 
-/// The nodes' *levels*: their loads divided by their weights. A node is its index in the candidates.
+/// The *level* of each node: its load divided by its weight. A node is its index in the candidates.
 pub(super) struct SetLoads {
     /// The level of one replica on each node.
     units: Vec<u64>,

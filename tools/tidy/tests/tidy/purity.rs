@@ -37,6 +37,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/legacy/control_message.rs", None),
     ("core/src/legacy/job_reply.rs", None),
     ("core/src/cluster/metadata/change.rs", None),
+    ("core/src/cluster/metadata/copysets.rs", Some("StoredSets")),
     ("core/src/cluster/metadata/defaults.rs", None),
     ("core/src/cluster/metadata/mirrored.rs", None),
     ("core/src/cluster/metadata/nodes.rs", None),

@@ -41,8 +41,8 @@ const GAIN_MIN_OF_MOVED: u64 = 10;
 /// A partition that may move, with its demand in bytes per second.
 pub(super) type Movable<'a> = (&'a Partition, u64);
 
-/// Returns the ways in which a partition's load may leave a node. Each is the move of one replica or
-/// leadership, or the moves to another copyset.
+/// Returns the ways in which a partition's load may leave a node. Each is the move of one replica
+/// or leadership, or the moves to another copyset.
 pub(super) type Options<'a> = dyn Fn(&Partition, DiskId) -> Vec<Vec<Move>> + 'a;
 
 #[derive(Debug)]
@@ -211,8 +211,8 @@ impl NodeLoads {
         taking.filter(|to| level > FAIR && self.level(*to) < TAKE_UNTIL).collect()
     }
 
-    /// Returns the index in `movable` and the moves that leave the highest of their source and their
-    /// targets lowest. Ties go to the less loaded targets.
+    /// Returns the index in `movable` and the moves that leave the highest of their source and
+    /// their targets lowest. Ties go to the less loaded targets.
     fn best_move(
         &self,
         from: DiskId,

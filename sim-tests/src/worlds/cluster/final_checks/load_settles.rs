@@ -95,8 +95,8 @@ fn missed_move(view: &View) -> Option<String> {
         .or_else(|| useful_move(view, "replicated", &|one| one.replicas.clone(), &replica_moves))
 }
 
-/// Searches `moves` for a group that relieves an overloaded node, and leaves all of its targets well
-/// below where any of its sources was. All simulated nodes have the same capacity.
+/// Searches `moves` for a group that relieves an overloaded node, and leaves all of its targets
+/// well below where any of its sources was. All simulated nodes have the same capacity.
 fn useful_move(
     view: &View,
     kind: &str,
