@@ -276,6 +276,7 @@ pub(crate) fn range_request(topic: &TopicName, partition: u32, command: RangeCom
     Request::Command(Box::new(PartitionCommand {
         topic: topic.clone(),
         partition,
+        of: None,
         command: Command::Range(command),
     }))
 }

@@ -69,9 +69,7 @@ impl KeyCompactor {
         let shards = u16::try_from(self.shards.len()).expect("the shard count fits in u16");
         let mut step = CompactCommand::Start;
         loop {
-            let topic = partition.topic.clone();
-            let command = Command::Compact(step);
-            let command = PartitionCommand { topic, partition: partition.number, command };
+            let command = PartitionCommand::to(&partition, Command::Compact(step));
             let request = Request::Command(Box::new(command));
             let response = enqueue(&self.shards, shard_of(partition.id, shards), request).await;
             let is_running = CommandResponse::Compacting(true);

@@ -34,7 +34,7 @@ impl RangeCalls {
         let is_prepare = matches!(command, RangeCommand::Prepare(_));
         let topic = sender.topic.clone();
         let command = Command::Range(command);
-        let command = PartitionCommand { topic, partition: to, command };
+        let command = PartitionCommand { topic, partition: to, of: None, command };
         if is_prepare {
             self.preparing.push_back((now, self.last, command));
         } else {

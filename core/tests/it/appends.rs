@@ -76,8 +76,12 @@ fn with_ids(ids: &[&str]) -> AppendBatch {
 }
 
 pub(crate) fn request(batch: AppendBatch) -> Request {
-    let command =
-        PartitionCommand { topic: topic(), partition: 0, command: Command::Append(batch) };
+    let command = PartitionCommand {
+        topic: topic(),
+        partition: 0,
+        of: None,
+        command: Command::Append(batch),
+    };
     Request::Command(command.into())
 }
 
@@ -144,7 +148,7 @@ fn partitions_that_share_the_writes_get_checkpoints() {
         let command = Command::Append(batch(vec![sized(1 << 20)]));
         assert!(number > 60 || node.disk.checkpoints.is_empty());
         node.request(Request::Command(
-            PartitionCommand { topic: topic(), partition, command }.into(),
+            PartitionCommand { topic: topic(), partition, of: None, command }.into(),
         ));
         node.sync();
     }

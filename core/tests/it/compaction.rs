@@ -41,7 +41,7 @@ fn start() -> Node {
 }
 
 pub(crate) fn command(topic: TopicName, command: Command) -> Request {
-    Request::Command(Box::new(PartitionCommand { topic, partition: 0, command }))
+    Request::Command(Box::new(PartitionCommand { topic, partition: 0, of: None, command }))
 }
 
 /// An append of one message without an id. `bytes` is the size of its payload, if it has one.

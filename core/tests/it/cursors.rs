@@ -39,7 +39,7 @@ pub(crate) fn cursor_request(
     action: CursorAction,
 ) -> Request {
     let command = Command::Cursor(CursorCommand { subscription: subscription(), created, action });
-    Request::Command(Box::new(PartitionCommand { topic, partition: 0, command }))
+    Request::Command(Box::new(PartitionCommand { topic, partition: 0, of: None, command }))
 }
 
 pub(crate) fn position_of(response: Option<Response>) -> Result<CursorPosition, Refused> {

@@ -10,8 +10,8 @@ mod leader_change;
 mod ordering;
 mod prefetch;
 mod ranges;
+mod recreated;
 mod sharing;
-mod trims;
 
 use std::time::Duration;
 

@@ -23,11 +23,7 @@ pub(crate) async fn send_once(
     partition: &Partition,
     command: Command,
 ) -> Result<CommandResponse, ServiceError> {
-    let request = Request::Command(Box::new(PartitionCommand {
-        topic: partition.topic.clone(),
-        partition: partition.number,
-        command,
-    }));
+    let request = Request::Command(Box::new(PartitionCommand::to(partition, command)));
     response::command(service.request(request, Duration::ZERO).await)
 }
 

@@ -313,7 +313,7 @@ impl Mirrors {
         partition: u32,
         command: Command,
     ) -> Result<CommandResponse, ServiceError> {
-        let command = PartitionCommand { topic: topic.clone(), partition, command };
+        let command = PartitionCommand { topic: topic.clone(), partition, of: None, command };
         response::command(
             self.service.request(Request::Command(Box::new(command)), Duration::ZERO).await,
         )

@@ -138,6 +138,7 @@ impl Candidate {
             subscription: view.subscriptions.get(&backlog.subscription)?.clone(),
             topic: status.topic.clone(),
             partition: status.number,
+            partition_id: status.partition,
         };
         // The oldest unread message may be a delayed one, which retention keeps.
         let age_max = if age >= FOLLOWED_SHARE && status.delayed == 0 { age_max } else { None };
@@ -159,7 +160,7 @@ impl Candidate {
     }
 
     fn warning(&self, view: &View, left: Duration) -> Warning {
-        let CursorKey { subscription, topic, partition } = &self.key;
+        let CursorKey { subscription, topic, partition, .. } = &self.key;
         let name = consumer_name(view, &subscription.id);
         let action = "start or add consumers";
         let shares = RetentionShares { by_age: self.by_age, by_size: self.by_size };
@@ -168,7 +169,7 @@ impl Candidate {
     }
 
     fn loss(&self, view: &View) -> Warning {
-        let CursorKey { subscription, topic, partition } = &self.key;
+        let CursorKey { subscription, topic, partition, .. } = &self.key;
         let name = consumer_name(view, &subscription.id);
         Warning {
             summary: format!(

@@ -18,6 +18,7 @@ mod task;
 use serde::{Deserialize, Serialize};
 
 use super::log::{ActiveProducer, CommittedOffset, LogBounds, TransactionMarker};
+use crate::cluster::metadata::Partition;
 use crate::cluster::remote::Origin;
 use crate::ids::{PartitionId, TopicName};
 use crate::level::{BASE_LEVEL, SAFE_DEFAULTS_LEVEL, Versioned};
@@ -43,8 +44,21 @@ pub struct PartitionCommand {
     pub topic: TopicName,
     /// The partition's number within the topic.
     pub partition: u32,
+    /// If set, the command is refused if the topic and number name another partition, as they do
+    /// in a topic that was created again. Nodes pass it on from feature level 11.
+    #[serde(default, with = "crate::wire::tagged::only")]
+    pub of: Option<PartitionId>,
     /// The command.
     pub command: Command,
+}
+
+impl PartitionCommand {
+    /// Builds a command that only this partition executes, and no later one with the same name.
+    #[must_use]
+    pub fn to(partition: &Partition, command: Command) -> Self {
+        let topic = partition.topic.clone();
+        Self { topic, partition: partition.number, of: Some(partition.id), command }
+    }
 }
 
 /// An operation of a partition's leader.

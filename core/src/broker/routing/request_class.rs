@@ -105,7 +105,7 @@ pub(crate) mod tests {
             wait,
         };
         let command = Command::Task(TaskCall { request: Bytes::new(), is_idempotent: true });
-        let call = PartitionCommand { topic: topic.clone(), partition: 0, command };
+        let call = PartitionCommand { topic: topic.clone(), partition: 0, of: None, command };
         [fetch(Duration::from_secs(5)), Request::Command(Box::new(call)), fetch(Duration::ZERO)]
     }
 }

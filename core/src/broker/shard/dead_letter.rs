@@ -65,7 +65,7 @@ impl Shard {
             return self.reject(reply, Refused::NotReady, ctx);
         };
         let command = Command::Append(AppendBatch::new(route.source.client(), vec![message]));
-        let command = PartitionCommand { topic: route.topic, partition, command };
+        let command = PartitionCommand { topic: route.topic, partition, of: None, command };
         self.serve(reply, Request::Command(command.into()), ctx);
     }
 

@@ -132,7 +132,7 @@ impl Shard {
             }
             return;
         };
-        if let Err(error) = bind_trim(&mut request, id) {
+        if let Err(error) = bind_partition(&mut request, id) {
             return self.reject(reply, error, ctx);
         }
         let is_trim = matches!(request, Request::Trim { .. });
@@ -186,11 +186,21 @@ impl Shard {
 }
 
 /// Binds a trim to `current`, the partition that its topic and number name in this shard's view.
-/// Fails if it is for another one: in a topic that was created again, its offset would remove other
-/// messages.
-fn bind_trim(request: &mut Request, current: PartitionId) -> Result<(), Refused> {
-    let Request::Trim { topic, of, .. } = request else { return Ok(()) };
-    let wanted = *of.get_or_insert(current);
+/// Fails if a trim or command is for another one: in a topic that was created again, its offsets
+/// would remove or skip other messages.
+fn bind_partition(request: &mut Request, current: PartitionId) -> Result<(), Refused> {
+    let (topic, wanted) = match request {
+        Request::Trim { topic, of, .. } => (&*topic, *of.get_or_insert(current)),
+        Request::Command(command) => (&command.topic, command.of.unwrap_or(current)),
+        Request::Fetch { .. }
+        | Request::Publish(_)
+        | Request::PublishBatch(..)
+        | Request::Pull { .. }
+        | Request::Settle { .. }
+        | Request::Await { .. }
+        | Request::Local(_)
+        | Request::Describe => return Ok(()),
+    };
     // Partition ids rise, so a lower one is gone for good, and a higher one is in a later view.
     match wanted.cmp(&current) {
         Ordering::Equal => Ok(()),

@@ -138,11 +138,7 @@ impl Transfers {
                     created: group.created,
                     action,
                 });
-                Request::Command(Box::new(PartitionCommand {
-                    topic: partition.topic.clone(),
-                    partition: partition.number,
-                    command,
-                }))
+                Request::Command(Box::new(PartitionCommand::to(partition, command)))
             });
             let Some(id) = request.and_then(|request| ctx.request(request)) else {
                 self.back_off(key, now);

@@ -60,7 +60,7 @@ pub(in crate::tasks) fn call_request(
     is_idempotent: bool,
 ) -> Request {
     let command = Command::Task(TaskCall { request: frame.into(), is_idempotent });
-    Request::Command(Box::new(PartitionCommand { topic, partition, command }))
+    Request::Command(Box::new(PartitionCommand { topic, partition, of: None, command }))
 }
 
 impl Calls {

@@ -70,7 +70,12 @@ impl TopicPartition {
     pub(super) fn append(&self, batch: AppendBatch) -> Request {
         let topic = self.topic.clone();
         let command = Command::Append(batch);
-        Request::Command(Box::new(PartitionCommand { topic, partition: self.number, command }))
+        Request::Command(Box::new(PartitionCommand {
+            topic,
+            partition: self.number,
+            of: None,
+            command,
+        }))
     }
 }
 

@@ -142,7 +142,7 @@ impl PendingMarker {
                 let topic = topic.clone();
                 let peer = self.peer.filter(|_| view.level >= SAFE_DEFAULTS_LEVEL);
                 let command = Command::Marker { marker: self.marker, peer };
-                let command = PartitionCommand { topic, partition: *number, command };
+                let command = PartitionCommand { topic, partition: *number, of: None, command };
                 Some(Request::Command(Box::new(command)))
             }
             Participant::Group { id, created } => {

@@ -26,7 +26,7 @@ impl Fixture {
         let created = self.node.view.subscriptions[&subscription()].created;
         let command = CursorCommand { subscription: subscription(), created, action };
         let command = Command::Mirror(MirrorCommand::Cursor { token: TOKEN, command });
-        let command = PartitionCommand { topic: topic(), partition: 0, command };
+        let command = PartitionCommand { topic: topic(), partition: 0, of: None, command };
         self.call(Request::Command(Box::new(command)))
     }
 }

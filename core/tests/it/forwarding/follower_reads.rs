@@ -76,7 +76,7 @@ impl Cluster {
     fn mark(&mut self, number: u64, kind: MarkerKind) {
         let marker = TransactionMarker { producer: PRODUCER, number, kind };
         let command = Command::Marker { marker, peer: None };
-        let request = PartitionCommand { topic: name("t"), partition: 0, command };
+        let request = PartitionCommand { topic: name("t"), partition: 0, of: None, command };
         self.nodes.send(self.leader, Request::Command(Box::new(request)));
         self.nodes.advance(NOTIFY);
     }

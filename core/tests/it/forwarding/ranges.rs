@@ -138,7 +138,10 @@ fn consume(nodes: &mut BrokerCluster) -> Vec<String> {
 fn change_cursor(nodes: &mut BrokerCluster, partition: u32, action: CursorAction) {
     let created = nodes.newest_view().subscriptions[&subscription()].created;
     let command = Command::Cursor(CursorCommand { subscription: subscription(), created, action });
-    nodes.send(1, Request::Command(PartitionCommand { topic: topic(), partition, command }.into()));
+    nodes.send(
+        1,
+        Request::Command(PartitionCommand { topic: topic(), partition, of: None, command }.into()),
+    );
 }
 
 #[test]

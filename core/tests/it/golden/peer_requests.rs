@@ -111,7 +111,9 @@ fn conditions_of_a_redrive_are_headers_only_at_level_10() {
         [
             Request::Publish(copy.clone()),
             Request::PublishBatch(vec![other, copy], Routed::default()),
-            Request::Command(PartitionCommand { topic: name("t"), partition: 7, command }.into()),
+            Request::Command(
+                PartitionCommand { topic: name("t"), partition: 7, of: None, command }.into(),
+            ),
         ]
     };
     let with_fields = requests(Some(conditions), &[]);

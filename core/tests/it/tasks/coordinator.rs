@@ -123,7 +123,8 @@ impl Fixture {
         let created = self.group_request(GroupAction::Describe).created;
         let command =
             Command::Cursor(CursorCommand { subscription: self.group.clone(), created, action });
-        let request = Box::new(PartitionCommand { topic: name(topic), partition, command });
+        let request =
+            Box::new(PartitionCommand { topic: name(topic), partition, of: None, command });
         let response = self.cluster.request(1, Request::Command(request));
         if let Response::Command(response) = &response
             && let CommandResponse::Cursor(position) = **response
@@ -452,7 +453,7 @@ fn coordinator_with_an_older_view_or_a_malformed_request_is_not_ready() {
     let mut early = fixture.group_request(join(1, None, None));
     early.created = fixture.cluster.view(1).version.next();
     let command = Command::Task(TaskCall { request: vec![1, 255].into(), is_idempotent: true });
-    let malformed = PartitionCommand { topic: name(GROUPS_TOPIC), partition: 0, command };
+    let malformed = PartitionCommand { topic: name(GROUPS_TOPIC), partition: 0, of: None, command };
     for request in [early.to_request(FEATURE_LEVEL), Request::Command(Box::new(malformed))] {
         assert!(is_not_ready(&fixture.cluster.request(1, request)));
     }

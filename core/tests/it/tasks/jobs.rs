@@ -29,7 +29,7 @@ fn start() -> BrokerCluster {
     for partition in 0..2 {
         let message = ExtendedMessage { payload: Some("{}".into()), ..Default::default() };
         let command = Command::Append(AppendBatch::new(Source(u64::MAX), vec![message; 5]));
-        let append = PartitionCommand { topic: name("in"), partition, command };
+        let append = PartitionCommand { topic: name("in"), partition, of: None, command };
         let stored = cluster.request(1, Request::Command(Box::new(append)));
         assert!(matches!(stored, Response::Command(_)), "{stored:?}");
     }

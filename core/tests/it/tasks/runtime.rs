@@ -91,7 +91,12 @@ fn start(nodes: u128) -> BrokerCluster {
 }
 
 fn command(command: Command) -> Request {
-    Request::Command(Box::new(PartitionCommand { topic: name(LOG), partition: 0, command }))
+    Request::Command(Box::new(PartitionCommand {
+        topic: name(LOG),
+        partition: 0,
+        of: None,
+        command,
+    }))
 }
 
 fn call(request: &str) -> Request {

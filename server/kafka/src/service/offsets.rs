@@ -269,7 +269,7 @@ impl Kafka {
             let action = CursorAction::ReadOffset;
             let command = Command::Cursor(CursorCommand { subscription, created, action });
             let (topic, partition) = key.clone();
-            Ok(Request::Command(Box::new(PartitionCommand { topic, partition, command })))
+            Ok(Request::Command(Box::new(PartitionCommand { topic, partition, of: None, command })))
         };
         let offset = self
             .service

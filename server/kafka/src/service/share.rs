@@ -11,7 +11,7 @@ use sprawl_core::broker::log::Isolation;
 use sprawl_core::broker::request::Request;
 use sprawl_core::cluster::access::{Action, Operation};
 use sprawl_core::cluster::event::ControlRequest;
-use sprawl_core::cluster::metadata::{SettingKey, SettingScope, SettingValue, View};
+use sprawl_core::cluster::metadata::{Partition, SettingKey, SettingScope, SettingValue, View};
 use sprawl_core::cluster::subscription::{
     Delivery, DeliveryPatch, Expires, StartFrom, Subscription,
 };
@@ -83,10 +83,10 @@ impl Kafka {
         let view = self.service.view();
         let has_position = find_share(&view, group, topic)
             .is_ok_and(|share| !view.settings.contains_key(&unstarted_key(&share.id, number)));
-        if view.partition_number(topic, number).is_none() || !has_position {
+        let Some(partition) = view.partition_number(topic, number).filter(|_| has_position) else {
             return Ok(None);
-        }
-        self.share_cursor(group, topic, number, CursorAction::Report).await.map(Some)
+        };
+        self.share_cursor(group, partition, CursorAction::Report).await.map(Some)
     }
 
     /// Restarts the deliveries of a share group at an offset.
@@ -99,9 +99,7 @@ impl Kafka {
         offset: Offset,
     ) -> Result<(), ServiceError> {
         self.service.access().authorize(caller, Need::Topics(Action::Consume, topic.as_str()))?;
-        if self.service.view().partition_number(topic, number).is_none() || topic.is_internal() {
-            return Err(Refused::NoPartition(topic.clone(), number).into());
-        }
+        let partition = find_partition(&self.service.view(), topic, number)?;
         let is_new = find_share(&self.service.view(), group, topic).is_err();
         self.ensure_share(caller, group, topic).await?;
         if is_new {
@@ -113,7 +111,7 @@ impl Kafka {
                 (0..count).map(|it| (unstarted_key(&id, it), Some(SettingValue::Flag(true))));
             self.service.change_metadata(ControlRequest::Set(marks.collect())).await?;
         }
-        let result = self.set_share_position(group, topic, number, offset).await;
+        let result = self.set_share_position(group, &partition, offset).await;
         let detail = Some(format!("topic {topic}, partition {number}, offset {offset}"));
         self.audit_change(
             caller,
@@ -137,6 +135,7 @@ impl Kafka {
             return Ok(());
         }
         self.service.sync_catalog().await?;
+        let partition = find_partition(&self.service.view(), topic, *number)?;
         let bounds = self.bounds_of(topic, *number).await?;
         let isolation = Isolation::ReadUncommitted;
         let offset = match self.share_settings(group).0 {
@@ -151,7 +150,7 @@ impl Kafka {
         // An offset found after another fetch had started the partition would skip records.
         self.service.sync_catalog().await?;
         if is_unstarted() {
-            self.set_share_position(group, topic, *number, offset).await?;
+            self.set_share_position(group, &partition, offset).await?;
         }
         Ok(())
     }
@@ -159,13 +158,12 @@ impl Kafka {
     async fn set_share_position(
         &self,
         group: &SubscriptionId,
-        topic: &TopicName,
-        number: u32,
+        partition: &Partition,
         offset: Offset,
     ) -> Result<(), ServiceError> {
         let reset = CursorAction::Reset(CursorTarget::Offset(offset));
-        self.share_cursor(group, topic, number, reset).await?;
-        let mark = unstarted_key(&share_id(group, topic)?, number);
+        self.share_cursor(group, partition, reset).await?;
+        let mark = unstarted_key(&share_id(group, &partition.topic)?, partition.number);
         if self.service.view().settings.contains_key(&mark) {
             self.service.change_metadata(ControlRequest::Set(vec![(mark, None)])).await?;
         }
@@ -243,28 +241,28 @@ impl Kafka {
     async fn share_cursor(
         &self,
         group: &SubscriptionId,
-        topic: &TopicName,
-        partition: u32,
+        partition: &Partition,
         action: CursorAction,
     ) -> Result<CursorPosition, ServiceError> {
         let build = |view: &View| {
-            let found = find_share(view, group, topic)?;
+            let found = find_share(view, group, &partition.topic)?;
             let command = Command::Cursor(CursorCommand {
                 subscription: found.id.clone(),
                 created: found.created,
                 action: action.clone(),
             });
-            Ok(Request::Command(Box::new(PartitionCommand {
-                topic: topic.clone(),
-                partition,
-                command,
-            })))
+            Ok(Request::Command(Box::new(PartitionCommand::to(partition, command))))
         };
         let decode = |response| {
             if let CommandResponse::Cursor(found) = response { Ok(found) } else { Err(bad_reply()) }
         };
         self.service.groups().run_command(Instant::now() + CHANGE_WAIT, &build, decode).await
     }
+}
+
+fn find_partition(view: &View, topic: &TopicName, number: u32) -> Result<Arc<Partition>, Refused> {
+    let partition = view.partition_number(topic, number).filter(|_| !topic.is_internal());
+    partition.cloned().ok_or_else(|| Refused::NoPartition(topic.clone(), number))
 }
 
 fn share_id(group: &SubscriptionId, topic: &TopicName) -> Result<SubscriptionId, ServiceError> {

@@ -125,7 +125,8 @@ impl Archives<'_> {
     ) -> Result<BackupProgress, ServiceError> {
         let topic = topic.clone();
         let command = Command::Backup(command);
-        let request = Request::Command(Box::new(PartitionCommand { topic, partition, command }));
+        let request =
+            Request::Command(Box::new(PartitionCommand { topic, partition, of: None, command }));
         let response = response::command(self.service.request(request, Duration::ZERO).await)?;
         let CommandResponse::Backup(progress) = response else { return Err(bad_reply()) };
         Ok(progress)

@@ -124,6 +124,7 @@ impl Consequences<'_> {
                         subscription: subscription.clone(),
                         topic: topic.topic.name.clone(),
                         partition: cut.number,
+                        partition_id: topic.topic.partitions[cut.number as usize].partition,
                     });
                 }
             }

@@ -49,10 +49,11 @@ impl Groups<'_> {
         }
         let mut offsets = Vec::new();
         for CursorMove { key, from, to } in moves {
-            let partition = view.partition_number(&key.topic, key.partition);
-            let missing = || Refused::NoPartition(key.topic.clone(), key.partition);
+            if view.partitions.get(&key.partition_id).is_none() {
+                return Err(Refused::NoPartition(key.topic.clone(), key.partition).into());
+            }
             let offset = (*to).max(from.start).min(from.end);
-            offsets.push((partition.ok_or_else(missing)?.id, CommittedOffset::new(offset)));
+            offsets.push((key.partition_id, CommittedOffset::new(offset)));
         }
 
         let deadline = Instant::now() + CHANGE_WAIT;

@@ -145,7 +145,12 @@ fn estimated_cursors(view: &View, lags: &[CursorLag]) -> Vec<CursorKey> {
 fn key_of(view: &View, lag: &CursorLag) -> Option<CursorKey> {
     let subscription = view.subscriptions.get(&lag.subscription)?.clone();
     let partition = view.partitions.get(&lag.partition)?;
-    Some(CursorKey { subscription, topic: partition.topic.clone(), partition: partition.number })
+    Some(CursorKey {
+        subscription,
+        topic: partition.topic.clone(),
+        partition: partition.number,
+        partition_id: partition.id,
+    })
 }
 
 /// Combines sorted lags into one for each group.

@@ -13,7 +13,7 @@ use sprawl_core::cluster::access::Action;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::subscription::{StartFrom, Subscription};
 use sprawl_core::error::{GroupError, Refused};
-use sprawl_core::ids::{Generation, MemberId, Offset, SubscriptionId, TopicName};
+use sprawl_core::ids::{Generation, MemberId, Offset, PartitionId, SubscriptionId, TopicName};
 use sprawl_core::tasks::groups::{GroupAction, OffsetsAction, OffsetsRequest};
 use tokio::time::Instant;
 
@@ -49,6 +49,8 @@ pub struct CursorKey {
     pub topic: TopicName,
     /// The number of the partition in its topic.
     pub partition: u32,
+    /// The id of the partition. Offsets that were read in it mean nothing in a later one.
+    pub partition_id: PartitionId,
 }
 
 /// A cursor and its position, or the reason why its partition did not report it.
@@ -298,6 +300,9 @@ impl Groups<'_> {
                 let page = response::fetched(
                     self.service.messages().read_from_leader(request, wait).await,
                 )?;
+                if page.partition_id != key.partition_id {
+                    return Err(Refused::NoTopic(key.topic).into());
+                }
                 CursorTarget::Offset(
                     page.records.first().map_or(page.next, |one| one.header().offset),
                 )
@@ -419,6 +424,7 @@ impl Groups<'_> {
             Ok(Request::Command(Box::new(PartitionCommand {
                 topic: key.topic.clone(),
                 partition: key.partition,
+                of: Some(key.partition_id),
                 command,
             })))
         };
@@ -478,6 +484,7 @@ impl CursorKey {
             subscription: subscription.clone(),
             topic: partition.topic.clone(),
             partition: partition.number,
+            partition_id: partition.id,
         })
     }
 

@@ -91,7 +91,8 @@ impl Messages<'_> {
         partition: u32,
         batch: AppendBatch,
     ) -> Result<Appended, ServiceError> {
-        let command = PartitionCommand { topic, partition, command: Command::Append(batch) };
+        let command =
+            PartitionCommand { topic, partition, of: None, command: Command::Append(batch) };
         response::appended(
             self.service.request(Request::Command(command.into()), Duration::ZERO).await,
         )

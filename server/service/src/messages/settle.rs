@@ -160,11 +160,7 @@ impl Messages<'_> {
             let Some(partition) = view.partitions.get(&id) else { continue };
             let report =
                 FailureReport { consumer: consumer.clone(), deliveries, error: error.to_owned() };
-            let command = PartitionCommand {
-                topic: partition.topic.clone(),
-                partition: partition.number,
-                command: Command::Failure(report),
-            };
+            let command = PartitionCommand::to(partition, Command::Failure(report));
             requests.push(self.service.request(Request::Command(command.into()), Duration::ZERO));
         }
         let _ = tokio::time::timeout(REPORT_WAIT, join_all(requests)).await;

@@ -312,6 +312,7 @@ fn append(topic: &TopicName, partition: u32, number: u64) -> Request {
     Request::Command(Box::new(PartitionCommand {
         topic,
         partition,
+        of: None,
         command: Command::Append(batch),
     }))
 }

@@ -230,11 +230,7 @@ pub(super) fn request_for(key: &Key, action: CursorAction, view: &View) -> Optio
     }
     let (subscription, created) = key.0.clone();
     let command = Command::Cursor(CursorCommand { subscription, created, action });
-    Some(Request::Command(Box::new(PartitionCommand {
-        topic: partition.topic.clone(),
-        partition: partition.number,
-        command,
-    })))
+    Some(Request::Command(Box::new(PartitionCommand::to(partition, command))))
 }
 
 pub(super) fn can_commit(partition: PartitionId, view: &View) -> bool {

@@ -101,6 +101,7 @@ impl Kafka {
             Ok(Request::Command(Box::new(PartitionCommand {
                 topic: topic.clone(),
                 partition: number,
+                of: None,
                 command: Command::Marker { marker, peer: None },
             })))
         };

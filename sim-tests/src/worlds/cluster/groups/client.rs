@@ -84,6 +84,7 @@ impl Client {
         let request = Request::Command(Box::new(PartitionCommand {
             topic: partition.topic.clone(),
             partition: partition.number,
+            of: None,
             command,
         }));
         let (response, exchange) = self.request(request).await;

@@ -116,7 +116,7 @@ async fn consume(node: &NodeHandle, partition: &Partition) {
         CursorCommand { subscription: subscription.clone(), created, action: CursorAction::Read };
     let topic = partition.topic.clone();
     let command = Command::Cursor(read);
-    let read = Box::new(PartitionCommand { topic, partition: partition.number, command });
+    let read = Box::new(PartitionCommand { topic, partition: partition.number, of: None, command });
     loop {
         if let Response::Command(response) = node.request(Request::Command(read.clone())).await
             && matches!(*response, CommandResponse::Cursor(cursor) if cursor.lag == 0)

@@ -130,6 +130,7 @@ impl Client {
         let request = Request::Command(Box::new(PartitionCommand {
             topic: to.0.parse().expect("the topic name is valid"),
             partition: to.1 as u32,
+            of: None,
             command,
         }));
         let response = timeout(RESPONSE_TIMEOUT, node.request(request)).await.ok();

@@ -149,7 +149,7 @@ impl Client {
         partition: u32,
         command: Command,
     ) -> CommandResponse {
-        let command = PartitionCommand { topic: topic.clone(), partition, command };
+        let command = PartitionCommand { topic: topic.clone(), partition, of: None, command };
         loop {
             let response = self.request(Request::Command(Box::new(command.clone()))).await;
             self.log(&format!("{command:?}: {response:?}"));

@@ -63,7 +63,7 @@ impl Client {
         command: Command,
     ) -> Option<Response> {
         let (topic, partition) = key;
-        let command = PartitionCommand { topic: topic_name(topic), partition, command };
+        let command = PartitionCommand { topic: topic_name(topic), partition, of: None, command };
         self.request(side, Request::Command(Box::new(command))).await
     }
 

@@ -45,7 +45,7 @@ impl Append {
             ..AppendBatch::new(Source(1), vec![message])
         });
         let topic = self.topic.clone();
-        Request::Command(Box::new(PartitionCommand { topic, partition: 0, command }))
+        Request::Command(Box::new(PartitionCommand { topic, partition: 0, of: None, command }))
     }
 }
 

@@ -147,7 +147,7 @@ impl Cluster {
     }
 
     pub(super) async fn command(&self, command: Command) -> Result<(), String> {
-        let command = &PartitionCommand { topic: topic_name(), partition: 0, command };
+        let command = &PartitionCommand { topic: topic_name(), partition: 0, of: None, command };
         retry("run a command", || async move {
             let (leader, _) = self.leader()?;
             require_success(&leader.request(Request::Command(Box::new(command.clone()))).await)

@@ -111,7 +111,8 @@ impl Client {
         let source = Source(self.number);
         let topic = topic_name(topic);
         let batch = AppendBatch { expected_offset, ..AppendBatch::new(source, messages) };
-        let command = PartitionCommand { topic, partition, command: Command::Append(batch) };
+        let command =
+            PartitionCommand { topic, partition, of: None, command: Command::Append(batch) };
         let response = self.request(Request::Command(Box::new(command))).await;
         self.log(&format!("append: {response:?}"));
         matches!(response, Some(Response::Command(_)))

@@ -259,7 +259,7 @@ impl AgeingWorld {
     fn send_marker(&mut self, producer: KafkaProducer, kind: MarkerKind) -> Option<()> {
         let command =
             Command::Marker { marker: TransactionMarker { producer, number: 1, kind }, peer: None };
-        let command = PartitionCommand { topic: name(ACCOUNTS), partition: 0, command };
+        let command = PartitionCommand { topic: name(ACCOUNTS), partition: 0, of: None, command };
         self.request(Request::Command(Box::new(command))).map(drop)
     }
 

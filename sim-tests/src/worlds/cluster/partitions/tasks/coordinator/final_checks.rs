@@ -151,7 +151,7 @@ async fn check_cursors(
         let (subscription, created) = group.clone();
         let action = CursorAction::ReadOffset;
         let command = Command::Cursor(CursorCommand { subscription, created, action });
-        let command = PartitionCommand { topic, partition: number, command };
+        let command = PartitionCommand { topic, partition: number, of: None, command };
         let response = context.cluster.request(Request::Command(Box::new(command))).await;
         if let Response::Command(response) = &response
             && let CommandResponse::Offset(found) = &**response

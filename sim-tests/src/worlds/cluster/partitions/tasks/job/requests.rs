@@ -40,7 +40,8 @@ pub(super) async fn append(
         writer: Some(WriterSequence { id, epoch: 0, sequence }),
         ..AppendBatch::new(Source(1), messages.iter().map(|message| message.encode()).collect())
     });
-    let command = PartitionCommand { topic: topic(lane.0.topic()), partition: lane.1, command };
+    let command =
+        PartitionCommand { topic: topic(lane.0.topic()), partition: lane.1, of: None, command };
     let first = |response| {
         let Response::Command(response) = response else { return None };
         if let CommandResponse::Appended(appended) = *response {

@@ -1,13 +1,21 @@
-//! A trim applies only to the partition that it names, also if its topic is created again.
+//! A trim or a command applies only to the partition that it names, also if its topic is created
+//! again.
 
 use std::time::Duration;
 
+use sprawl_core::broker::command::{
+    Command, CursorAction, CursorCommand, CursorTarget, PartitionCommand,
+};
 use sprawl_core::broker::request::{Request, Response};
+use sprawl_core::cluster::metadata::{Change, Partition};
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{DiskId, Offset, PartitionId};
+use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 
-use super::three_nodes;
-use crate::harness::cluster::brokers::{Link, name};
+use super::{subscribe, three_nodes};
+use crate::cursors::position_of;
+use crate::harness::cluster::brokers::{BrokerCluster, Link, name};
+use crate::harness::subscription;
 
 /// Returns a trim of the first message of `t2`.
 fn trim(of: Option<PartitionId>) -> Request {
@@ -89,4 +97,35 @@ fn trim_of_a_recreated_topic_waits_for_a_leader_with_stale_metadata() {
     nodes.publish(2, "t2", "new");
     nodes.advance(Duration::from_secs(1));
     assert!(matches!(nodes.env.responses[&id], Response::Trimmed { start: Offset(1) }));
+}
+
+/// Returns a command for the test subscription's cursor in a partition.
+fn on_cursor(nodes: &BrokerCluster, partition: &Partition, action: CursorAction) -> Request {
+    let created = nodes.newest_view().subscriptions[&subscription()].created;
+    let command = Command::Cursor(CursorCommand { subscription: subscription(), created, action });
+    Request::Command(Box::new(PartitionCommand::to(partition, command)))
+}
+
+#[test]
+fn cursor_reset_skips_no_message_of_a_recreated_topic() {
+    // Node 1 has not seen the new topic, and forwards the reset. Node 2 leads the new topic.
+    for via in [1, 2] {
+        let mut nodes = three_nodes();
+        nodes.commit(Change::Raise { level: SAFE_DEFAULTS_LEVEL });
+        subscribe(&mut nodes, &["t2"]);
+        let old = nodes.first_partition("t2");
+        nodes.append_topic("t2", DiskId(2));
+        nodes.catch_up(DiskId(2));
+        nodes.run();
+        nodes.publish(2, "t2", "new");
+
+        let reset = CursorAction::Reset(CursorTarget::Offset(Offset(1)));
+        let id = nodes.send(via, on_cursor(&nodes, &old, reset));
+        assert!(matches!(nodes.env.responses[&id], Response::Refused(Refused::NoTopic(_))));
+
+        let new = nodes.first_partition("t2");
+        let id = nodes.send(2, on_cursor(&nodes, &new, CursorAction::Report));
+        let position = position_of(nodes.env.responses.remove(&id)).expect("the leader reports");
+        assert_eq!((position.committed, position.end), (Offset(0), Offset(1)));
+    }
 }
