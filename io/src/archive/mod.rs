@@ -369,7 +369,9 @@ impl ArchiveClient {
                 self.remove(names.collect()).await.map(|()| ArchiveDone::Done)
             }
             ArchiveWork::Keep { origin, state, before } => {
-                self.ensure_metadata_of(cluster, partition).await?;
+                if !is_planted("checkpoint-precedes-metadata") {
+                    self.ensure_metadata_of(cluster, partition).await?;
+                }
                 // Keep the states of earlier lineages: they may be newer than this lineage knows.
                 let first = Origin { epoch: origin.epoch.line(), index: EntryIndex(0), ..origin };
                 let older = before
