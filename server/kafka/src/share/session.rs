@@ -169,3 +169,58 @@ impl ShareSession {
         }
     }
 }
+
+#[cfg(all(test, not(madsim)))]
+mod tests {
+    use sprawl_core::ids::PartitionId;
+
+    use super::*;
+
+    const KEY: PartitionKey = (Uuid::nil(), 0);
+    const MEMBER: &str = "member";
+    /// A lock that has expired by the next request, and one that outlasts the test.
+    const EXPIRED: Duration = Duration::ZERO;
+    const LOCKED: Duration = Duration::from_secs(86_400);
+    /// Kafka's acknowledgement types. Those between these two release and reject a record.
+    const ACCEPT_TYPE: i8 = 1;
+    const RENEW_TYPE: i8 = 4;
+
+    fn token(offset: u64) -> AckToken {
+        AckToken { partition: PartitionId(1), offset: Offset(offset), attempt: 1 }
+    }
+
+    /// Returns a session that has acquired a record for each lock duration, from offset 0 on, and
+    /// has then received its next request.
+    fn session_with(locks: &[Duration]) -> ShareSession {
+        let group: SubscriptionId = "group".parse().expect("the name is valid");
+        let mut session = ShareSession::new(group.clone(), MEMBER);
+        for (offset, lock) in (0_u64..).zip(locks) {
+            let expires = Instant::now() + *lock;
+            let lease = Lease { subscription: group.clone(), token: token(offset), expires };
+            session.held.insert((KEY, Offset(offset)), lease);
+        }
+        session.advance(&group, MEMBER, INITIAL_EPOCH + 1).expect("the epoch is the next one");
+        session
+    }
+
+    #[test]
+    fn record_whose_lock_expired_cannot_be_acknowledged() {
+        for kind in ACCEPT_TYPE..=RENEW_TYPE {
+            let batches = [(0, 0, vec![kind])];
+            assert!(session_with(&[LOCKED]).take(KEY, &batches).is_ok(), "type {kind}");
+            let refusal = session_with(&[EXPIRED]).take(KEY, &batches).err();
+            assert_eq!(refusal, Some(ResponseError::InvalidRecordState), "type {kind}");
+        }
+    }
+
+    #[test]
+    fn acknowledgement_with_one_expired_lock_settles_no_record() {
+        let mut session = session_with(&[LOCKED, EXPIRED]);
+        let refusal = session.take(KEY, &[(0, 1, vec![ACCEPT_TYPE])]).err();
+        assert_eq!(refusal, Some(ResponseError::InvalidRecordState));
+
+        let settlements = session.take(KEY, &[(0, 0, vec![ACCEPT_TYPE])]);
+        let [accepted, ..] = settlements.expect("the first record is still locked");
+        assert_eq!(accepted, (Settlement::Ack, vec![token(0)]));
+    }
+}
