@@ -15,6 +15,7 @@ mod groups;
 mod harness;
 mod health;
 mod membership;
+mod mqtt_memory;
 mod placement;
 mod quotas;
 mod reads;

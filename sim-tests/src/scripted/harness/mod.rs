@@ -26,6 +26,7 @@ use crate::worlds::on_new_thread;
 const SEED_VARIABLE: &str = "SPRAWL_SIM_SEED";
 const LOG_VARIABLE: &str = "SPRAWL_SIM_LOG";
 const DEFAULT_SEED: u64 = 1;
+const MEMORY_LIMIT: usize = 512 << 20;
 
 /// Runs a test on `count` machines whose nodes have not started.
 pub(super) fn with_machines(count: usize, script: impl FnOnce(&Nodes) + Send) {
@@ -52,6 +53,21 @@ pub(super) fn with_secured_cluster(count: usize, script: impl FnOnce(&Nodes) + S
 /// Like `with_cluster`, with nodes that share an object store.
 pub(super) fn with_object_store(count: usize, script: impl FnOnce(&Nodes) + Send) {
     let setup = Setup { seed: seed(), machines: count, has_object_store: true, ..Setup::default() };
+    run(setup, |nodes| {
+        nodes.form_cluster();
+        script(nodes);
+    });
+}
+
+/// Like `with_cluster`, with nodes that listen for MQTT clients and have a memory limit.
+pub(super) fn with_mqtt(count: usize, script: impl FnOnce(&Nodes) + Send) {
+    let setup = Setup {
+        seed: seed(),
+        machines: count,
+        has_mqtt: true,
+        memory_limit: Some(MEMORY_LIMIT),
+        ..Setup::default()
+    };
     run(setup, |nodes| {
         nodes.form_cluster();
         script(nodes);

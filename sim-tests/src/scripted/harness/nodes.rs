@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -57,6 +58,11 @@ impl Nodes {
             Some(token) => client.with_token(token),
             None => client,
         }
+    }
+
+    /// Returns the address of a node's MQTT listener. Only `with_mqtt` opens one.
+    pub(crate) fn mqtt_address(&self, at: usize) -> SocketAddr {
+        self.world.mqtt_address(at)
     }
 
     /// Returns the numbers of all nodes, whether or not they run.
@@ -141,6 +147,11 @@ impl Nodes {
     /// Makes the operations of a node's disk wait until `duration` has passed.
     pub(crate) fn stall_disk(&self, at: usize, duration: Duration) {
         self.simulation.enter(|| self.world.stall_disk(at, duration));
+    }
+
+    /// Exhausts the memory of a node that has a limit, until `duration` has passed.
+    pub(crate) fn exhaust_memory(&self, at: usize, duration: Duration) {
+        self.simulation.enter(|| self.world.exhaust_memory(at, duration));
     }
 
     /// Drops all packets between a node and the other nodes. Clients still reach it.

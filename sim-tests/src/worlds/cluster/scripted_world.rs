@@ -19,7 +19,9 @@ use sprawl_server_service::settings::{Features, InsightSettings, MonitorSettings
 use super::ClusterPlan;
 use super::endpoints::Endpoints;
 use super::machine::{Machine, Overrides, PEER_PORT, ip, ip_in};
+use super::mqtt_plan::MqttPlan;
 use super::observer::ClusterObserver;
+use super::protocol_process::MQTT_PORT;
 use super::replicas::ReplicaChecker;
 use super::secure_process::{Deployment, HTTP_PORT};
 use super::security_plan::{SecurityPlan, TLS_STEPS};
@@ -28,7 +30,7 @@ use crate::env::object_store::SimObjectStore;
 use crate::event_log::EventLog;
 use crate::explain::Timeline;
 use crate::invariants::{Findings, ProcessExit};
-use crate::plan::{DiskLatency, ObjectStorePlan, SimRng};
+use crate::plan::{DiskLatency, MemoryLevel, ObjectStorePlan, SimRng};
 
 /// The RNG stream of the network.
 const NET_STREAM: u64 = 30_000;
@@ -63,6 +65,10 @@ pub(crate) struct Setup {
     /// Whether the nodes require authentication, use peer TLS, and encrypt their disks.
     pub(crate) is_secured: bool,
     pub(crate) has_object_store: bool,
+    /// Whether the nodes listen for MQTT clients.
+    pub(crate) has_mqtt: bool,
+    /// The memory limit of each node, in bytes.
+    pub(crate) memory_limit: Option<usize>,
 }
 
 /// The machines of a scripted test and their network. A machine is identified by its number.
@@ -84,6 +90,9 @@ impl ScriptedWorld {
             shards: SHARDS,
             disk: DISK_LATENCY,
             routing: true,
+            // This only opens the listener. The plan's clients do not run.
+            mqtt: setup.has_mqtt.then(|| MqttPlan::of_seed(setup.seed, false)),
+            memory_limit: setup.memory_limit,
             ..ClusterPlan::of_seed(setup.seed, Some(setup.machines as u32), true)
         });
         let deployment = setup.is_secured.then(|| secure_deployment(setup.seed));
@@ -109,6 +118,11 @@ impl ScriptedWorld {
     /// Returns the address for clients, which never changes.
     pub(crate) fn http_address(&self, number: usize) -> SocketAddr {
         (ip(number), HTTP_PORT).into()
+    }
+
+    /// Returns the address for MQTT clients, which never changes.
+    pub(crate) fn mqtt_address(&self, number: usize) -> SocketAddr {
+        (ip(number), MQTT_PORT).into()
     }
 
     /// Returns the name of a machine's node. As in production, it is the first peer address.
@@ -171,6 +185,11 @@ impl ScriptedWorld {
     pub(crate) fn stall_disk(&self, number: usize, duration: Duration) {
         let until = tokio::time::Instant::now() + duration;
         self.machines[number].disk().lock().stalled_until = Some(until);
+    }
+
+    pub(crate) fn exhaust_memory(&self, number: usize, duration: Duration) {
+        let memory = &self.machines[number].memory;
+        memory.press(MemoryLevel::Exhausted, duration).expect("the node has a memory limit");
     }
 
     /// Returns why a process exited on its own, if it did.
