@@ -8,8 +8,10 @@ use super::{Candidates, Move, moves, rank};
 use crate::ids::{DiskId, PartitionId};
 use crate::zoo::is_planted;
 
-/// What the copy of one replica is worth, in percent of a node's mean load. A partition that needs
-/// a set takes one that has more of its replicas, unless that set is more loaded by this much.
+/// The cost of copying one replica, as a percentage of the mean load per node.
+///
+/// When a partition is assigned to a copyset, this cost is added to the set's load for each replica
+/// that would have to be copied. This favours sets that already hold some of the replicas.
 const COPY_PRICE_PERCENT: u64 = 12;
 /// The gain that a move between sets needs for each replica that it copies, in the same unit.
 const GAIN_PERCENT_MIN: u64 = 2;

@@ -105,7 +105,8 @@ fn sample(sets: &[&Exposure], chances: &[f64], nodes: usize, size: usize, sample
     let mut order: Vec<usize> = (0..nodes).collect();
     let mut failed: Vec<usize> = Vec::new();
     for draw in 0..samples {
-        // Evenly spaced points give each set its share of the draws, with less noise than dice.
+        // Systematic sampling: evenly spaced points select each set in proportion to its
+        // probability, with lower variance than independent random draws.
         let point = total * (draw as f64 + 0.5) / samples as f64;
         let chosen = running_totals.partition_point(|sum| *sum < point).min(sets.len() - 1);
         let forced = &sets[chosen].nodes;
