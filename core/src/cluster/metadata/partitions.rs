@@ -179,6 +179,13 @@ impl View {
         config.min_in_sync.map_or(replicas.div_ceil(2), |least| least.clamp(1, replicas))
     }
 
+    /// Returns the leader to report to clients and operators. Unlike [`Partition::led_by`], it is
+    /// never a node that is down.
+    #[must_use]
+    pub fn live_leader(&self, partition: &Partition) -> Option<DiskId> {
+        partition.led_by().filter(|_| !self.is_leaderless(partition))
+    }
+
     /// Returns whether a partition has no live leader.
     #[must_use]
     pub fn is_leaderless(&self, partition: &Partition) -> bool {

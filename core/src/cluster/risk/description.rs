@@ -60,7 +60,8 @@ pub struct ReplicaSet {
     pub partitions: u64,
     /// The number of those that hold the state of groups, MQTT sessions or transactions.
     pub coordinators: u64,
-    /// The size of one replica of each partition, summed, if it is known.
+    /// The size of one replica of each partition, summed, if it is known. It is unknown if none of
+    /// the nodes is running, because only running nodes report sizes.
     pub bytes: Option<u64>,
 }
 
@@ -138,6 +139,14 @@ impl ClusterDescription {
     pub fn partition_count(&self) -> u64 {
         self.replica_sets.iter().map(|set| set.partitions).fold(0, u64::saturating_add)
     }
+
+    /// Returns the number of partitions of which no running node has a complete replica.
+    #[must_use]
+    pub fn stranded_count(&self) -> u64 {
+        let is_up = |at: &usize| self.nodes.get(*at).is_some_and(|node| node.up);
+        let stranded = self.replica_sets.iter().filter(|set| !set.nodes.iter().any(is_up));
+        stranded.map(|set| set.partitions).fold(0, u64::saturating_add)
+    }
 }
 
 fn replica_sets(
@@ -148,13 +157,14 @@ fn replica_sets(
     let mut sets: BTreeMap<Vec<usize>, ReplicaSet> = BTreeMap::new();
     for partition in view.partitions.values() {
         let holders = partition.in_sync.iter().filter(|member| member.holds_committed());
+        let has_running_holder = holders.clone().any(|member| view.nodes.is_up(member.disk));
         let mut nodes: Vec<usize> =
             holders.filter_map(|member| indexes.get(&member.disk).copied()).collect();
         nodes.sort_unstable();
         let set = sets.entry(nodes).or_default();
         set.partitions += 1;
         set.coordinators += u64::from(partition.topic.is_of_coordinator());
-        if let Some(sizes) = sizes {
+        if has_running_holder && let Some(sizes) = sizes {
             set.bytes = Some(set.bytes.unwrap_or(0).saturating_add(sizes.of(partition.id)));
         }
     }

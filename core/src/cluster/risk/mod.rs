@@ -105,6 +105,11 @@ impl ClusterDescription {
             risk.mean_lost_bytes = None;
             risk.worst_lost_bytes = None;
         }
+        // Nodes do not report the sizes of very small replicas, so 0 does not mean empty.
+        if risk.worst_lost_partitions > 0 {
+            risk.mean_lost_bytes = risk.mean_lost_bytes.filter(|bytes| *bytes > 0);
+            risk.worst_lost_bytes = risk.worst_lost_bytes.filter(|bytes| *bytes > 0);
+        }
         risk
     }
 }

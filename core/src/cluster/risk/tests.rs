@@ -6,8 +6,10 @@ use super::*;
 use crate::cluster::load::SizeReport;
 use crate::cluster::metadata::{Change, single_node_view};
 use crate::cluster::topic::TopicConfig;
+use crate::health::with_nodes_down;
 use crate::ids::{DiskId, TopicName};
 use crate::rng::SeededRng;
+use crate::time::WallTime;
 
 /// Describes nodes that take turns among the zones, with a minimum ISR of 2 and no data.
 fn empty_cluster(nodes: usize, zones: usize, voters: usize) -> ClusterDescription {
@@ -142,6 +144,32 @@ fn bytes_are_unknown_unless_every_set_has_them() {
     cluster.replica_sets[1].bytes = None;
     let risk = cluster.risk(Failure::Third);
     assert_eq!((risk.mean_lost_bytes, risk.worst_lost_bytes), (None, None));
+}
+
+#[test]
+fn loss_of_partitions_too_small_to_report_has_an_unknown_size() {
+    let mut cluster = in_triples(9, 7);
+    cluster.replica_sets.iter_mut().for_each(|set| set.bytes = Some(0));
+    let risk = cluster.risk(Failure::Third);
+    assert_eq!((risk.mean_lost_bytes, risk.worst_lost_bytes), (None, None));
+    assert_eq!(cluster.risk(Failure::Zone).worst_lost_bytes, Some(0));
+}
+
+#[test]
+fn stranded_partition_has_no_leader_and_an_unknown_size() {
+    let mut view = single_node_view();
+    let name = TopicName::parse_any("orders").expect("a valid name");
+    let config = TopicConfig { partitions: 3, ..TopicConfig::default() };
+    view.apply(view.version.next(), &Change::create_topic(name, config));
+    assert!(view.partitions.values().all(|one| view.live_leader(one) == Some(DiskId(1))));
+    assert_eq!(ClusterDescription::of(&view, &BTreeSet::new(), None).stranded_count(), 0);
+
+    let view = with_nodes_down(&view, WallTime(1), |_| true);
+    assert!(view.partitions.values().all(|one| view.live_leader(one).is_none()));
+    let sizes = SizeReport::new(Vec::new(), false);
+    let cluster = ClusterDescription::of(&view, &BTreeSet::new(), Some(&sizes));
+    assert_eq!(cluster.stranded_count(), 3);
+    assert_eq!(cluster.replica_sets[0].bytes, None);
 }
 
 #[test]
