@@ -4,16 +4,20 @@
 //! alike, and the planning can change without a feature level. A log without these settings replays
 //! as it always has.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Partition, SettingKey, SettingScope, SettingUpdate, SettingValue, Settings, View};
+use super::{
+    Node, Partition, SettingKey, SettingScope, SettingUpdate, SettingValue, Settings, View,
+};
 use crate::cluster::placement::{
-    COPYSETS_PER_NODE_DEFAULT, COPYSETS_PER_NODE_MAX, Copyset, CopysetKind, Copysets, OWNERS_MAX,
+    COPYSETS_PER_NODE_DEFAULT, COPYSETS_PER_NODE_MAX, Candidates, Copyset, CopysetKind, Copysets,
+    OWNERS_MAX,
 };
 use crate::cluster::topic::{ConfigPatch, TopicConfig};
-use crate::ids::{DiskId, TopicName};
+use crate::ids::{DiskId, IdHash, NodeId, TopicName};
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::zoo::is_planted;
 
@@ -112,6 +116,41 @@ impl View {
         self.settings.copysets.excludes(kind, &partition.replicas)
     }
 
+    /// Returns the copysets that partitions will move into. They differ from the stored ones from a
+    /// change of the setting or of the nodes until the controller has stored its new plan.
+    ///
+    /// A member of a stored set that is down is expected back, so a restart changes nothing. This
+    /// may run the planner, and is for reports only.
+    #[must_use]
+    pub fn target_copysets(&self) -> Arc<Copysets> {
+        let stored = self.settings.copysets();
+        let members = CopysetKind::ALL.into_iter().flat_map(|kind| stored.of(kind)).flatten();
+        let members: BTreeSet<NodeId> =
+            members.filter_map(|disk| Some(self.nodes.get(disk)?.id)).collect();
+        let is_planned = |node: &Node| {
+            node.takes_partitions() || node.leaving.is_none() && members.contains(&node.id)
+        };
+        if self.level < SAFE_DEFAULTS_LEVEL
+            || self.settings.copysets_basis() == Some(self.copysets_basis_for(is_planned))
+        {
+            return stored.clone();
+        }
+        let nodes = Candidates::which(self, is_planned);
+        Arc::new(stored.adapted_to(&nodes, self.settings.copysets_per_node()))
+    }
+
+    /// Returns a hash of everything but the former sets that a plan for these nodes depends on.
+    pub(crate) fn copysets_basis_for(&self, is_planned: impl Fn(&Node) -> bool) -> u64 {
+        let mut bytes = self.settings.copysets_per_node().to_le_bytes().to_vec();
+        for (disk, node) in self.nodes.iter().filter(|(_, node)| is_planned(node)) {
+            bytes.extend(disk.0.to_le_bytes());
+            bytes.extend(node.capacity.to_le_bytes());
+            bytes.extend((node.zone.len() as u64).to_le_bytes());
+            bytes.extend(node.zone.as_bytes());
+        }
+        IdHash::of(&bytes).slot()
+    }
+
     /// Returns the configuration that a topic gets in this cluster: in a large one, an internal
     /// topic has the most replicas. A job that was given fewer than the default keeps them.
     #[must_use]
@@ -184,8 +223,7 @@ fn key(name: &str) -> SettingKey {
 mod tests {
     use super::*;
     use crate::cluster::metadata::{Change, FEATURE_LEVEL, NODES_MAX, single_node_view};
-    use crate::cluster::placement::{Candidate, Candidates};
-    use crate::ids::IdHash;
+    use crate::cluster::placement::Candidate;
 
     #[test]
     fn sets_of_the_largest_cluster_round_trip_through_the_settings() {

@@ -273,6 +273,24 @@ fn setting_trades_the_number_of_sets() {
 }
 
 #[test]
+fn target_sets_follow_the_setting_before_the_controller_stores_them() {
+    let mut cluster = Cluster::new(9, 18);
+    cluster.settle();
+    let view = &mut cluster.harness.view;
+    assert_eq!(view.target_copysets(), *view.settings.copysets());
+
+    view.apply(view.version.next(), &Change::Set { updates: vec![copysets_per_node_update(1)] });
+    let target = view.target_copysets();
+    assert_ne!(target, *view.settings.copysets());
+    cluster.settle();
+    assert_eq!(target, *cluster.harness.view.settings.copysets());
+
+    // A node that may return changes nothing.
+    cluster.fail(&[DiskId(1)]);
+    assert_eq!(cluster.harness.view.target_copysets(), target);
+}
+
+#[test]
 fn topics_of_every_factor_are_balanced_together() {
     let mut cluster = Cluster::new(12, 60);
     for replication in [2, 4, 5] {

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use super::{FailoverAction, RETRY_INTERVAL, is_stable};
 use crate::cluster::metadata::{Change, Node, View, copysets_updates};
 use crate::cluster::placement::{COPYSET_NODES_MIN, Candidates, Copysets};
-use crate::ids::IdHash;
 use crate::level::SAFE_DEFAULTS_LEVEL;
 use crate::time::{Time, WallTime};
 
@@ -41,7 +40,7 @@ impl CurrentCopysets {
             return false;
         }
 
-        let basis = basis_of(view);
+        let basis = view.copysets_basis_for(Node::takes_partitions);
         let before = self.sets.clone();
         if view.settings.copysets_basis() == Some(basis) {
             // Adapting sets to their own nodes could change them once more.
@@ -62,16 +61,4 @@ impl CurrentCopysets {
         }
         self.sets != before
     }
-}
-
-/// Returns a hash of everything but the former sets that the planning depends on.
-fn basis_of(view: &View) -> u64 {
-    let mut bytes = view.settings.copysets_per_node().to_le_bytes().to_vec();
-    for (disk, node) in view.nodes.iter().filter(|(_, node)| node.takes_partitions()) {
-        bytes.extend(disk.0.to_le_bytes());
-        bytes.extend(node.capacity.to_le_bytes());
-        bytes.extend((node.zone.len() as u64).to_le_bytes());
-        bytes.extend(node.zone.as_bytes());
-    }
-    IdHash::of(&bytes).slot()
 }
