@@ -51,7 +51,9 @@ pub(crate) async fn get(
 ) -> CallResult<pb::GetTopicResponse> {
     let name = fields::topic(call, &request.topic)?;
     let info = call.service.topics().describe(&call.caller, &name).await?;
-    Ok(pb::GetTopicResponse { topic: Some(describe(&info)) })
+    let raft = call.service.cluster().raft_status().await;
+    let observed = call.service.cluster().observed_view(&raft);
+    Ok(pb::GetTopicResponse { topic: Some(describe(&info, &observed)) })
 }
 
 pub(crate) async fn list(
@@ -150,11 +152,11 @@ fn enum_name<T: TryFrom<i32>>(
     Ok((number != 0).then(|| name.to_owned()))
 }
 
-fn describe(info: &TopicInfo) -> pb::Topic {
+fn describe(info: &TopicInfo, observed: &View) -> pb::Topic {
     let name = |disk| node_name(&info.view, disk);
     let partition = |PartitionInfo { metadata, stats }: &PartitionInfo| pb::Partition {
         partition: metadata.number,
-        leader: name(metadata.leader),
+        leader: observed.live_leader(metadata).map(name).unwrap_or_default(),
         replicas: metadata.replicas.iter().map(|disk| name(*disk)).collect(),
         in_sync: metadata.in_sync.iter().map(|member| name(member.disk)).collect(),
         serving: stats.as_ref().is_some_and(|stats| stats.serving),

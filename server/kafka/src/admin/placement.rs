@@ -47,8 +47,10 @@ pub(crate) async fn elect_leaders(
     let results = topics.into_iter().map(|(name, indexes)| {
         let partitions = indexes.into_iter().map(|index| {
             let found = find_partition(&view, name.0.as_str(), index);
-            let result: Result<(), Failure> =
-                found.and_then(|found| Err(election_outcome(found, request.election_type)));
+            let result: Result<(), Failure> = found.and_then(|found| {
+                let has_leader = view.as_deref().is_ok_and(|view| !view.is_leaderless(found));
+                Err(election_outcome(has_leader, request.election_type))
+            });
             let (code, message) = status(&result);
             let result = PartitionResult::default().with_partition_id(index);
             result.with_error_code(code).with_error_message(message)
@@ -158,7 +160,7 @@ fn leaderless_partitions(
 ) -> Vec<(messages::TopicName, Vec<i32>)> {
     let mut topics = BTreeMap::<_, Vec<i32>>::new();
     for partition in view.partitions.values() {
-        if partition.led_by().is_none()
+        if view.is_leaderless(partition)
             && !partition.topic.is_internal()
             && ctx.may_see(partition.topic.as_str())
         {
@@ -168,8 +170,8 @@ fn leaderless_partitions(
     topics.into_iter().collect()
 }
 
-fn election_outcome(partition: &Partition, election_type: i8) -> Failure {
-    if partition.led_by().is_some() {
+fn election_outcome(has_leader: bool, election_type: i8) -> Failure {
+    if has_leader {
         return Failure::new(
             ResponseError::ElectionNotNeeded,
             "leaders are balanced automatically",

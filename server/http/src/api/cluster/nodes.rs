@@ -99,8 +99,8 @@ fn leaving(how: Leaving) -> &'static str {
 pub(crate) fn describe_all(cluster: &ClusterSnapshot) -> Vec<NodeShown> {
     let ClusterSnapshot { view, raft, membership, own_kafka } = cluster;
     let mut led: BTreeMap<DiskId, usize> = BTreeMap::new();
-    for partition in view.partitions.values() {
-        *led.entry(partition.leader).or_default() += 1;
+    for leader in view.partitions.values().filter_map(|partition| view.live_leader(partition)) {
+        *led.entry(leader).or_default() += 1;
     }
     let shown = |(disk, node): (&DiskId, &std::sync::Arc<Node>)| {
         let leads = led.get(disk).copied().unwrap_or_default();

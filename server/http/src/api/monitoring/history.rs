@@ -395,7 +395,7 @@ pub(super) fn topic_metrics(
         let partition = view.partitions.get(id)?;
         Some(PartitionMetrics {
             partition: partition.number,
-            leader: partition.led_by().map(name),
+            leader: view.live_leader(partition).map(name),
             message_rate: round(sample.message_rate),
             byte_rate: round(sample.byte_rate),
         })

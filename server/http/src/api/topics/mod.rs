@@ -189,10 +189,11 @@ pub(super) async fn one(
     let info = service.topics().describe(&caller, &name).await?;
     let view = &info.view;
     let hot = service.insights().hot_partitions();
-    let describe =
-        |one: &PartitionInfo| describe_partition(view, one, hot.contains(&one.metadata.id));
-    let route = DeadLetterRoute::of(view, &name);
     let observed = service.cluster().observed_view(&service.cluster().raft_status().await);
+    let describe = |one: &PartitionInfo| {
+        describe_partition(view, &observed, one, hot.contains(&one.metadata.id))
+    };
+    let route = DeadLetterRoute::of(view, &name);
     let shown = Topic {
         read_only: match view.settings.write_mode(&name) {
             WriteMode::Writable => None,
@@ -232,7 +233,7 @@ fn summary(info: &TopicInfo) -> Summary {
     }
 }
 
-fn describe_partition(view: &View, info: &PartitionInfo, hot: bool) -> Partition {
+fn describe_partition(view: &View, observed: &View, info: &PartitionInfo, hot: bool) -> Partition {
     let part = &info.metadata;
     let stats = info.stats.as_ref();
     let members = |predicate: fn(&metadata::IsrMember) -> bool| {
@@ -244,7 +245,7 @@ fn describe_partition(view: &View, info: &PartitionInfo, hot: bool) -> Partition
         partition: part.number,
         id: part.id.0,
         epoch: part.epoch.0,
-        leader: part.led_by().map(|leader| node_name(view, leader)),
+        leader: observed.live_leader(part).map(|leader| node_name(view, leader)),
         replicas: names(&part.replicas),
         in_sync: names(&members(|_| true)),
         lost: names(&members(|one| one.state == IsrState::Lost)),
