@@ -67,8 +67,8 @@ pub(super) fn find_problems(status: &Value) -> Vec<Problem> {
 
 fn partition_problems(partitions: &models::PartitionHealth) -> Vec<Problem> {
     let start = "start the nodes that are down";
-    let restore =
-        "restore their archived data with `sprawlctl restore --lost`, or delete their topics";
+    let restore = "restore their archived data with `sprawlctl restore --lost`, or delete their \
+                   topics, which also deletes the healthy partitions of those topics";
     let mut problems = Vec::new();
     if let Some(count @ 1..) = partitions.leaderless {
         let names = plain(&partitions.leaderless_partitions);

@@ -38,8 +38,10 @@ pub(super) fn check_losses(
 ) -> Vec<HealthFinding> {
     let mut lost: Vec<&Partition> = Vec::new();
     let mut stranded: Vec<&Partition> = Vec::new();
+    // After a restart, the metadata has this node as down until it has registered.
+    let me = service.identity().disk;
     for partition in view.partitions.values().map(|partition| &**partition) {
-        if holders(partition).any(|disk| view.nodes.is_up(disk)) {
+        if holders(partition).any(|disk| disk == me || view.nodes.is_up(disk)) {
             continue;
         }
         if holders(partition).next().is_some() {
@@ -65,7 +67,7 @@ pub(super) fn check_losses(
         let names = list(names.collect());
         let count = partitions.len();
         let detail = format!("{count} partitions {what}: {names}; {}", remedy(partitions));
-        Some(HealthFinding { code, subject: "partitions", severity: Severity::Warning, detail })
+        Some(HealthFinding { code, subject: "partitions", severity: Severity::Critical, detail })
     };
     let what = "are lost unless a node returns, because no running node has a complete replica";
     let stranded = finding(HealthCode::PartitionsStranded, what, &stranded);
@@ -134,6 +136,7 @@ fn recovery(view: &View, fallback: &Fallback, partitions: &[&Partition]) -> Stri
         topics.into_iter().partition(|topic| topic.is_internal());
     let topic = if public.len() == 1 { public[0].as_str() } else { "TOPIC" };
     let delete = format!("`sprawlctl topics delete {topic}`");
+    let warning = "deleting the topic also deletes its healthy partitions and their messages";
     let public_step = match fallback {
         Fallback::Archive => {
             return "run `sprawlctl restore --lost`, which restores what the archive has"
@@ -142,11 +145,11 @@ fn recovery(view: &View, fallback: &Fallback, partitions: &[&Partition]) -> Stri
         // A restore never overwrites a topic, whose other partitions may have newer messages.
         Fallback::Backup(arguments) => format!(
             "run `sprawlctl restore {arguments} {topic} --as NEW` to get the backed-up messages, \
-             or replace the whole topic: run {delete}, and restore it without --as"
+             or replace the whole topic: run {delete}, and restore it without --as ({warning})"
         ),
         Fallback::Nothing => format!(
             "read what is left of the topic, run {delete} and create it again, because the \
-             cluster has no archive or backup"
+             cluster has no archive or backup ({warning})"
         ),
     };
     let mut steps = Vec::new();
@@ -258,8 +261,10 @@ mod tests {
         let backup = Fallback::Backup("--backup monday".to_owned());
         let text = recovery(&view, &backup, &[&orders]);
         assert!(text.contains("`sprawlctl restore --backup monday orders --as NEW`"), "{text}");
+        assert!(text.contains("also deletes its healthy partitions"), "{text}");
         let text = recovery(&view, &Fallback::Nothing, &[&orders, &groups]);
         assert!(text.contains("`sprawlctl topics delete orders`"), "{text}");
+        assert!(text.contains("also deletes its healthy partitions"), "{text}");
         assert!(text.contains(r#""topic":"_sys.groups""#), "{text}");
     }
 
