@@ -52,6 +52,9 @@ fn print_tables(response: &Value) -> anyhow::Result<()> {
         row!["replica sets in use", placement.replica_sets.len()],
         row!["partitions outside copysets", placement.partitions_outside_copysets],
     ])?;
+    if placement.copysets_pending {
+        output::line("a change is in progress: the controller has yet to make the new copysets")?;
+    }
     output::line("")?;
     let titles = [
         "FAILURE",
@@ -94,7 +97,7 @@ fn loss(partitions: Option<f64>, bytes: Option<f64>) -> String {
         let noun = if count == "1" { "partition" } else { "partitions" };
         match bytes {
             Some(bytes) => format!("{count} {noun}, {}", units::size(bytes)),
-            None => format!("{count} {noun}"),
+            None => format!("{count} {noun}, size unknown"),
         }
     })
 }
@@ -112,7 +115,7 @@ mod tests {
     #[test]
     fn loss_has_its_bytes_if_they_are_known() {
         assert_eq!(loss(Some(2.5), Some(2048.0)), "2.5 partitions, 2.0 KiB");
-        assert_eq!(loss(Some(1.0), None), "1 partition");
+        assert_eq!(loss(Some(1.0), None), "1 partition, size unknown");
         assert_eq!(loss(Some(0.0), Some(0.0)), "-");
     }
 }

@@ -57,6 +57,7 @@ fn sprawlctl_shows_the_risks_and_sets_the_number_of_copysets() {
     let output = placement("--copysets-per-node 4 --output json");
     let shown: Value = serde_json::from_slice(&output.stdout).expect("JSON");
     assert_eq!(shown["copysets_per_node"], 4);
+    assert_eq!(shown["copysets_pending"], false, "a single node has no copysets to plan");
 
     for (flags, error) in [
         ("--copysets-per-node 9", "copysets_per_node: must be from 0 to 8"),
@@ -70,7 +71,7 @@ fn sprawlctl_shows_the_risks_and_sets_the_number_of_copysets() {
 
 mod multi_node {
     use crate::health::{finding, wait_for_finding};
-    use crate::http::{expect_ok, request};
+    use crate::http::{expect_ok, get, request};
     use crate::nodes::{Nodes, all_healthy, has_voters};
     use crate::process::eventually;
 
@@ -90,6 +91,9 @@ mod multi_node {
         let command = format!("`sprawlctl cluster decommission --at-once {name}`");
         let found = wait_for_finding(&at, "partitions_stranded", &command);
         assert!(found["detail"].to_string().contains("t/0"), "{found}");
+        assert_eq!(found["status"], "critical");
+        let topic = expect_ok(&get(&at, "/topics/t"));
+        assert!(topic["partitions"][0]["leader"].is_null(), "{topic}");
 
         let path = format!("/cluster/nodes/{name}/decommission?at_once=true");
         eventually("the decommission", || {

@@ -69,6 +69,7 @@ models! {
     struct ReplicaPlacement {
         copysets_per_node: Option<u64>,
         partitions_outside_copysets: Option<u64>,
+        copysets_pending: bool,
         risks: Vec<FailureRisk>,
         replica_sets: Vec<Value>,
     }

@@ -36,8 +36,11 @@ pub struct PlacementReport {
 /// The figures about placement that health and the metrics show.
 #[derive(Clone, Debug)]
 pub struct PlacementSummary {
-    /// The number of partitions that have yet to move into a copyset.
+    /// The number of partitions that have yet to move into a copyset. While new sets are pending,
+    /// it refers to those.
     pub outside_copysets: usize,
+    /// Whether the controller has yet to store the sets for the current setting and nodes.
+    pub are_copysets_pending: bool,
     /// The risk of each kind of failure.
     pub risks: Vec<(Failure, Risk)>,
 }
@@ -69,6 +72,8 @@ struct CachedSummary {
 #[derive(Debug, PartialEq, Eq)]
 struct Basis {
     version: ChangeIndex,
+    /// A summary is never reused across a change of this setting, whose progress it shows.
+    copysets_per_node: u32,
     voters: BTreeSet<NodeId>,
     /// Without a controller, these change while the version does not.
     down: Vec<DiskId>,
@@ -144,6 +149,7 @@ impl<'a> Placement<'a> {
         let mut latest = self.state.latest.lock().await;
         let started = Instant::now();
         if let Some(cached) = &*latest
+            && cached.basis.copysets_per_node == basis.copysets_per_node
             && (cached.basis == basis || started < cached.reuse_until)
         {
             return Some(cached.summary.clone());
@@ -158,7 +164,8 @@ impl<'a> Placement<'a> {
 impl Basis {
     fn of(view: &View, voters: BTreeSet<NodeId>) -> Self {
         let down = view.nodes.keys().copied().filter(|disk| !view.nodes.is_up(*disk)).collect();
-        Self { version: view.version, voters, down }
+        let copysets_per_node = view.settings.copysets_per_node();
+        Self { version: view.version, copysets_per_node, voters, down }
     }
 }
 
@@ -178,7 +185,14 @@ fn assess(
     let mut failures = cluster.usual_failures();
     failures.extend(failed_nodes.map(Failure::Nodes));
     let risks = failures.into_iter().map(|failure| (failure, cluster.risk(failure))).collect();
-    let outside_copysets =
-        view.partitions.values().filter(|partition| view.is_outside_copysets(partition)).count();
-    PlacementReport { cluster, summary: PlacementSummary { outside_copysets, risks } }
+    let target = view.target_copysets();
+    let outside = view.partitions.values().filter(|partition| {
+        target.excludes(view.copyset_kind(&partition.topic, &partition.config), &partition.replicas)
+    });
+    let summary = PlacementSummary {
+        outside_copysets: outside.count(),
+        are_copysets_pending: target != *view.settings.copysets(),
+        risks,
+    };
+    PlacementReport { cluster, summary }
 }

@@ -38,6 +38,9 @@ pub(crate) struct PlacementDocument {
     topics: Vec<PlacementTopic>,
     /// The distinct sets of nodes that hold the complete replicas of partitions.
     replica_sets: Vec<PlacementSet>,
+    /// Whether the controller has yet to make the copysets for a new setting or changed nodes.
+    /// `partitions_outside_copysets` already refers to the new sets.
+    copysets_pending: bool,
 }
 
 /// The consequences if running nodes lose their disks at once. Nodes that are down count as lost
@@ -108,7 +111,8 @@ struct PlacementSet {
     /// Number of those that hold groups, MQTT sessions or transactions.
     coordinators: u64,
     /// Approximate bytes on disk of one replica of each partition, or `null` if a running node did
-    /// not report its sizes. Very small partitions count as empty.
+    /// not report its sizes or none of these nodes is running. Very small partitions count as
+    /// empty.
     bytes: Option<u64>,
 }
 
@@ -218,6 +222,7 @@ impl From<PlacementReport> for PlacementDocument {
             nodes: nodes.into_iter().map(PlacementNode::from).collect(),
             topics: topics.into_iter().map(PlacementTopic::from).collect(),
             replica_sets: replica_sets.into_iter().map(PlacementSet::from).collect(),
+            copysets_pending: summary.are_copysets_pending,
         }
     }
 }

@@ -6,7 +6,7 @@ use super::writer::{Gauge, MetricWriter};
 
 impl MetricWriter {
     pub(super) fn placement(&mut self, summary: Option<PlacementSummary>) {
-        let Some(PlacementSummary { outside_copysets, risks }) = summary else { return };
+        let Some(PlacementSummary { outside_copysets, risks, .. }) = summary else { return };
         let help = "Partitions in the cluster that have yet to move into a copyset";
         self.gauge("sprawl_partitions_outside_copysets", help, outside_copysets as u64);
         let mut chances = Vec::new();
