@@ -37,6 +37,10 @@ impl Report {
         let risks = failures.into_iter().map(|one| (one, subject.cluster.risk(one))).collect();
         let mut problems = requirement.problems(&risk);
         let remedy = (!problems.is_empty()).then(|| Remedy::find(&subject.spec, &requirement));
+        // No accepted risk covers a loss that has happened.
+        if subject.cluster.stranded_count() > 0 {
+            problems.insert(0, "partitions are stranded before any further failure".to_owned());
+        }
 
         // The runs of a real cluster have a placement of their own, which says nothing about it.
         let times = runs.as_ref().and_then(|runs| runs.of_failure(required));
@@ -69,6 +73,9 @@ impl Report {
             None => println!("No recovery was simulated."),
         }
         self.print_risks();
+        if let Some(stranded) = describe_stranded(&self.subject.cluster) {
+            println!("\n{stranded}");
+        }
         println!("\nVerdict: {}", self.verdict());
         self.details().iter().for_each(|line| println!("  {line}"));
         for FailedRun { problems, replay, .. } in self.failed_runs() {
@@ -105,6 +112,8 @@ impl Report {
         json!({
             "layout": self.subject.spec.to_json(),
             "is_real": self.subject.is_real,
+            "total_partitions": self.subject.cluster.partition_count(),
+            "stranded_partitions": self.subject.cluster.stranded_count(),
             "simulated": setup.map(|setup| setup.depth),
             "simulated_layout": simulated_layout,
             "seeds": setup.map_or(0, |setup| setup.seeds),
@@ -170,9 +179,10 @@ impl Report {
         print("chance that any partition is lost", &|risk| percent(risk.any_partition_lost));
         print("  partitions then lost, on average", &|risk| number(risk.mean_lost_partitions));
         print("  partitions then lost, at worst", &|risk| risk.worst_lost_partitions.to_string());
-        if self.risk.mean_lost_bytes.is_some() {
-            print("  data then lost, on average", &|risk| size(risk.mean_lost_bytes.unwrap_or(0)));
-            print("  data then lost, at worst", &|risk| size(risk.worst_lost_bytes.unwrap_or(0)));
+        if self.subject.is_real {
+            let known = |bytes: Option<u64>| bytes.map_or_else(|| "unknown".to_owned(), size);
+            print("  data then lost, on average", &|risk| known(risk.mean_lost_bytes));
+            print("  data then lost, at worst", &|risk| known(risk.worst_lost_bytes));
         }
         print("chance that a coordinator is lost", &|risk| percent(risk.any_coordinator_lost));
         print("chance that the quorum is lost", &|risk| percent(risk.quorum_lost));
@@ -240,6 +250,12 @@ impl Report {
     }
 
     fn remedy_lines(&self) -> Vec<String> {
+        // Stranded partitions make every failure a loss, so advice on the layout would mislead.
+        if self.subject.cluster.stranded_count() > 0 {
+            let remedy = "Remedy: start the nodes that are down, or recover the partitions as the \
+                          cluster's health advises. Then verify again.";
+            return vec![remedy.to_owned()];
+        }
         match &self.remedy {
             Some(remedy) => remedy.describe(&self.subject.spec, &self.requirement),
             None => Vec::new(),
@@ -270,7 +286,27 @@ fn describe_real(cluster: &ClusterDescription) -> Vec<String> {
         let names: Vec<String> = weakest.map(|topic| topic.name.clone()).collect();
         lines.push(format!("Topics with {}: {}", count(fewest as usize, "replica"), list(&names)));
     }
+
+    let total = cluster.partition_count();
+    let of_coordinators: u64 =
+        cluster.replica_sets.iter().map(|set| set.coordinators).fold(0, u64::saturating_add);
+    lines.push(format!(
+        "Partitions: {total} in all, as health counts them. The layout leaves out the \
+         {of_coordinators} of the coordinators."
+    ));
     lines
+}
+
+/// Reports the partitions that are unavailable before any further failure, if there are any.
+fn describe_stranded(cluster: &ClusterDescription) -> Option<String> {
+    let stranded = cluster.stranded_count();
+    (stranded > 0).then(|| {
+        format!(
+            "Stranded already: {stranded} of {} partitions, of which no running node has a \
+             complete replica. The risks above count them as lost.",
+            cluster.partition_count()
+        )
+    })
 }
 
 fn title(setup: &Setup, scenario: Scenario) -> String {
@@ -328,6 +364,29 @@ mod tests {
         assert_eq!(json["passed"], false);
         assert_eq!(json["cheapest"]["layout"]["replication"], 4);
         assert_eq!(json["risk"]["third"]["failed_nodes"], 3);
+    }
+
+    #[test]
+    fn cluster_with_stranded_partitions_fails_whatever_risk_is_accepted() {
+        let mut cluster = nine_nodes().cluster;
+        assert_eq!(describe_stranded(&cluster), None);
+        for at in cluster.replica_sets[0].nodes.clone() {
+            cluster.nodes[at].up = false;
+        }
+        assert!(describe_stranded(&cluster).is_some());
+        let stranded = report(Subject::real(cluster), Failure::Zone, 1.0);
+        assert_eq!(stranded.verdict(), "FAIL for the loss of a zone.");
+        assert!(stranded.details()[0].contains("stranded"));
+        assert!(stranded.remedy_lines()[0].starts_with("Remedy: start the nodes"));
+    }
+
+    #[test]
+    fn real_cluster_has_the_partition_count_of_health() {
+        let cluster = nine_nodes().cluster;
+        let total = cluster.partition_count();
+        let line = describe_real(&cluster).pop().expect("a line");
+        assert!(line.starts_with(&format!("Partitions: {total} in all")), "{line}");
+        assert!(line.ends_with(&format!("the {} of the coordinators.", total - 600)), "{line}");
     }
 
     #[test]
