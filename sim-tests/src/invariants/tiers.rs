@@ -147,6 +147,12 @@ impl TierChecker {
         self.objects.contains_key(name)
     }
 
+    /// Returns the highest name with this prefix that the cluster's object store has ever had.
+    pub(super) fn last_stored(&self, prefix: &str) -> Option<&str> {
+        let names = self.objects.range(prefix.to_owned()..).map(|(name, _)| name.as_str());
+        names.take_while(|name| name.starts_with(prefix)).last()
+    }
+
     /// Checks that the messages below `end`, which a disk has evicted, are in the object store.
     pub(crate) fn on_evict(&mut self, partition: PartitionId, end: Offset) {
         // An internal topic evicts nothing. Its log is cut by compaction, which keeps the

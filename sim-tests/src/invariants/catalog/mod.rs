@@ -608,8 +608,8 @@ const ARCHIVE: &[Invariant] = &[
     // While a topic exists, no node deletes an object that the committed manifest lists, now or
     // later. Checked: each deletion and manifest change.
     safety("NoReferencedObjectDeleted"),
-    // A segment or checkpoint that is reported as uploaded has reached the cluster's store.
-    // Checked: each result.
+    // A segment or checkpoint that is reported as uploaded has reached the cluster's store, and
+    // so has metadata that knows the checkpoint's partition. Checked: each result.
     safety("UploadedMeansStored"),
     // Once an entry of an epoch is committed, no object from an earlier epoch enters the manifest.
     // Checked: each manifest change.

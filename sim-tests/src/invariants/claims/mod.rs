@@ -37,7 +37,7 @@ use sprawl_core::broker::replication::message::EntryId;
 use sprawl_core::cluster::event::Report;
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::remote::Origin;
-use sprawl_core::ids::{DiskId, EntryIndex, PartitionId, RequestId, ShardId};
+use sprawl_core::ids::{ChangeIndex, DiskId, EntryIndex, PartitionId, RequestId, ShardId};
 
 pub(crate) use clients::Confirmation;
 use clients::Confirmations;
@@ -55,6 +55,8 @@ use super::{TierChecker, Violations};
 pub(crate) struct Claims {
     /// The newest view of any shard.
     view: Arc<View>,
+    /// For the highest partition id of each view that added partitions, a version without them.
+    versions_before: BTreeMap<PartitionId, ChangeIndex>,
     machines: BTreeMap<usize, Machine>,
     /// The machine that has each disk.
     locations: BTreeMap<DiskId, usize>,
@@ -113,6 +115,7 @@ impl Claims {
     /// Notes that the metadata starts again from an earlier version.
     pub(crate) fn on_unsafe_recovery(&mut self) {
         self.view = Arc::default();
+        self.versions_before.clear();
     }
 
     /// Checks the claims in a shard's input, and notes what its response will promise.
@@ -127,6 +130,10 @@ impl Claims {
             ShardInput::NewView(view) if !self.copies.contains(&machine) => {
                 self.locations.insert(shard.node().0, machine);
                 if view.version > self.view.version {
+                    let last_id = view.partitions.last_id();
+                    if last_id > self.view.partitions.last_id() {
+                        self.versions_before.insert(last_id, self.view.version);
+                    }
                     self.view = view.clone();
                     self.check_backup(view);
                 }

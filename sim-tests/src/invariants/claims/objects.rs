@@ -8,6 +8,7 @@ use sprawl_core::broker::command::{BackupProgress, BackupTarget};
 use sprawl_core::broker::event::{ArchiveDone, ArchiveWork};
 use sprawl_core::cluster::backups::{Operation, OperationKind};
 use sprawl_core::cluster::metadata::View;
+use sprawl_core::cluster::remote::RemotePartition;
 use sprawl_core::ids::{Offset, PartitionId};
 
 use super::{Claims, TierChecker, in_partition};
@@ -80,6 +81,27 @@ impl Claims {
             let detail = format!(
                 "machine {machine} reports {name} as uploaded, but the cluster's object store has \
                  never had it"
+            );
+            self.violated("UploadedMeansStored", in_partition(partition, &detail));
+        }
+        if let Some(origin) = checkpoint {
+            self.check_metadata(machine, origin.home, tiers);
+        }
+    }
+
+    /// Checks that a restore could find a partition whose checkpoint is uploaded (rule O5). The
+    /// metadata may be encrypted, so this goes by the version in its name.
+    fn check_metadata(&self, machine: usize, home: RemotePartition, tiers: &TierChecker) {
+        let RemotePartition { cluster, partition } = home;
+        let Some((_, before)) = self.versions_before.range(partition..).next() else { return };
+        let prefix = format!("{cluster}/metadata/");
+        let too_old = format!("{prefix}{:016x}", before.0);
+        if self.view.cluster == Some(cluster)
+            && tiers.last_stored(&prefix).is_none_or(|newest| newest <= too_old.as_str())
+        {
+            let detail = format!(
+                "machine {machine} reports a checkpoint as uploaded, but the cluster's object \
+                 store has no metadata that knows the partition"
             );
             self.violated("UploadedMeansStored", in_partition(partition, &detail));
         }

@@ -147,7 +147,7 @@ pub(super) const BUGS: &[PlantedBug] = &[
     // A partition's checkpoint is uploaded only once per epoch, even if more is archived later.
     cluster("state-kept-once", "O5", "RestoreIsAPrefix", &["few-nodes", "object-store"]),
     // A partition's checkpoint is uploaded although no archived metadata names the partition.
-    cluster("checkpoint-precedes-metadata", "O5", "RestoreIsAPrefix", &["lean", "object-store"]),
+    node("checkpoint-precedes-metadata", "O5", "UploadedMeansStored", &["object-store"]),
     // Leaders do not evict archived entries early when a follower's disk is full.
     cluster("full-followers-forgotten", "O9", "RoomReturns", &["few-nodes", "kept-for-long"]),
     // A snapshot install waits behind writes that are blocked by a full disk.
