@@ -1,5 +1,7 @@
 //! `TopicService`: topic administration.
 
+use std::sync::Arc;
+
 use sprawl_core::cluster::metadata::View;
 use sprawl_core::cluster::topic::{Durability, Routing, Tier, Topic};
 use sprawl_proto::v1 as pb;
@@ -51,8 +53,7 @@ pub(crate) async fn get(
 ) -> CallResult<pb::GetTopicResponse> {
     let name = fields::topic(call, &request.topic)?;
     let info = call.service.topics().describe(&call.caller, &name).await?;
-    let raft = call.service.cluster().raft_status().await;
-    let observed = call.service.cluster().observed_view(&raft);
+    let observed = observed_view(call).await;
     Ok(pb::GetTopicResponse { topic: Some(describe(&info, &observed)) })
 }
 
@@ -61,7 +62,9 @@ pub(crate) async fn list(
     request: pb::ListTopicsRequest,
 ) -> CallResult<pb::ListTopicsResponse> {
     let all = call.service.topics().list(&call.caller, request.internal).await?;
-    Ok(pb::ListTopicsResponse { topics: all.iter().map(describe).collect() })
+    let observed = observed_view(call).await;
+    let topics = all.iter().map(|info| describe(info, &observed)).collect();
+    Ok(pb::ListTopicsResponse { topics })
 }
 
 pub(crate) async fn purge(
@@ -150,6 +153,12 @@ fn enum_name<T: TryFrom<i32>>(
     let (_, name) =
         name(&T::try_from(number).map_err(unknown)?).split_once('_').unwrap_or_default();
     Ok((number != 0).then(|| name.to_owned()))
+}
+
+/// Returns the metadata with the nodes that this node sees as down.
+async fn observed_view(call: &Call) -> Arc<View> {
+    let cluster = call.service.cluster();
+    cluster.observed_view(&cluster.raft_status().await)
 }
 
 fn describe(info: &TopicInfo, observed: &View) -> pb::Topic {
