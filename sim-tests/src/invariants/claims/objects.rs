@@ -84,7 +84,8 @@ impl Claims {
             );
             self.violated("UploadedMeansStored", in_partition(partition, &detail));
         }
-        if let Some(origin) = checkpoint {
+        // The world of partitions has no drivers, and so neither this store nor metadata in it.
+        if let Some(origin) = checkpoint.filter(|_| self.backups.store.is_some()) {
             self.check_metadata(machine, origin.home, tiers);
         }
     }
