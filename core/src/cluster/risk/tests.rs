@@ -6,8 +6,7 @@ use super::*;
 use crate::cluster::load::SizeReport;
 use crate::cluster::metadata::{Change, single_node_view};
 use crate::cluster::topic::TopicConfig;
-use crate::health::with_nodes_down;
-use crate::ids::{DiskId, TopicName};
+use crate::ids::{Boot, DiskId, TopicName};
 use crate::rng::SeededRng;
 use crate::time::WallTime;
 
@@ -164,7 +163,8 @@ fn stranded_partition_has_no_leader_and_an_unknown_size() {
     assert!(view.partitions.values().all(|one| view.live_leader(one) == Some(DiskId(1))));
     assert_eq!(ClusterDescription::of(&view, &BTreeSet::new(), None).stranded_count(), 0);
 
-    let view = with_nodes_down(&view, WallTime(1), |_| true);
+    let nodes = vec![(DiskId(1), Boot(1))];
+    view.apply(view.version.next(), &Change::Fail { nodes, at: WallTime(1), changes: Vec::new() });
     assert!(view.partitions.values().all(|one| view.live_leader(one).is_none()));
     let sizes = SizeReport::new(Vec::new(), false);
     let cluster = ClusterDescription::of(&view, &BTreeSet::new(), Some(&sizes));

@@ -123,6 +123,7 @@ fn cursor_reset_skips_no_message_of_a_recreated_topic() {
         let id = nodes.send(via, on_cursor(&nodes, &old, reset));
         assert!(matches!(nodes.env.responses[&id], Response::Refused(Refused::NoTopic(_))));
 
+        nodes.catch_up(DiskId(1));
         let new = nodes.first_partition("t2");
         let id = nodes.send(2, on_cursor(&nodes, &new, CursorAction::Report));
         let position = position_of(nodes.env.responses.remove(&id)).expect("the leader reports");
