@@ -12,8 +12,7 @@ use sprawl_core::error::Refused;
 use sprawl_core::ids::{DiskId, Offset, PartitionId};
 use sprawl_core::level::SAFE_DEFAULTS_LEVEL;
 
-use super::{subscribe, three_nodes};
-use crate::cursors::position_of;
+use super::{pull, pulled, subscribe, three_nodes};
 use crate::harness::cluster::brokers::{BrokerCluster, Link, name};
 use crate::harness::subscription;
 
@@ -124,9 +123,10 @@ fn cursor_reset_skips_no_message_of_a_recreated_topic() {
         assert!(matches!(nodes.env.responses[&id], Response::Refused(Refused::NoTopic(_))));
 
         nodes.catch_up(DiskId(1));
-        let new = nodes.first_partition("t2");
-        let id = nodes.send(2, on_cursor(&nodes, &new, CursorAction::Report));
-        let position = position_of(nodes.env.responses.remove(&id)).expect("the leader reports");
-        assert_eq!((position.committed, position.end), (Offset(0), Offset(1)));
+        nodes.catch_up(DiskId(3));
+        nodes.advance(Duration::from_secs(1));
+        assert_eq!(nodes.read(2, "t2"), ["new"]);
+        let id = pull(&mut nodes, 2, Duration::ZERO);
+        assert_eq!(pulled(&mut nodes, id).len(), 1);
     }
 }
