@@ -26,8 +26,6 @@ pub(super) struct Database {
     ancestors: Vec<(u32, u64)>,
     /// The part of the log that the standbys have. It includes all that a worker may publish.
     pub(super) replicated: u64,
-    /// The number of distinct messages that the final check has found in the source's topic.
-    pub(super) published: u64,
     /// The timeline and the position of a published row that a failover has lost.
     lost: Option<(Timeline, u64)>,
     /// Whether a worker has met that loss.

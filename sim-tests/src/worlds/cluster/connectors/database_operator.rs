@@ -94,9 +94,7 @@ impl Operator {
         loop {
             let has_last = topic.iter().any(|one| one.key == last);
             self.next_round().await;
-            let is_read = self.read_topic(&mut topic, &mut offsets).await.is_some();
-            self.shared.state().database.published = topic.len() as u64;
-            if is_read && has_last {
+            if self.read_topic(&mut topic, &mut offsets).await.is_some() && has_last {
                 break;
             }
         }

@@ -156,12 +156,10 @@ impl ConnectorsWorkload {
         self.clients.spawn(Operator::new(self, FIRST_STREAM + 3).drain())
     }
 
-    /// Returns a number that grows only if a sink gets further in a partition than ever, or if the
-    /// database's source publishes something new.
+    /// Returns a number that grows only if a sink gets further in a partition than ever.
     pub(super) fn progress(&self) -> u64 {
         let state = self.state();
-        let written: u64 = state.written_below.values().sum();
-        written + state.reminders.progress() + state.database.published
+        state.written_below.values().sum::<u64>() + state.reminders.progress()
     }
 
     /// Describes a change that a destination lacks.
