@@ -20,15 +20,19 @@ use sprawl_core::small_limits::Limit;
 use sprawl_core::time::WallTime;
 use sprawl_io::memory::{BACKUPS, Charge};
 use sprawl_server_service::groups::commands::{CONCURRENT_COMMANDS_MAX, bad_reply};
+use sprawl_server_service::overload::retry_overloaded;
 use sprawl_server_service::{Service, ServiceError};
 use tokio::time::{Instant, timeout};
 
-use crate::commands::{retry_overloaded, send, send_once};
+use crate::commands::{send, send_once};
 
 /// The commands in flight while partitions are held.
 const CONCURRENT_HOLDS_MAX: Limit<usize> = Limit::new(512, "backup-holds", &[16, 32]);
 /// The wait for all leaders to drop an earlier cut.
 const CLEAR_WAIT: Duration = Duration::from_secs(10);
+/// The time for which a command is repeated while a node has no room for it. A cut's own commands
+/// can fill that room, and a new attempt at the whole cut would fill it again.
+const OVERLOAD_RETRY_TIME: Duration = Duration::from_secs(2);
 
 /// The cluster at one moment.
 pub(crate) struct Snapshot {
@@ -149,7 +153,8 @@ async fn command(
     partition: &Partition,
     command: CutCommand,
 ) -> Result<CutResponse, SnapshotError> {
-    let response = retry_overloaded(|| send_once(service, partition, Command::Cut(command))).await;
+    let attempt = || send_once(service, partition, Command::Cut(command));
+    let response = retry_overloaded(OVERLOAD_RETRY_TIME, attempt).await;
     let response =
         response.map_err(|error| SnapshotError::in_partition(partition, error.into()))?;
     let CommandResponse::Cut(response) = response else { return Err(bad_reply().into()) };

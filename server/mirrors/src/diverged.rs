@@ -11,6 +11,7 @@ use sprawl_core::cluster::topic::TopicConfig;
 use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, Source, TopicName};
 use sprawl_core::small_limits::Limit;
+use sprawl_server_service::overload::retry_overloaded;
 use sprawl_server_service::{ServiceError, response};
 use tokio::time::{Instant, sleep};
 
@@ -19,9 +20,9 @@ use crate::failback::Diverged;
 
 /// The maximum number of messages per fetch, and so per append.
 const PAGE_MESSAGES_MAX: Limit<usize> = Limit::new(1_000, "mirror-page", &[8, 32]);
-/// The time for which a write is retried under back-pressure.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause between those attempts.
+/// The time for which a read or a write is retried under back-pressure.
+const RETRY_TIME: Duration = Duration::from_secs(10);
+/// The pause between the attempts of a write.
 const WRITE_BACKOFF: Duration = Duration::from_millis(50);
 
 impl Mirrors {
@@ -56,7 +57,10 @@ impl Mirrors {
                 count_max: PAGE_MESSAGES_MAX.get(),
                 wait: Duration::ZERO,
             };
-            let page = response::fetched(self.service.request(fetch, Duration::ZERO).await)?;
+            let read = || async {
+                response::fetched(self.service.request(fetch.clone(), Duration::ZERO).await)
+            };
+            let page = retry_overloaded(RETRY_TIME, read).await?;
             if page.next <= next {
                 return Err(ServiceError::Unavailable(format!(
                     "cannot read offset {next} of '{}'",
@@ -94,7 +98,7 @@ impl Mirrors {
             }
             _ => None,
         };
-        let deadline = Instant::now() + WRITE_TIMEOUT;
+        let deadline = Instant::now() + RETRY_TIME;
         loop {
             let result = if let Some(draft) = draft.clone() {
                 let publish = PublishRequest {

@@ -40,6 +40,7 @@ pub mod monitor;
 pub mod mqtt;
 pub mod net;
 pub mod origins;
+pub mod overload;
 pub mod owners;
 pub mod pools;
 pub mod quotas;

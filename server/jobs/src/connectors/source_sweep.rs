@@ -4,15 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sprawl_connectors::{SourceMessage, Sweep};
-use sprawl_core::backoff::Backoff;
 use sprawl_core::broker::log::ExtendedMessage;
-use sprawl_core::error::Refused;
 use sprawl_core::ids::{Offset, TopicName};
 use sprawl_core::tasks::connectors::{
     CONNECTOR_HEADER, OutboxMessage, RejectedCommit, SweepScope, SweepStep, TopicSweep,
 };
+use sprawl_server_service::overload::retry_overloaded;
 use sprawl_server_service::{MESSAGES_MAX, ServiceError};
-use tokio::time::{Instant, sleep};
 
 use super::checkpoint::{CheckpointStore, Output};
 use super::definition::Definition;
@@ -21,9 +19,6 @@ use crate::Connectors;
 
 /// The time for which a read is repeated while a node has no room for it.
 const OVERLOAD_RETRY_TIME: Duration = Duration::from_secs(30);
-/// The delays between those attempts.
-const OVERLOAD_BACKOFF: Backoff =
-    Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
 
 /// One sweep of one topic.
 pub(super) struct Sweeper<'a> {
@@ -73,7 +68,8 @@ impl Sweeper<'_> {
         let found = view.topics.get(self.topic).zip(view.partition_number(self.topic, 0));
         let (topic, first) = found.ok_or_else(|| RejectedCommit::NoTopic(self.topic.clone()))?;
         let count = topic.partitions.len() as u32;
-        let pages = retry_overload(|| self.connectors.sink_bounds(self.topic, count)).await?;
+        let read = || self.connectors.sink_bounds(self.topic, count);
+        let pages = retry_overloaded(OVERLOAD_RETRY_TIME, read).await?;
         sweep.on_bounds(&first.config, pages.iter().map(|page| page.start..page.end).collect());
         Ok(())
     }
@@ -87,7 +83,7 @@ impl Sweeper<'_> {
         let topic = self.topic;
         let wait = Duration::from_secs(1);
         let read = || self.connectors.sink_page(topic, partition, from, MESSAGES_MAX, wait);
-        let page = retry_overload(read).await?;
+        let page = retry_overloaded(OVERLOAD_RETRY_TIME, read).await?;
         if page.next <= from {
             let detail = format!("partition {partition} of \"{topic}\" cannot be read to its end");
             return Err(ServiceError::Unavailable(detail));
@@ -117,23 +113,5 @@ impl Sweeper<'_> {
         self.connectors.service.actors().admitted(&actor).await;
         let checkpoint = store.state().checkpoint.clone();
         store.commit(checkpoint, output).await
-    }
-}
-
-/// Repeats a read that is refused for overload. A sweep that fails starts again from the beginning
-/// of its topic, so on a busy node a long one might otherwise never finish.
-async fn retry_overload<T, F>(read: impl Fn() -> F) -> Result<T, ServiceError>
-where
-    F: Future<Output = Result<T, ServiceError>>,
-{
-    let deadline = Instant::now() + OVERLOAD_RETRY_TIME;
-    let mut pause = Duration::ZERO;
-    loop {
-        match read().await {
-            Err(ServiceError::Refused(Refused::Overloaded(_))) if Instant::now() < deadline => {}
-            result => return result,
-        }
-        pause = OVERLOAD_BACKOFF.after(pause);
-        sleep(pause).await;
     }
 }
