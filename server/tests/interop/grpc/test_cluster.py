@@ -87,6 +87,23 @@ def test_nothing_is_lost_or_reordered_when_the_leader_dies(tmp_path):
         assert retrying(producer.Ack, subscription="billing", tokens=tokens(received[-1:])).accepted
 
 
+def test_partition_has_no_leader_once_its_only_node_dies(tmp_path):
+    nodes = {name: GrpcNode(tmp_path, name=name) for name in ("node-1", "node-2", "node-3")}
+    with running_cluster(list(nodes.values())):
+        with Client(nodes["node-1"]) as client:
+            retrying(client.PutTopic, topic="orders", settings={"partitions": 1, "replication": 1})
+            leader = retrying(client.GetTopic, topic="orders").topic.partitions[0].leader
+        nodes.pop(leader).kill()
+        with Client(next(iter(nodes.values()))) as client:
+
+            def leaders():
+                listed = [one for one in retrying(client.ListTopics).topics if one.name == "orders"]
+                topics = [retrying(client.GetTopic, topic="orders").topic, *listed]
+                return [topic.partitions[0].leader for topic in topics]
+
+            wait_for("no leader in either answer", lambda: leaders() == ["", ""], 60)
+
+
 def test_shutdown_ends_streams_with_a_retryable_status(tmp_path):
     with GrpcNode(tmp_path) as node, Client(node) as client:
         topic = client.subscription(node.create_topic("orders"))

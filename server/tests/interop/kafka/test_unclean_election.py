@@ -1,7 +1,7 @@
-"""`unclean.leader.election.enable`, with a partition whose only in-sync replica is killed."""
+"""Elections in a partition whose only in-sync replica is killed."""
 
 import pytest
-from confluent_kafka import OFFSET_BEGINNING, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, ElectionType, KafkaError, TopicPartition
 from confluent_kafka.admin import NewTopic
 from nodes import Node, running_cluster, wait_for
 
@@ -46,3 +46,25 @@ def test_replica_outside_the_isr_takes_over_without_reusing_offsets(tmp_path):
         follower.kill()
         wait_for("another leader", lambda: state()["leader"] != follower.name and state()["serving"])
         assert values(read_all(witness, TOPIC)) == [b"kept"] + [b"new"] * 5
+
+
+@pytest.mark.timeout(180)
+def test_election_fails_while_the_only_replica_is_down(tmp_path):
+    nodes = {name: Node(tmp_path, name=name) for name in ("node-1", "node-2", "node-3")}
+    with running_cluster(list(nodes.values())):
+        client = admin(nodes["node-1"])
+        result(client.create_topics([NewTopic(TOPIC, 1, 1)]))
+        assert send(producer(nodes["node-1"]), TOPIC, [b"kept"]) == [0]
+
+        def elect(kind):
+            (error,) = client.elect_leaders(kind, [TopicPartition(TOPIC, 0)]).result().values()
+            return error.code()
+
+        assert elect(ElectionType.PREFERRED) == KafkaError.ELECTION_NOT_NEEDED
+
+        nodes.pop(nodes["node-1"].partitions(TOPIC)[0]["leader"]).kill()
+        for survivor in nodes.values():
+            wait_for("no leader", lambda one=survivor: not one.partitions(TOPIC)[0]["leader"], 60)
+        client = admin(next(iter(nodes.values())))
+        assert elect(ElectionType.PREFERRED) == KafkaError.PREFERRED_LEADER_NOT_AVAILABLE
+        assert elect(ElectionType.UNCLEAN) == KafkaError.ELIGIBLE_LEADERS_NOT_AVAILABLE
