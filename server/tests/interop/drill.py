@@ -243,9 +243,11 @@ def kills(stack, folder, minio):
     say(nodes[0].control("restore", "--check"))
     restore = nodes[0].run_control("--output", "json", "restore")
     say(restore.stdout.strip())
-    restored = json.loads(restore.stdout)
+    # There is a line for each topic, and `_events` exists if a node has raised a warning.
+    topics = [json.loads(line) for line in restore.stdout.splitlines()]
+    [restored] = [one for one in topics if one["topic"] == TOPIC]
     # The command fails if it knows of messages that the archive lacks.
-    assert restore.returncode == (1 if restored["lost"] else 0), restore
+    assert restore.returncode == (1 if any(one["lost"] for one in topics) else 0), restore
     assert restored["message_count"] + restored["lost"] <= MESSAGES + quarter
     whole(nodes)
     assert read(nodes[2], restored["message_count"])[:MESSAGES] == found

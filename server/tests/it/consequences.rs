@@ -58,7 +58,9 @@ fn topic_report_has_the_messages_and_everything_that_reads_them() {
     }
     for (query, status) in [
         ("of=all", 422),
-        ("retention=1h", 400),
+        ("retention=1h", 422),
+        ("of=purge&compaction=true", 422),
+        ("of=update&retenton=1h", 400),
         ("of=update&retention=soon", 422),
         ("of=update&reset=partitions", 422),
         ("of=purge&before=1", 422),

@@ -130,16 +130,25 @@ pub(crate) async fn role_consequences(
     Ok(json(StatusCode::OK, &report))
 }
 
-fn parse_deletion(mut query: Query) -> Result<TopicDeletion, Problem> {
+fn parse_deletion(query: Query) -> Result<TopicDeletion, Problem> {
+    let mut query = query.only(&[
+        "of",
+        "partition",
+        "before",
+        "retention",
+        "retention_bytes",
+        "compaction",
+        "reset",
+    ])?;
     match query.take("of").as_deref().unwrap_or("delete") {
         "delete" => {
-            query.finish("of")?;
+            query.finish_exclusive("of=delete", "of")?;
             Ok(TopicDeletion::Whole)
         }
         "purge" => {
             let partition = query.optional("partition")?;
             let before = query.offset("before")?;
-            query.finish("of, partition, before")?;
+            query.finish_exclusive("of=purge", "of, partition, before")?;
             Ok(TopicDeletion::Purge { partition, before })
         }
         "update" => {
@@ -152,7 +161,10 @@ fn parse_deletion(mut query: Query) -> Result<TopicDeletion, Problem> {
             });
             let names = query.take("reset").unwrap_or_default();
             let reset = names.split_terminator(',').map(str::to_owned).collect();
-            query.finish("of, retention, retention_bytes, compaction, reset")?;
+            query.finish_exclusive(
+                "of=update",
+                "of, retention, retention_bytes, compaction, reset",
+            )?;
             Ok(TopicDeletion::Settings { patch, reset })
         }
         other => {

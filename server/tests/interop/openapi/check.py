@@ -22,7 +22,8 @@ with tempfile.TemporaryDirectory() as folder, Node(folder, kafka=False) as node:
     check_integers(node)
 
 with tempfile.TemporaryDirectory() as folder, Node(folder, kafka=False) as node:
-    shutil.copy(Path(__file__).with_name("schemathesis.toml"), folder)
+    for name in ("schemathesis.toml", "hooks.py"):
+        shutil.copy(Path(__file__).with_name(name), folder)
     command = ["schemathesis", "run", f"{node.url}/openapi.json", "--no-color", *sys.argv[1:]]
     command += ["--continue-on-failure", "--generation-database", "none", "--request-timeout", "10"]
     statuses = [
