@@ -183,6 +183,22 @@ impl Query {
         }
     }
 
+    /// Returns the SELECT statement with which the job is created. For a replaced job, it has
+    /// another plan than [`Self::select`], so that the replacement rebuilds the state (rule F5a).
+    pub(crate) fn first_select(self) -> String {
+        let select = self.select();
+        match self {
+            // The same rows pass, because a stream's old results stay in its topic.
+            Self::ReplacedWindows => {
+                select.replace(&format!(">= {AMOUNT_MIN}"), &format!("> {}", AMOUNT_MIN - 1))
+            }
+            Self::ReplacedTotals => select
+                .replace("SELECT customer", "SELECT amount AS customer")
+                .replace("BY customer", "BY amount"),
+            _ => select,
+        }
+    }
+
     /// Computes the result over the messages that are not excluded.
     pub(crate) fn evaluate(self, topics: &Topics, excluded: &Excluded) -> Vec<Value> {
         let events = |topic: &'static str| included_events(topic, topics, excluded);

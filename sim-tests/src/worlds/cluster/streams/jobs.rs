@@ -55,12 +55,12 @@ impl Client {
 
     /// Returns whether the job now has its final statement.
     async fn replace_job(&mut self, job: JobPlan) -> bool {
-        let (kind, rest) = self.definition(job);
-        let statement = format!("CREATE OR REPLACE {kind} {rest}");
+        let (kind, head) = self.definition(job);
+        let statement = format!("CREATE OR REPLACE {kind} {head} AS {}", job.query.select());
         matches!(self.sql(&statement).await, HttpResult::Response(200 | 201, _))
     }
 
-    /// Returns the kind of a job, and its statement from the name on.
+    /// Returns the kind of a job, and its name with its options.
     fn definition(&self, JobPlan { query, parallelism }: JobPlan) -> (&'static str, String) {
         let name = query.name();
         let kind = if query.is_table() { "TABLE" } else { "STREAM" };
@@ -75,17 +75,14 @@ impl Client {
         if query == Query::Keyed {
             options += ", key = 'customer'";
         }
-        (kind, format!("{name} WITH ({options}) AS {}", query.select()))
+        (kind, format!("{name} WITH ({options})"))
     }
 
     async fn create_job(&mut self, job: JobPlan) {
         let name = job.query.name();
-        let (kind, mut rest) = self.definition(job);
-        if job.query == Query::ReplacedTotals {
-            rest = rest.replace("SELECT customer", "SELECT amount AS customer");
-            rest = rest.replace("BY customer", "BY amount");
-        }
-        let statement = format!("CREATE {kind} IF NOT EXISTS {rest}");
+        let (kind, head) = self.definition(job);
+        let select = job.query.first_select();
+        let statement = format!("CREATE {kind} IF NOT EXISTS {head} AS {select}");
         while self.pause(BACKOFF_MS).await {
             let result = self.sql(&statement).await;
             let uncreated = &mut self.shared.state().uncreated;
