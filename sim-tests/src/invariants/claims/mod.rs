@@ -46,7 +46,7 @@ use objects::Backups;
 pub(crate) use objects::{StoreProbe, StoredObjects};
 use responses::{Caller, Promise};
 pub(crate) use synced::{DiskProbe, SyncedLog, SyncedLogs};
-use tasks::{TaskPromise, TaskRequests};
+use tasks::{Cursor, TaskPromise, TaskRequests};
 
 use super::{TierChecker, Violations};
 
@@ -86,6 +86,8 @@ struct Process {
     /// The request of the current step, if its promise is an entry that this step may append.
     command: Option<(Caller, responses::Change)>,
     task_calls: BTreeMap<(ShardId, RequestId), TaskPromise>,
+    /// The cursors whose offsets a group coordinator is reading.
+    offset_reads: BTreeMap<RequestId, Cursor>,
     /// The checkpoints that are being uploaded, by partition and operation.
     uploads: BTreeMap<(PartitionId, u64), Origin>,
 }

@@ -9,9 +9,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sprawl_core::broker::command::TaskReply;
+use sprawl_core::broker::command::{Command, CommandResponse, CursorAction, TaskReply};
 use sprawl_core::broker::event::{TaskMessage, TaskOutcome};
-use sprawl_core::ids::{KafkaProducer, Offset, PartitionId, SubscriptionId};
+use sprawl_core::broker::request::{Request, Response};
+use sprawl_core::ids::{KafkaProducer, Offset, PartitionId, RequestId, SubscriptionId};
 use sprawl_core::tasks::groups::{
     GROUPS_TOPIC, GroupAction, GroupReply, GroupRequest, OffsetsAction, OffsetsReply,
 };
@@ -25,6 +26,9 @@ use sprawl_core::tasks::{TaskEffect, TaskHost, TaskInput};
 use sprawl_core::wire::decode_any;
 
 use super::{Claims, Confirmation, in_partition};
+
+/// A group, and a partition in which it has an offset.
+pub(super) type Cursor = (SubscriptionId, PartitionId);
 
 /// A call that awaits its reply.
 #[derive(Debug)]
@@ -58,8 +62,8 @@ enum CallKind {
 /// The calls that have reached any task, as far as they tell a repeat from a first call.
 #[derive(Debug, Default)]
 pub(super) struct TaskRequests {
-    /// The highest offset that a Kafka client has sent for each group and partition.
-    offsets: BTreeMap<(SubscriptionId, PartitionId), Offset>,
+    /// The highest offset that a coordinator has got from a Kafka client, or read from the cursor.
+    offsets: BTreeMap<Cursor, Offset>,
     /// The number of requests to end each producer's transactions.
     ends: BTreeMap<KafkaProducer, u64>,
     /// The producers with an open transaction whose end has not been requested.
@@ -70,6 +74,9 @@ pub(super) struct TaskRequests {
 
 impl Claims {
     pub(crate) fn on_task_input(&mut self, machine: usize, host: &TaskHost, input: &TaskInput) {
+        if let TaskInput::Responded { id, response } = input {
+            return self.on_task_response(machine, *id, response);
+        }
         let TaskInput::Received { from, message } = input else { return };
         let TaskMessage::Call { id, partition, call, .. } = message else { return };
         let Some(task) = host.tasks().find(|task| task.partition == *partition) else { return };
@@ -90,12 +97,28 @@ impl Claims {
 
     pub(crate) fn on_task_effects(&mut self, machine: usize, effects: &[TaskEffect]) {
         for effect in effects {
-            if let TaskEffect::Answer { to, id, outcome } = effect
-                && let Some(process) = self.process(machine)
-                && let Some(promise) = process.task_calls.remove(&(*to, *id))
-            {
-                self.check_reply(machine, promise, outcome);
+            let Some(process) = self.process(machine) else { return };
+            match effect {
+                TaskEffect::Request { id, request } => {
+                    process.offset_reads.extend(cursor_read_by(request).map(|it| (*id, it)));
+                }
+                TaskEffect::Answer { to, id, outcome } => {
+                    if let Some(promise) = process.task_calls.remove(&(*to, *id)) {
+                        self.check_reply(machine, promise, outcome);
+                    }
+                }
             }
+        }
+    }
+
+    /// Notes an offset that a coordinator has read. A commit of the same offset writes nothing.
+    fn on_task_response(&mut self, machine: usize, id: RequestId, response: &Response) {
+        if let Some(process) = self.process(machine)
+            && let Some(cursor) = process.offset_reads.remove(&id)
+            && let Response::Command(response) = response
+            && let CommandResponse::Offset(Some(commit)) = &**response
+        {
+            self.task_requests.raise_offset(cursor, commit.offset);
         }
     }
 
@@ -133,23 +156,21 @@ impl TaskRequests {
     fn on_group_call(&mut self, frame: &[u8]) -> Option<Call> {
         let GroupRequest { group, action, .. } = decode_any(frame).ok()?;
         let GroupAction::Offsets(request) = action else { return None };
-        let offsets = match request.action {
-            OffsetsAction::Commit { offsets, .. } => offsets,
-            // The coordinator then copies an offset from a cursor, which may equal the next commit.
-            OffsetsAction::Forget { .. } => {
-                self.offsets.retain(|(other, _), _| *other != group);
-                return None;
-            }
-            OffsetsAction::Delete(_) | OffsetsAction::Read(_) => return None,
-        };
+        let OffsetsAction::Commit { offsets, .. } = request.action else { return None };
         let mut call = Call { kind: CallKind::OffsetCommit, ..Call::default() };
         for (partition, commit) in offsets {
-            let highest = self.offsets.entry((group.clone(), partition)).or_insert(commit.offset);
-            call.is_first |= *highest < commit.offset;
-            *highest = (*highest).max(commit.offset);
+            call.is_first |= self.raise_offset((group.clone(), partition), commit.offset);
             call.confirms.push(Confirmation::OffsetCommitted(commit.offset));
         }
         Some(call)
+    }
+
+    /// Returns whether the cursor has had other offsets, and all of them were lower.
+    fn raise_offset(&mut self, cursor: Cursor, offset: Offset) -> bool {
+        let highest = self.offsets.entry(cursor).or_insert(offset);
+        let is_higher = *highest < offset;
+        *highest = offset.max(*highest);
+        is_higher
     }
 
     fn on_transaction_call(&mut self, frame: &[u8]) -> Option<Call> {
@@ -213,4 +234,14 @@ impl CallKind {
             Self::Other => "a write",
         }
     }
+}
+
+/// Returns the cursor whose offset a task's request reads.
+fn cursor_read_by(request: &Request) -> Option<Cursor> {
+    let Request::Command(request) = request else { return None };
+    let Command::Cursor(command) = &request.command else { return None };
+    if command.action != CursorAction::ReadOffset {
+        return None;
+    }
+    Some((command.subscription.clone(), request.of?))
 }
