@@ -109,7 +109,8 @@ async fn take_steps<C: ModelClient>(
     for number in 0..plan.steps {
         let step = rng.pick(&steps);
         if plan.restarts.contains(&number) {
-            client.conclude().await.with_context(|| format!("before restart at step {number}"))?;
+            let concluded = conclude(stage, &mut client).await;
+            concluded.with_context(|| format!("before restart at step {number}"))?;
             stage.restart(number).await;
         }
         if stage.settle().await? {
@@ -119,10 +120,15 @@ async fn take_steps<C: ModelClient>(
         client.take(step).await.with_context(|| format!("step {number} ({step:?})"))?;
         stage.count("steps");
     }
+    conclude(stage, &mut client).await.context("at the end")
+}
+
+/// Checks all that the model holds, including a topic that the latest step has created.
+async fn conclude(stage: &Stage, client: &mut impl ModelClient) -> Result<()> {
     if stage.settle().await? {
-        client.on_placement().await.context("at the end")?;
+        client.on_placement().await?;
     }
-    client.conclude().await.context("at the end")
+    client.conclude().await
 }
 
 /// Returns a drawn value in `percent` percent of the cases.
