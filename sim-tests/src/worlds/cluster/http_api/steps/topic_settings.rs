@@ -218,9 +218,10 @@ fn judge_change(request: &mut Request, old: Option<&Topic>, new: &Topic) {
     let Some(old) = old else { return };
     request.refuse_if(old.has_ranges() != new.has_ranges(), 409);
     request.refuse_if(settings["partitions"].as_u64() < Some(old.logs.len() as u64), 409);
+    let moves_ranges = new.has_ranges() && old.logs.len() < new.logs.len();
+    request.refuse_if(moves_ranges && (old.is_compacted() || new.is_compacted()), 409);
     if new.is_compacted() && new.has_ranges() {
         let has_messages = old.logs.iter().any(|log| log.start < log.end());
-        request.refuse_if(old.logs.len() < new.logs.len(), 409);
         request.refuse_if(!old.is_compacted() && old.resizes > 0 && has_messages, 409);
     }
 }
