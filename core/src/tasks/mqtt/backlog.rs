@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::index::{Feed, FilterId, SubscriptionIndex};
 use super::message::Qos;
 use super::progress::Progress;
-use super::reply::{BacklogPage, Connected, Opened, SessionError};
+use super::reply::{BacklogPage, Connected, FilterRange, Opened, SessionError};
 use super::request::BacklogRange;
 use super::rows::{self, Part};
 use super::session::Session;
@@ -29,6 +29,8 @@ const FORGOTTEN_MAX: usize = 8;
 const PAGE_OFFSETS_MAX: Limit<usize> = Limit::new(1_024, "mqtt-backlog-page", &[1, 3]);
 /// The maximum number of offsets in the pages of one reply.
 const REPLY_OFFSETS_MAX: usize = 65_536;
+/// The number of filters in the pages of one reply from which further pages wait for the next.
+const REPLY_FILTERS_MAX: usize = 65_536;
 
 /// The subscriptions of a session that have marks in each partition.
 type Readers<'a> = BTreeMap<PartitionId, Vec<&'a MqttSubscription>>;
@@ -160,11 +162,25 @@ impl Session {
     ) -> Result<Vec<BacklogPage>, SessionError> {
         let starts: Vec<LogPosition> = ranges.iter().map(|range| range.from.clone()).collect();
         sources::require(&starts, ctx)?;
-        let readers = self.readers(&starts.iter().map(|start| start.partition).collect(), ctx);
+        let ids = starts.iter().map(|start| start.partition).collect();
+        let readers = self.readers(&ids, ctx);
+        let coarse = marks::partitions(FilterId::ANY, &ids, ctx);
+        let mut filters_sent = 0;
         let page = |BacklogRange { from, until }: &BacklogRange| {
             let read = sources::read_below(from, ctx).min(*until);
+            let mut filters = None;
             let (mut offsets, mut next) = match ctx.view.partitions.get(&from.partition) {
-                Some(partition) => self.marked(partition, &readers, from.offset..read, ctx),
+                Some(_) if filters_sent >= REPLY_FILTERS_MAX => (Vec::new(), from.offset),
+                Some(partition) => {
+                    let mut wanted = self.filter_ranges(partition, &readers, from.offset..read);
+                    let listed = marks::list(partition.id, &wanted, read, ctx);
+                    if coarse.contains(&partition.id) {
+                        wanted.sort_unstable_by_key(|(filter, _)| *filter);
+                        filters_sent += wanted.len();
+                        filters = Some(wanted);
+                    }
+                    listed
+                }
                 // The view is behind, unless a newer partition has taken its place.
                 None if read == *until
                     && ctx.view.partitions.range(from.partition..).next().is_some() =>
@@ -177,7 +193,7 @@ impl Session {
             let count_max = PAGE_OFFSETS_MAX.resized(share).applied_to(offsets.len());
             next = offsets.get(count_max).copied().unwrap_or(next);
             offsets.truncate(count_max);
-            BacklogPage { partition: from.partition, offsets, next }
+            BacklogPage { partition: from.partition, offsets, next, filters }
         };
         Ok(ranges.iter().map(page).collect())
     }
@@ -197,7 +213,8 @@ impl Session {
                 continue;
             };
             for _ in 0..pages_max {
-                let (offsets, next) = self.marked(partition, &readers, from..end, ctx);
+                let filters = self.filter_ranges(partition, &readers, from..end);
+                let (offsets, next) = marks::list(id, &filters, end, ctx);
                 count += offsets.len() as u32;
                 from = next;
                 if from >= end {
@@ -226,24 +243,21 @@ impl Session {
         readers
     }
 
-    fn marked(
+    /// Returns the part of `range` whose marks count for each reader of a partition.
+    fn filter_ranges(
         &self,
         partition: &Partition,
         readers: &Readers<'_>,
         range: Range<Offset>,
-        ctx: &TaskContext<'_>,
-    ) -> (Vec<Offset>, Offset) {
+    ) -> Vec<FilterRange> {
         let wanted = |one: &MqttSubscription| {
             let is_replaced = self.replaced.contains_key(&one.filter);
             let successor = if is_replaced { self.subscriptions.get(&one.filter) } else { None };
-            let end = successor.and_then(|it| it.start_in(partition)).unwrap_or(Offset(u64::MAX));
-            Some((
-                FilterId::of(&one.filter),
-                self.wanted_from(one, partition)?.max(range.start)..end,
-            ))
+            let start = self.wanted_from(one, partition)?.max(range.start);
+            let end = successor.and_then(|it| it.start_in(partition)).unwrap_or(range.end);
+            Some((FilterId::of(&one.filter), start..end))
         };
         let all = readers.get(&partition.id).into_iter().flatten().copied();
-        let filters: Vec<_> = all.filter_map(wanted).collect();
-        marks::list(partition.id, &filters, range.end, ctx)
+        all.filter_map(wanted).collect()
     }
 }

@@ -3,12 +3,14 @@
 
 use std::collections::VecDeque;
 
+use super::index::FilterId;
 use super::merge_order::{Head, MergeOrder};
-use super::reply::BacklogPage;
+use super::reply::{BacklogPage, FilterRange};
 use super::request::BacklogRange;
 use super::subscription::LogPosition;
 use crate::broker::log::Record;
 use crate::ids::{Offset, PartitionId};
+use crate::mqtt_topic::TopicFilter;
 use crate::small_limits::Limit;
 
 /// The most offsets that one read spans.
@@ -43,13 +45,16 @@ struct Lane {
     range: BacklogRange,
     listed: VecDeque<Offset>,
     read: VecDeque<Record>,
+    /// The filters of the latest page. The next one is listed only after its last message.
+    filters: Option<Vec<FilterRange>>,
 }
 
 impl CatchUp {
     /// Starts to read these ranges.
     #[must_use]
     pub fn new(ranges: impl IntoIterator<Item = BacklogRange>) -> Self {
-        let lane = |range| Lane { range, listed: VecDeque::new(), read: VecDeque::new() };
+        let lane =
+            |range| Lane { range, listed: VecDeque::new(), read: VecDeque::new(), filters: None };
         Self { lanes: ranges.into_iter().map(lane).collect(), order: MergeOrder::default() }
     }
 
@@ -82,13 +87,33 @@ impl CatchUp {
     /// because it has not read that far itself.
     pub fn on_listed(&mut self, pages: Vec<BacklogPage>) -> bool {
         let mut has_advanced = false;
-        for BacklogPage { partition, offsets, next } in pages {
+        for BacklogPage { partition, offsets, next, filters } in pages {
             let Some(lane) = self.lane(partition) else { continue };
             has_advanced |= next > lane.range.from.offset;
             lane.range.from.offset = lane.range.from.offset.max(next);
             lane.listed.extend(offsets);
+            lane.filters = filters;
         }
         has_advanced
+    }
+
+    /// Returns whether the message of the latest [`CatchUpStep::Deliver`] is in the backlog, given
+    /// the client's filters that match it.
+    ///
+    /// A mark for all filters also lists messages that precede a subscription, or that only one of
+    /// QoS 0 matches. The client may have got the latter already.
+    #[must_use]
+    pub fn includes<'a>(
+        &self,
+        position: &LogPosition,
+        mut matching: impl Iterator<Item = &'a TopicFilter>,
+    ) -> bool {
+        let lane = self.lanes.iter().find(|lane| lane.range.from.partition == position.partition);
+        let Some(filters) = lane.and_then(|lane| lane.filters.as_ref()) else { return true };
+        matching.any(|filter| {
+            let found = filters.binary_search_by_key(&FilterId::of(filter), |(id, _)| *id);
+            found.is_ok_and(|at| filters[at].1.contains(&position.offset))
+        })
     }
 
     /// Takes the result of [`CatchUpStep::Read`]: the messages of a partition below `next`, of
@@ -142,5 +167,38 @@ impl Lane {
         let spans = self.listed.iter().map(|offset| offset.0 - first.0 + 1);
         let span = spans.take_while(|span| *span <= READ_SPAN_MAX.get()).last()?;
         Some(CatchUpStep::Read(self.at(first), span as usize))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire;
+
+    fn position(offset: u64) -> LogPosition {
+        let topic = "mqtt".parse().expect("a name");
+        LogPosition { topic, number: 0, partition: PartitionId(1), offset: Offset(offset) }
+    }
+
+    /// Returns a catch-up that has got a page with these filters from another node.
+    fn listed_with(filters: Option<Vec<FilterRange>>) -> CatchUp {
+        let offsets = vec![Offset(2), Offset(5), Offset(8)];
+        let page = BacklogPage { partition: PartitionId(1), offsets, next: Offset(9), filters };
+        let page = wire::tagged::decode(&wire::tagged::encode(&page)).expect("a page");
+        let mut catch_up = CatchUp::new([BacklogRange::new(Offset(0), position(9))]);
+        assert!(catch_up.on_listed(vec![page]));
+        catch_up
+    }
+
+    #[test]
+    fn coarse_marks_count_only_within_the_range_of_a_matching_filter() {
+        let marked: TopicFilter = "a/+".parse().expect("a filter");
+        let of_qos_0: TopicFilter = "#".parse().expect("a filter");
+        let coarse = listed_with(Some(vec![(FilterId::of(&marked), Offset(3)..Offset(8))]));
+        let included = [2, 5, 8]
+            .map(|offset| coarse.includes(&position(offset), [&of_qos_0, &marked].into_iter()));
+        assert_eq!(included, [false, true, false]);
+        assert!(!coarse.includes(&position(5), [&of_qos_0].into_iter()));
+        assert!(listed_with(None).includes(&position(5), [&of_qos_0].into_iter()));
     }
 }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::interest::Interest;
 use super::message::Qos;
 use super::rows::SessionId;
@@ -12,7 +14,7 @@ use crate::ids::IdHash;
 use crate::mqtt_topic::{MqttTopic, TopicFilter};
 
 /// The hash of a filter, under which all of its sessions share their marks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(super) struct FilterId(pub(super) u128);
 
 /// The way in which a session gets the messages of QoS 1 and 2.

@@ -1,7 +1,10 @@
 //! Replies of the session task. They are sent between nodes.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
+use super::index::FilterId;
 use super::message::MqttMessage;
 use super::progress::Progress;
 use super::request::{ConnectionId, SessionEpoch, WatchCursor};
@@ -72,7 +75,13 @@ pub struct BacklogPage {
     pub offsets: Vec<Offset>,
     /// The offset at which the next page starts.
     pub next: Offset,
+    /// Set if some offsets may have been marked for all filters at once. Sorted by filter.
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "wire::tagged::only")]
+    pub(super) filters: Option<Vec<FilterRange>>,
 }
+
+/// A filter of a session, and the offsets of a partition that it has in the session's backlog.
+pub(super) type FilterRange = (FilterId, Range<Offset>);
 
 /// The space for retained messages.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

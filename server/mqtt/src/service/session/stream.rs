@@ -269,6 +269,10 @@ impl Stream {
             CatchUpStep::Deliver(position, record) => {
                 let stored = StoredMessage::read(record, &position.topic, context.mqtt.settings());
                 let stored = stored.filter(|stored| stored.due().is_none())?;
+                let filters = subscriptions.matching(&stored.message.topic).map(|it| &it.filter);
+                if !self.catch_up.as_ref()?.includes(&position, filters) {
+                    return None;
+                }
                 // A subscription that began during the catch-up gets no copy of an older message.
                 let matching = subscriptions
                     .matching(&stored.message.topic)
