@@ -138,6 +138,7 @@ const SERDE: &[(&str, Option<&str>)] = &[
     ("core/src/tasks/groups/rows.rs", None),
     ("core/src/tasks/mqtt/delayed.rs", Some("Deferred")),
     ("core/src/tasks/mqtt/fanout.rs", Some("Fanout")),
+    ("core/src/tasks/mqtt/index.rs", Some("FilterId")),
     ("core/src/tasks/mqtt/message.rs", None),
     ("core/src/tasks/mqtt/progress.rs", None),
     ("core/src/tasks/mqtt/queue.rs", Some("QueueRow")),
