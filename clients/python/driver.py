@@ -194,7 +194,8 @@ def main() -> int:
     commands = {one.__name__: one for one in functions}
     command = commands[sys.argv[1]]
     settings = json.loads(sys.argv[2])
-    options = pick(settings, "token", "ca_cert", "client_cert", "client_key", "close_timeout")
+    options = pick(settings, "token", "ca_cert", "client_cert", "client_key")
+    options |= pick(settings, "close_timeout", "compression")
     if tokens := settings.get("tokens"):
         options["token_provider"] = itertools.chain(tokens, itertools.repeat(tokens[-1])).__next__
     try:

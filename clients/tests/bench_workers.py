@@ -10,7 +10,7 @@ import time
 
 from drivers import LANGUAGES, Driver, driver_command
 from nodes import Node, running_cluster
-from servers import CALL_SECONDS_MAX, Worker
+from servers import CALL_SECONDS_MAX, PLAIN_TEXT, Worker
 
 WORKERS = 4
 RATIO_MAX = 1.3
@@ -29,11 +29,11 @@ class TimedWorker(Worker):
         self.done = done
         super().__init__(driver, subscription=name)
 
-    def respond(self, _: object, content: bytes) -> tuple[int, str, bytes]:
+    def respond(self, _: object, content: bytes) -> tuple[int, dict[str, str], bytes]:
         job = json.loads(content)
         time.sleep(int(job["payload"]) / 1000)
         self.done.put((self.url, job["attempt"]))
-        return 200, "text/plain", b""
+        return 200, PLAIN_TEXT, b""
 
 
 def measure(language: str, nodes: list[Node]) -> dict[str, float]:

@@ -11,6 +11,9 @@ from types import SimpleNamespace
 from urllib.parse import parse_qsl, urlsplit
 
 CALL_SECONDS_MAX = 60
+PLAIN_TEXT = {"Content-Type": "text/plain"}
+PROBLEM_JSON = {"Content-Type": "application/problem+json"}
+FORWARDED_RESPONSE_HEADERS = ("Content-Type", "Content-Encoding")
 
 
 class Exchange(http.server.BaseHTTPRequestHandler):
@@ -23,9 +26,10 @@ class Exchange(http.server.BaseHTTPRequestHandler):
 
     def respond(self):
         content = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        status, media_type, body = self.server.respond(self, content)
+        status, headers, body = self.server.respond(self, content)
         self.send_response(status)
-        self.send_header("Content-Type", media_type)
+        for name, value in headers.items():
+            self.send_header(name, value)
         self.send_header("Content-Length", len(body))
         self.end_headers()
         self.wfile.write(body)
@@ -63,11 +67,11 @@ class Call:
         self.outcome = queue.SimpleQueue()
 
     def succeed(self):
-        self.outcome.put((200, "text/plain", b""))
+        self.outcome.put((200, PLAIN_TEXT, b""))
         return self
 
     def fail(self, text="the database is away"):
-        self.outcome.put((500, "text/plain", text.encode()))
+        self.outcome.put((500, PLAIN_TEXT, text.encode()))
         return self
 
 
@@ -92,7 +96,10 @@ class Worker(Server):
 
 
 class Proxy(Server):
-    """Forwards to a node, and records the requests. A route is the last segment of a path."""
+    """Forwards to a node, and records the requests. A route is the last segment of a path.
+
+    A request's `response` is None until the node has answered. Bodies are kept as they were sent.
+    """
 
     def __init__(self, node):
         super().__init__()
@@ -115,15 +122,20 @@ class Proxy(Server):
         headers = request.headers
         route = url.path.rpartition("/")[2]
         query = dict(parse_qsl(url.query))
-        seen = SimpleNamespace(route=route, query=query, headers=headers, content=content)
+        seen = SimpleNamespace(
+            route=route, query=query, headers=headers, content=content, response=None
+        )
         status = self.refusals.get(route)
         self._requests.append(seen)
         if status:
             problem = {"type": "about:blank", "status": status, "detail": "refused", "stored": "no"}
-            return status, "application/problem+json", json.dumps(problem).encode()
+            return status, PROBLEM_JSON, json.dumps(problem).encode()
         if route == "messages" and self.pull_size:
             path = path.replace(f"max={query['max']}", f"max={self.pull_size}")
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self._port)) as node:
             node.request(request.command, path, content, headers)
             response = node.getresponse()
-            return response.status, response.getheader("Content-Type"), response.read()
+            body = response.read()
+        seen.response = SimpleNamespace(headers=response.headers, content=body)
+        names = [name for name in FORWARDED_RESPONSE_HEADERS if name in response.headers]
+        return response.status, {name: response.headers[name] for name in names}, body

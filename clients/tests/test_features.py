@@ -1,15 +1,26 @@
-"""Leases, graceful close, trace context, TLS and tokens of each SDK, on one node."""
+"""Leases, graceful close, trace context, compression, TLS and tokens of each SDK, on one node."""
 
 import contextlib
+import gzip
 import http.client
 import ssl
 import subprocess
+from compression import zstd
 
 import pytest
 from drivers import DRIVER_SECONDS_MAX, LANGUAGES, Driver, stored_messages
 from nodes import ADMIN_TOKEN, AUTHENTICATION, Node, wait_for
 
 TRACEPARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
+DECOMPRESS = {"gzip": gzip.decompress, "zstd": zstd.decompress}
+GZIP_ONLY_LANGUAGES = ("go", "java")
+LANGUAGES_AND_CODINGS = [
+    (language, coding)
+    for language in LANGUAGES
+    for coding in DECOMPRESS
+    if coding == "gzip" or language not in GZIP_ONLY_LANGUAGES
+]
+COMPRESSED_BODY_BYTES_MIN = 1024
 
 
 class TlsNode(Node):
@@ -42,6 +53,20 @@ def assert_certificate_error_ends_a_send(driver):
         # A producer that retried would also report the message as unsent when it closes.
         assert refused.lines() == [{"index": 0, "error": "not_stored"}]
         assert "certificate" in refused.log()
+
+
+def assert_large_bodies_are_compressed(requests_or_responses, coding):
+    large = [
+        one
+        for one in requests_or_responses
+        if "Content-Encoding" in one.headers or len(one.content) >= COMPRESSED_BODY_BYTES_MIN
+    ]
+    assert large, "no body was large enough to compress"
+    for one in large:
+        assert one.headers["Content-Encoding"] == coding
+        plain = DECOMPRESS[coding](one.content)
+        assert len(plain) >= COMPRESSED_BODY_BYTES_MIN
+        assert len(one.content) < len(plain)
 
 
 def test_lease_is_extended_while_a_message_is_held(node):
@@ -84,6 +109,27 @@ def test_trace_context_reaches_the_consumer(driver, node, topic):
     driver.produce(1, traceparent=TRACEPARENT)
     assert stored_messages(node, topic)[0]["headers"]["traceparent"] == TRACEPARENT
     assert driver.run("consume", subscription=topic, count=1)[0]["traceparent"] == TRACEPARENT
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize(("language", "coding"), LANGUAGES_AND_CODINGS)
+def test_bodies_are_compressed_both_ways(language, coding, node, proxy, topic):
+    # The payloads are short, but batches are large and compressible: each message names the topic.
+    count = 500
+    proxy.pull_size = 50
+    driver = Driver(language, [proxy], topic, compression=coding)
+
+    receipts = driver.produce(count)
+    sent = {(receipt["offset"], "k0", str(receipt["index"])) for receipt in receipts}
+    assert {(m["offset"], m["key"], m["payload"]) for m in stored_messages(node, topic)} == sent
+    lines = driver.run("consume", subscription=topic, count=count)
+    assert {(line["offset"], line["key"], line["payload"]) for line in lines} == sent
+
+    batches = proxy.seen("batch")
+    pulls = proxy.seen("messages")
+    assert {request.headers["Accept-Encoding"] for request in batches + pulls} == {coding}
+    assert_large_bodies_are_compressed(batches, coding)
+    assert_large_bodies_are_compressed([pull.response for pull in pulls if pull.response], coding)
 
 
 @pytest.mark.smoke

@@ -1,4 +1,5 @@
 export { Client } from "./client.js";
+export type { Compression } from "./compression.js";
 export type { Consumer, ConsumerOptions } from "./consumer.js";
 export * from "./errors.js";
 export { Keyring } from "./keyring.js";

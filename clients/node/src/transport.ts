@@ -6,6 +6,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { createSecureContext, TLSSocket } from "node:tls";
 
 import { MEDIA_TYPE } from "./codec.js";
+import { Compressor, type Compression, type Content } from "./compression.js";
 import { Credentials, type TokenProvider } from "./credentials.js";
 import { ApiError, ClosedError, ConnectionError, ProtocolError } from "./errors.js";
 import { backoffMs, inRange, isTransient, TIMER_MS_MAX } from "./limits.js";
@@ -36,6 +37,11 @@ export interface ClientOptions {
   closeTimeoutMs?: number | undefined;
   /** Receives reports of outages and failed handlers. Default: `process.emitWarning`. */
   logger?: Logger | undefined;
+  /**
+   * Compresses request and response bodies of at least 1 KiB. Nodes of release 0.3.0 refuse a
+   * compressed request with status 415. Default: none.
+   */
+  compression?: Compression | undefined;
 }
 
 export interface Call {
@@ -57,6 +63,7 @@ export interface Call {
 interface Reply {
   status: number;
   retryAfter: string | undefined;
+  contentEncoding: string | undefined;
   body: Buffer;
 }
 
@@ -69,6 +76,7 @@ export class Transport {
   readonly #retryTimeoutMs: number;
   readonly #nodes: URL[];
   readonly #credentials: Credentials;
+  readonly #compressor: Compressor;
   /** The nodes whose last attempt ended with a certificate error. */
   readonly #untrusted = new Set<number>();
   readonly #http = new http.Agent({ keepAlive: true, timeout: IDLE_CONNECTION_MS });
@@ -90,6 +98,7 @@ export class Transport {
     this.#retryTimeoutMs = inRange("retryTimeoutMs", retryTimeoutMs, 0, TIMER_MS_MAX);
     this.closeTimeoutMs = inRange("closeTimeoutMs", closeTimeoutMs, 1, TIMER_MS_MAX);
     this.#credentials = new Credentials(token, options.tokenProvider, requestTimeoutMs);
+    this.#compressor = new Compressor(options.compression);
     this.logger = options.logger ?? DEFAULT_LOGGER;
     this.publishOutages = new OutageLog(this.logger, "publishing");
     const files = { ca: readPem(caFile), cert: readPem(certFile), key: readPem(keyFile) };
@@ -105,10 +114,11 @@ export class Transport {
     this.checkOpen();
     const index = this.#current;
     try {
+      const content = await this.#compressor.encodeRequest(serialize(call.body));
       const [node, token] = [this.#nodes[index] as URL, await this.#credentials.token()];
-      let reply = await this.#exchange(node, call, token);
+      let reply = await this.#exchange(node, call, content, token);
       const fresh = reply.status === 401 ? await this.#credentials.token(token) : token;
-      if (fresh !== token) reply = await this.#exchange(node, call, fresh);
+      if (fresh !== token) reply = await this.#exchange(node, call, content, fresh);
       this.#untrusted.delete(index);
       if (reply.status < 200 || reply.status > 299) throw parseProblem(reply);
       return decode(reply.body);
@@ -177,11 +187,15 @@ export class Transport {
     this.#https.destroy();
   }
 
-  #exchange(node: URL, call: Call, token: string | undefined): Promise<Reply> {
+  async #exchange(
+    node: URL,
+    call: Call,
+    content: Content,
+    token: string | undefined,
+  ): Promise<Reply> {
     this.checkOpen();
     const isTls = node.protocol === "https:";
     const isBatch = Buffer.isBuffer(call.body);
-    const body = isBatch ? (call.body as Buffer) : call.body && JSON.stringify(call.body, finite);
     const request = (isTls ? https : http).request(node, {
       method: call.method,
       path: node.pathname.replace(/\/+$/, "") + call.path,
@@ -189,13 +203,26 @@ export class Transport {
       signal: call.signal,
       headers: {
         ...call.headers,
+        ...content.headers,
         ...(token !== undefined && { authorization: `Bearer ${token}` }),
         accept: call.binary ? MEDIA_TYPE : "application/json",
-        ...(body && { "content-type": isBatch ? MEDIA_TYPE : "application/json" }),
+        ...(content.body && { "content-type": isBatch ? MEDIA_TYPE : "application/json" }),
       },
     });
-    return complete(request, body, node, call.timeoutMs ?? this.requestTimeoutMs);
+    const timeoutMs = call.timeoutMs ?? this.requestTimeoutMs;
+    const reply = await complete(request, content.body, node, timeoutMs);
+    const body = await this.#compressor.decodeResponse(
+      reply.body,
+      reply.contentEncoding,
+      RESPONSE_BYTES_MAX,
+    );
+    return { ...reply, body };
   }
+}
+
+function serialize(body: Call["body"]): Buffer | undefined {
+  if (!body) return undefined;
+  return Buffer.isBuffer(body) ? body : Buffer.from(JSON.stringify(body, finite));
 }
 
 const UNLIMITED_IF_NULL = new Set(["retention", "retention_bytes", "ttl", "max_message_bytes"]);
@@ -212,7 +239,7 @@ function finite(name: string, value: unknown): unknown {
 /** Sends the body and collects the response, noting whether the connection was established. */
 function complete(
   request: http.ClientRequest,
-  body: Buffer | string | undefined,
+  body: Buffer | undefined,
   node: URL,
   timeoutMs: number,
 ): Promise<Reply> {
@@ -246,8 +273,12 @@ function complete(
       });
       response.on("end", () => {
         clearTimeout(timer);
-        const retryAfter = response.headers["retry-after"];
-        resolve({ status: response.statusCode ?? 0, retryAfter, body: Buffer.concat(chunks) });
+        resolve({
+          status: response.statusCode ?? 0,
+          retryAfter: response.headers["retry-after"],
+          contentEncoding: response.headers["content-encoding"],
+          body: Buffer.concat(chunks),
+        });
         if (!request.writableFinished) request.destroy();
       });
     });

@@ -4,10 +4,13 @@ import { once } from "node:events";
 import http from "node:http";
 import net from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
+import zlib from "node:zlib";
 
 import { Client } from "sprawl-client";
 
 const WAIT_MS_MAX = 20_000;
+
+export const DECOMPRESS = { gzip: zlib.gunzipSync, zstd: zlib.zstdDecompressSync };
 
 export function integer(bytes, value) {
   const buffer = Buffer.alloc(8);
@@ -72,9 +75,11 @@ function decodePublish(body) {
 export async function mockNode(t, respond) {
   const requests = [];
   const server = http.createServer(async (incoming, response) => {
-    const body = Buffer.concat(await incoming.toArray());
+    const wire = Buffer.concat(await incoming.toArray());
     const { method, url, headers } = incoming;
-    const request = { method, url, headers, at: performance.now() };
+    const coding = headers["content-encoding"];
+    const body = coding ? DECOMPRESS[coding](wire) : wire;
+    const request = { method, url, headers, wire, at: performance.now() };
     if (url === "/publish/batch") request.messages = decodePublish(body);
     else if (body.length > 0) request.json = JSON.parse(body);
     const reply = await respond(request, requests.push(request) - 1);

@@ -133,10 +133,11 @@ if (!command || process.argv.length !== 4) {
 const settings = JSON.parse(process.argv[3], (_, value) => value ?? undefined);
 const keyring = settings.keyring && Keyring.fromFile(settings.keyring);
 const { nodes, token, ca_cert: caFile, client_cert: certFile, client_key: keyFile } = settings;
-const { tokens } = settings;
+const { tokens, compression } = settings;
 const tokenProvider = tokens && (() => (tokens.length > 1 ? tokens.shift() : tokens[0]));
 const credentials = { token, tokenProvider, caFile, certFile, keyFile };
-const client = new Client({ nodes, ...credentials, closeTimeoutMs: ms(settings.close_timeout) });
+const closeTimeoutMs = ms(settings.close_timeout);
+const client = new Client({ nodes, ...credentials, closeTimeoutMs, compression });
 try {
   await command(client, { ...settings, keyring }).finally(() => client.close());
 } catch (error) {

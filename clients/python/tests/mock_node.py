@@ -2,6 +2,7 @@
 
 import collections
 import contextlib
+import gzip
 import http.server
 import io
 import json
@@ -10,11 +11,13 @@ import socket
 import struct
 import threading
 import time
+from compression import zstd
 from types import SimpleNamespace
 
 WAIT_SECONDS = 20
 #: Closes the connection without a response.
 DROP = object()
+DECOMPRESS = {"gzip": gzip.decompress, "zstd": zstd.decompress}
 
 
 def wait_for(condition):
@@ -100,10 +103,17 @@ class Handler(http.server.BaseHTTPRequestHandler):
     def respond(self):
         path = self.path.partition("?")[0]
         route = path.rpartition("/")[2] if self.command != "DELETE" else "delete"
-        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        wire = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        coding = self.headers["Content-Encoding"]
+        body = DECOMPRESS[coding](wire) if coding else wire
         body = parse_publish(body) if route == "batch" else json.loads(body or "null")
         request = SimpleNamespace(
-            route=route, path=path, body=body, headers=self.headers, time=time.monotonic()
+            route=route,
+            path=path,
+            body=body,
+            wire=wire,
+            headers=self.headers,
+            time=time.monotonic(),
         )
         response = self.server.respond(request)
         if response is DROP:

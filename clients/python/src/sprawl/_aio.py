@@ -15,6 +15,7 @@ from typing import Self
 
 from ._client import CLOSE_TIMEOUT_SECONDS, RETRY_TIMEOUT_SECONDS, TIMEOUT_SECONDS, Client, FilePath
 from ._codec import Receipt
+from ._compression import Compression
 from ._consumer import Consumer
 from ._dispatch import CALLS_PER_YIELD
 from ._fork import ProcessLocal
@@ -261,6 +262,7 @@ class AsyncClient:
         retry_timeout: float = RETRY_TIMEOUT_SECONDS,
         close_timeout: float = CLOSE_TIMEOUT_SECONDS,
         token_provider: Callable[[], str] | None = None,
+        compression: Compression | None = None,
     ) -> None:
         self._client = Client(
             nodes,
@@ -272,6 +274,7 @@ class AsyncClient:
             retry_timeout=retry_timeout,
             close_timeout=close_timeout,
             token_provider=token_provider,
+            compression=compression,
         )
 
     def producer(self, options: ProducerOptions | None = None) -> AsyncProducer:

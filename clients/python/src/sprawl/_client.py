@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Self
 
 from . import _subscription
+from ._compression import Compression
 from ._consumer import Consumer
 from ._credentials import Credentials
 from ._errors import ApiError, CloseError, SprawlError, close_error
@@ -42,6 +43,9 @@ class Client(ProcessLocal):
 
     `token_provider` returns the current token. It is called on any thread: once a minute, and
     when a node rejects the token.
+
+    `compression` compresses request and response bodies of at least 1 KiB. Nodes of release 0.3.0
+    refuse a compressed request with status 415.
     """
 
     def __init__(
@@ -56,6 +60,7 @@ class Client(ProcessLocal):
         retry_timeout: float = RETRY_TIMEOUT_SECONDS,
         close_timeout: float = CLOSE_TIMEOUT_SECONDS,
         token_provider: Callable[[], str] | None = None,
+        compression: Compression | None = None,
     ) -> None:
         check_range("timeout", timeout, 0.001, DURATION_SECONDS_MAX)
         check_range("retry_timeout", retry_timeout, 0, DURATION_SECONDS_MAX)
@@ -73,7 +78,7 @@ class Client(ProcessLocal):
                 tls.load_cert_chain(client_cert, client_key)
         urls = nodes.split(",") if isinstance(nodes, str) else nodes
         self._transport = Transport(
-            urls, Credentials(token, token_provider), tls, timeout, retry_timeout
+            urls, Credentials(token, token_provider), tls, timeout, retry_timeout, compression
         )
         self._senders = Senders()
         self._failures = ClientFailures()

@@ -13,6 +13,7 @@ from typing import Any
 from urllib.parse import quote, urlsplit
 
 from ._codec import MEDIA_TYPE
+from ._compression import Compression, Compressor, DecompressionError
 from ._credentials import Credentials
 from ._errors import ApiError, ClosedError, RequestError, api_error, transport_error
 from ._fork import ProcessLocal
@@ -69,6 +70,7 @@ class Transport(ProcessLocal):
         tls: ssl.SSLContext | None,
         timeout: float,
         retry_timeout: float,
+        compression: Compression | None,
     ) -> None:
         self._nodes = [Node(url) for url in urls]
         if not self._nodes:
@@ -78,6 +80,7 @@ class Transport(ProcessLocal):
         if not tls and any(node.is_tls for node in self._nodes):
             tls = ssl.create_default_context()
         self._credentials = credentials
+        self._compressor = Compressor(compression)
         self._tls = tls
         self.timeout = timeout
         self.retry_timeout = retry_timeout
@@ -147,6 +150,8 @@ class Transport(ProcessLocal):
         headers = {**(headers or {}), "User-Agent": "sprawl-python", "Accept": media_type}
         if body is not None:
             headers["Content-Type"] = media_type
+        body, coding_headers = self._compressor.encode_request(body)
+        headers |= coding_headers
 
         def exchange(token: str | None) -> bytes:
             authorization = {"Authorization": f"Bearer {token}"} if token else {}
@@ -179,13 +184,16 @@ class Transport(ProcessLocal):
                 content = response.read(RESPONSE_BYTES_MAX)
                 if response.length or len(content) == RESPONSE_BYTES_MAX:
                     raise http.client.HTTPException("the response is truncated or too large")
-        except (OSError, http.client.HTTPException) as error:
+            coding = response.getheader("Content-Encoding", "")
+            content = self._compressor.decode_response(content, coding, RESPONSE_BYTES_MAX)
+        except (OSError, http.client.HTTPException, DecompressionError) as error:
             connection.close()
             self.fail_over(node)
             # In TLS 1.3, the node's verdict on the client's certificate follows the handshake.
             if _is_certificate_error(error):
                 raise self._connect_error(node, error) from error
-            reason = error if isinstance(error, OSError) else "invalid HTTP response"
+            is_described = isinstance(error, OSError | DecompressionError)
+            reason = error if is_described else "invalid HTTP response"
             raise transport_error(f"{node.name}: {reason}", is_ambiguous=True) from None
         node.is_untrusted = False
         if 200 <= response.status < 300:
