@@ -61,6 +61,8 @@ type Config struct {
 	TokenProvider func(context.Context) (Secret, error)
 	// Logger receives outages, and the errors of consumers without OnError. Default: slog's.
 	Logger *slog.Logger
+	// Compression is the coding of request and response bodies. Default: CompressionNone.
+	Compression Compression
 }
 
 // Client sends requests to one node at a time, and moves to the next after a connection error, a
@@ -70,6 +72,7 @@ type Client struct {
 	current        atomic.Int32
 	token          tokenSource
 	transport      *http.Transport
+	compression    Compression
 	requestTimeout time.Duration
 	retryTimeout   time.Duration
 	closeTimeout   time.Duration
@@ -85,6 +88,9 @@ func NewClient(config Config) (*Client, error) {
 	}
 	if min(config.RequestTimeout, config.RetryTimeout, config.CloseTimeout) < 0 {
 		return nil, invalid("timeouts must not be negative")
+	}
+	if err := config.Compression.validate(); err != nil {
+		return nil, err
 	}
 	config.RequestTimeout = cmp.Or(config.RequestTimeout, defaultRequestTimeout)
 	token, err := newTokenSource(config)
@@ -109,6 +115,7 @@ func NewClient(config Config) (*Client, error) {
 			// HTTP/2 is off: its transport replays requests under rules that exchange cannot see.
 			TLSNextProto: map[string]func(string, *tls.Conn) http.RoundTripper{},
 		},
+		compression:    config.Compression,
 		requestTimeout: config.RequestTimeout,
 		retryTimeout:   cmp.Or(config.RetryTimeout, defaultRetryTimeout),
 		closeTimeout:   cmp.Or(config.CloseTimeout, defaultCloseTimeout),

@@ -39,6 +39,7 @@ func (c *Client) attempt(ctx context.Context, req request) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	req = c.compression.encode(req)
 	body, err := c.send(ctx, token, req)
 	if errors.Is(err, ErrUnauthenticated) {
 		if fresh, err := c.token(ctx, &token); err != nil {
@@ -114,10 +115,23 @@ func (c *Client) exchange(ctx context.Context, node, token string, req request) 
 	if body.Len() > maxResponseBytes {
 		return nil, fmt.Errorf("%w: more than %d bytes", ErrProtocol, maxResponseBytes)
 	}
-	if response.StatusCode/100 != 2 {
-		return nil, parseProblem(response, body.Bytes())
+	return c.interpret(response, body.Bytes())
+}
+
+// interpret returns the content of a 2xx response, or the error that another response reports.
+func (c *Client) interpret(response *http.Response, body []byte) ([]byte, error) {
+	content, err := c.compression.decode(response.Header, body)
+	if response.StatusCode/100 == 2 {
+		return content, err
 	}
-	return body.Bytes(), nil
+	if err != nil {
+		// The status still calls for a retry or a new token, but the unread body may have said
+		// that the request had an effect.
+		problem := parseProblem(response, nil)
+		problem.refused = false
+		return nil, fmt.Errorf("%w; %w", problem, err)
+	}
+	return nil, parseProblem(response, content)
 }
 
 func parseProblem(response *http.Response, body []byte) *APIError {

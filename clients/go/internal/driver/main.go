@@ -42,6 +42,7 @@ type options struct {
 	Seek                        json.Number
 	Concurrency                 int
 	Handler, Payload            string
+	Compression                 string
 }
 
 type driver struct {
@@ -77,6 +78,13 @@ func run(args []string) (err error) {
 	config := sprawl.Config{Nodes: d.Nodes, Token: sprawl.Secret(d.Token), CAFile: d.CACert}
 	config.CertFile, config.KeyFile = d.ClientCert, d.ClientKey
 	config.CloseTimeout = seconds(d.CloseTimeout)
+	switch d.Compression {
+	case "", "none":
+	case "gzip":
+		config.Compression = sprawl.CompressionGzip
+	default:
+		return fmt.Errorf("unknown compression %q", d.Compression)
+	}
 	if calls := 0; len(d.Tokens) > 0 {
 		config.TokenProvider = func(context.Context) (sprawl.Secret, error) {
 			calls++

@@ -156,6 +156,7 @@ public final class SprawlClient implements AutoCloseable {
     private Duration requestTimeout = Duration.ofSeconds(15);
     private Duration retryTimeout = Duration.ofSeconds(30);
     private Duration closeTimeout = Duration.ofSeconds(20);
+    private Compression compression = Compression.NONE;
 
     private Builder(List<String> nodes) {
       if (nodes.isEmpty()) {
@@ -216,6 +217,12 @@ public final class SprawlClient implements AutoCloseable {
       return this;
     }
 
+    /** Sets the coding of request and response bodies. Default: {@link Compression#NONE}. */
+    public Builder compression(Compression value) {
+      compression = Objects.requireNonNull(value, "compression");
+      return this;
+    }
+
     /** Reads the TLS files, and returns the client. */
     public SprawlClient build() {
       if (token != null && tokenProvider != null) {
@@ -227,8 +234,9 @@ public final class SprawlClient implements AutoCloseable {
       }
       SSLContext tls = files ? Tls.context(caFile, certificateFile, keyFile) : sslContext;
       TokenSource tokens = new TokenSource(token, tokenProvider);
-      return new SprawlClient(
-          new Transport(nodes, tokens, tls, requestTimeout, retryTimeout), closeTimeout);
+      Transport transport =
+          new Transport(nodes, tokens, tls, requestTimeout, retryTimeout, compression);
+      return new SprawlClient(transport, closeTimeout);
     }
 
     /** Validates a URL without quoting it, because it may hold a password. */

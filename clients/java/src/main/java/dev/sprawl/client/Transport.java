@@ -17,6 +17,7 @@ import java.time.ZonedDateTime;
 import java.time.format.DateTimeFormatter;
 import java.time.format.DateTimeParseException;
 import java.util.Collections;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
@@ -42,7 +43,13 @@ final class Transport {
     }
 
     Request withHeader(String name, String value) {
-      return new Request(method, path, contentType, accept, body, Map.of(name, value));
+      Map<String, String> extended = new HashMap<>(headers);
+      extended.put(name, value);
+      return new Request(method, path, contentType, accept, body, extended);
+    }
+
+    Request withBody(ByteBuffer value) {
+      return new Request(method, path, contentType, accept, value, headers);
     }
 
     static Request json(String method, String path, Object body) {
@@ -58,17 +65,19 @@ final class Transport {
   private final TokenSource tokens;
   private final Duration requestTimeout;
   private final Duration retryTimeout;
+  private final ContentCoding coding;
   private final HttpClient.Builder httpBuilder;
   private final OutageLog outage = new OutageLog();
   private final AtomicInteger current = new AtomicInteger();
   private HttpClient http;
 
   Transport(List<String> nodes, TokenSource tokens, SSLContext tls, Duration requestTimeout,
-      Duration retryTimeout) {
+      Duration retryTimeout, Compression compression) {
     this.nodes = nodes;
     this.tokens = tokens;
     this.requestTimeout = requestTimeout;
     this.retryTimeout = retryTimeout;
+    coding = new ContentCoding(compression);
     // A connect timeout proves that nothing was sent, so it must precede the request timeout.
     HttpClient.Builder builder = HttpClient.newBuilder()
         .executor(Threads.POOL)
@@ -143,17 +152,19 @@ final class Transport {
 
   /**
    * Sends a request to the current node, and moves to the next node if that one fails. Repeats it
-   * only if a token or a certificate is rejected, which has no effect on the node.
+   * only if a token or a certificate is rejected, which has no effect on the node. A 2xx response
+   * that cannot be decompressed throws {@link SprawlException}.
    */
   Response attempt(Request request, Duration timeout) {
     try {
       String token = tokens.get(null).get(timeout.toNanos(), TimeUnit.NANOSECONDS);
-      Response response = send(request, token, timeout);
+      Request encoded = coding.encode(request);
+      Response response = send(encoded, token, timeout);
       if (response.problem() == null || response.problem().status() != Problem.UNAUTHORIZED) {
         return response;
       }
       String fresh = tokens.get(token).get(timeout.toNanos(), TimeUnit.NANOSECONDS);
-      return Objects.equals(fresh, token) ? response : send(request, fresh, timeout);
+      return Objects.equals(fresh, token) ? response : send(encoded, fresh, timeout);
     } catch (ExecutionException | TimeoutException e) {
       Throwable cause = Objects.requireNonNullElse(e.getCause(), e);
       return new Response(current.get(), null, Duration.ZERO,
@@ -237,13 +248,26 @@ final class Transport {
     return new Response(node, null, Duration.ZERO, Problem.local(detail, neverSent, cause));
   }
 
-  private static Response interpret(int node, HttpResponse<byte[]> response) {
+  private Response interpret(int node, HttpResponse<byte[]> response) {
     int status = response.statusCode();
     long wait = response.headers().firstValue("Retry-After").map(Transport::seconds).orElse(0L);
-    if (status / 100 == 2) {
-      return new Response(node, response.body(), retryAfter(wait), null);
+    byte[] content;
+    try {
+      content = coding.decode(response.headers(), response.body());
+    } catch (SprawlException e) {
+      if (status / 100 == 2) {
+        failOver(node);
+        throw e;
+      }
+      // The status still calls for a retry or a new token, but the unread body may have said that
+      // the request had an effect.
+      Problem problem = new Problem(status, "", e.detail(), false, retryAfter(wait), e);
+      return new Response(node, null, problem.retryAfter(), problem);
     }
-    JsonNode document = Json.read(response.body());
+    if (status / 100 == 2) {
+      return new Response(node, content, retryAfter(wait), null);
+    }
+    JsonNode document = Json.read(content);
     Duration retryAfter = retryAfter(Math.max(wait, document.path("retry_after").asLong(0)));
     String type = document.path("type").asString("");
     // A node omits `stored` when it rejects a request before it reads the messages.

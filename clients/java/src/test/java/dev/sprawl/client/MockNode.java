@@ -2,6 +2,7 @@ package dev.sprawl.client;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import com.sun.net.httpserver.Headers;
 import com.sun.net.httpserver.HttpServer;
 import com.sun.net.httpserver.HttpsServer;
 import java.io.IOException;
@@ -27,7 +28,15 @@ import tools.jackson.databind.JsonNode;
 /** An HTTP server on loopback that records requests and answers them with a function. */
 final class MockNode implements AutoCloseable {
   /** A received request. */
-  record Call(String method, String path, String authorization, byte[] body, long nanos) {
+  record Call(String method, String path, Headers headers, byte[] body, long nanos) {
+    String header(String name) {
+      return headers.getFirst(name);
+    }
+
+    String authorization() {
+      return header("Authorization");
+    }
+
     JsonNode json() {
       return Json.read(body);
     }
@@ -84,7 +93,7 @@ final class MockNode implements AutoCloseable {
     server.createContext("/", exchange -> {
       try (exchange) {
         Call call = new Call(exchange.getRequestMethod(), exchange.getRequestURI().getRawPath(),
-            exchange.getRequestHeaders().getFirst("Authorization"),
+            exchange.getRequestHeaders(),
             exchange.getRequestBody().readAllBytes(), System.nanoTime());
         calls.add(call);
         Reply reply = handler.apply(call);

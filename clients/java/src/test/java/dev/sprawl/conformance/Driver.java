@@ -3,6 +3,7 @@ package dev.sprawl.conformance;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import dev.sprawl.client.CloseException;
+import dev.sprawl.client.Compression;
 import dev.sprawl.client.Consumer;
 import dev.sprawl.client.Keyring;
 import dev.sprawl.client.Message;
@@ -24,6 +25,7 @@ import java.time.Instant;
 import java.util.ArrayList;
 import java.util.HashSet;
 import java.util.List;
+import java.util.Locale;
 import java.util.Optional;
 import java.util.Set;
 import java.util.concurrent.ExecutionException;
@@ -78,6 +80,10 @@ public final class Driver {
     }
     if (options.hasNonNull("close_timeout")) {
       builder.closeTimeout(seconds(options.get("close_timeout")));
+    }
+    if (options.hasNonNull("compression")) {
+      String name = options.get("compression").asString();
+      builder.compression(Compression.valueOf(name.toUpperCase(Locale.ROOT)));
     }
     try (SprawlClient client = builder.build()) {
       Driver driver = new Driver(options, client);
