@@ -83,7 +83,13 @@ pub fn compress(compression: Compression, records: &[u8]) -> Option<Vec<u8>> {
     (output.len() < records.len()).then_some(output)
 }
 
-pub(crate) fn decompress(
+/// Decompresses bytes, without allocating much more than `limit`.
+///
+/// # Errors
+///
+/// Returns [`RecordsError::TooLarge`] if the result exceeds `limit`, and [`RecordsError::Corrupt`]
+/// for invalid input.
+pub fn decompress(
     compression: Compression,
     records: Bytes,
     limit: usize,

@@ -4,8 +4,7 @@ mod compression;
 mod reader;
 
 use bytes::Bytes;
-pub(crate) use compression::decompress;
-pub use compression::{Compression, compress};
+pub use compression::{Compression, compress, decompress};
 pub use reader::{Reader, nullable_length, put_unsigned_varint};
 
 use crate::time::WallTime;

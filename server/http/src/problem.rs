@@ -46,7 +46,7 @@ pub enum Kind {
     Conflict,
     /// The request body exceeds the size limit.
     TooLarge,
-    /// The request body has a `Content-Encoding`, which is not supported.
+    /// The request body has a `Content-Encoding` other than `gzip` or `zstd`.
     Encoded,
     /// Stored data is corrupt.
     Damaged,
@@ -317,7 +317,7 @@ impl IntoResponse for Problem {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"sprawl\""));
         }
         if self.kind == Kind::Encoded {
-            headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+            headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("zstd, gzip"));
         }
         if let Some(seconds) = self.retry_after {
             headers.insert(RETRY_AFTER, HeaderValue::from(seconds));

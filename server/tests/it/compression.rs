@@ -1,11 +1,35 @@
-//! HTTP compression: responses are compressed on request, and compressed requests are rejected.
+//! HTTP compression of requests and responses.
 
-use std::io::Read as _;
+use std::io::{Read as _, Write as _};
 
 use serde_json::{Value, json};
 
 use crate::http::{Connection, Reply, request};
 use crate::process::{Node, command, run};
+
+const CODINGS: [&str; 2] = ["gzip", "zstd"];
+
+fn compress(coding: &str, plain: &[u8]) -> Vec<u8> {
+    if coding == "gzip" {
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        encoder.write_all(plain).expect("gzip");
+        return encoder.finish().expect("gzip");
+    }
+    let mut compressed = vec![0; zstd_safe::compress_bound(plain.len())];
+    let length = zstd_safe::compress(&mut compressed[..], plain, 1).expect("zstd");
+    compressed.truncate(length);
+    compressed
+}
+
+#[track_caller]
+fn post(connection: &mut Connection, path: &str, coding: &str, body: &[u8]) -> Reply {
+    let head = format!(
+        "POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-encoding: {coding}\r\n\
+         content-length: {}\r\n\r\n",
+        body.len()
+    );
+    connection.send_raw(&[head.as_bytes(), body].concat()).expect("get a response")
+}
 
 #[track_caller]
 fn get_with_encoding(address: &str, path: &str, accepts: &str) -> Reply {
@@ -68,19 +92,55 @@ fn compressed_response_matches_the_plain_response() {
 }
 
 #[test]
-fn compressed_request_is_rejected() {
+fn compressed_request_is_stored_like_a_plain_one() {
     let folder = tempfile::tempdir().expect("create temp dir");
     let node = Node::start(&folder.path().join("data"));
     let mut connection = Connection::open(&node.address).expect("connect to the node");
-    for (encoding, status) in [("gzip", 415), ("identity", 200)] {
-        let request = format!(
-            "POST /topics/t/messages HTTP/1.1\r\nhost: localhost\r\n\
-             content-encoding: {encoding}\r\n\
-             content-length: 2\r\n\r\nhi"
-        );
-        let reply = connection.send_raw(request.as_bytes()).expect("get a response");
-        assert_eq!(reply.status, status, "{encoding}: {}", reply.json());
+    let payload = "größe ".repeat(20_000);
+    let single = json!({"topic": "t", "payload": payload}).to_string();
+    let batch = format!("[{single}]");
+    for coding in CODINGS {
+        let bodies =
+            [("/publish", &single), ("/publish/batch", &batch), ("/topics/t/messages", &payload)];
+        for (path, body) in bodies {
+            // `cat` and `pigz` write several frames or members.
+            let (head, tail) = body.as_bytes().split_at(body.len() / 2);
+            let compressed = [compress(coding, head), compress(coding, tail)].concat();
+            let reply = post(&mut connection, path, coding, &compressed);
+            assert_eq!(reply.status, 200, "{coding} to {path}: {}", reply.json());
+        }
     }
+    for offset in 0..6 {
+        let path = format!("/topics/t/messages?offset={offset}&max=1");
+        let read = request(&node.address, "GET", &path, "").json();
+        assert!(read["messages"][0]["payload"] == payload, "the payload at {offset} differs");
+    }
+}
+
+#[test]
+fn bad_compressed_request_is_refused_and_stores_nothing() {
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let node = Node::start(&folder.path().join("data"));
+    let mut connection = Connection::open(&node.address).expect("connect to the node");
+    let path = "/topics/t/messages";
+    for coding in CODINGS {
+        let valid = compress(coding, &[b'x'; 5_000]);
+        let cases = [
+            (b"plain text".to_vec(), 400, "does not decompress"),
+            (valid[..valid.len() - 1].to_vec(), 400, "does not decompress"),
+            ([&valid[..], b"trailing bytes"].concat(), 400, "does not decompress"),
+            (compress(coding, &[0; 1 << 20]).repeat(100), 413, "after decompression"),
+        ];
+        for (body, status, reason) in cases {
+            let reply = post(&mut connection, path, coding, &body);
+            let problem = reply.json();
+            assert_eq!((reply.status, &problem["stored"]), (status, &json!("no")), "{problem}");
+            assert!(problem["detail"].as_str().is_some_and(|it| it.contains(reason)), "{problem}");
+        }
+    }
+    let unknown = post(&mut connection, path, "br", b"hi");
+    assert_eq!((unknown.status, unknown.header("accept-encoding")), (415, Some("zstd, gzip")));
+    assert_eq!(post(&mut connection, path, "identity", b"hi").json()["offset"], 0);
 }
 
 /// Needs curl.

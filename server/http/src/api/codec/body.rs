@@ -1,15 +1,18 @@
 //! Reads request bodies, with a size limit, a timeout, and a memory budget shared by all requests.
+//! The limit and the budget apply to a compressed body both before and after decompression.
 
 use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, EXPECT};
+use axum::http::header::{CONTENT_LENGTH, EXPECT};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
+use sprawl_core::records::{Compression, RecordsError, decompress};
 use sprawl_server_service::access::quota::{ClientQuota, Reservation};
 use sprawl_server_service::{Service, ServiceError};
 
+use super::content_encoding;
 use crate::api::connection;
 use crate::problem::{Kind, Problem};
 
@@ -27,12 +30,12 @@ pub(crate) struct BufferedBody {
     _reservation: Reservation,
 }
 
-/// Reads a complete request body.
+/// Reads a complete request body, and decompresses it.
 ///
 /// # Errors
 ///
-/// 413 if it is too large, 415 if it is compressed, 408 on timeout, 429 if the client is over its
-/// quota, and 400 if the body is incomplete.
+/// 413 if it is too large, 415 if its coding is unknown, 408 on timeout, 429 if the client is over
+/// its quota, and 400 if the body is incomplete or does not decompress.
 pub(crate) async fn read(service: &Service, request: Request) -> Result<BufferedBody, Problem> {
     let wait = service.limits().body_wait_max;
     let seconds = wait.as_secs();
@@ -49,32 +52,22 @@ async fn buffer_body(service: &Service, request: Request) -> Result<BufferedBody
     let content_length = request.headers().get(CONTENT_LENGTH);
     let content_length =
         content_length.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
-    let encoding = request.headers().get(CONTENT_ENCODING);
-    let encoding = encoding.filter(|one| !one.as_bytes().eq_ignore_ascii_case(b"identity"));
-    let encoding = encoding.map(|one| String::from_utf8_lossy(one.as_bytes()).into_owned());
+    let compression = content_encoding::of(request.headers());
     let mut body = request.into_body();
-    if content_length.is_some_and(|length| length > limit) {
-        if !expects_continue {
-            discard(&mut body).await;
+    let accepted = if content_length.is_some_and(|length| length > limit) {
+        Err(too_large(limit, ""))
+    } else {
+        compression.and_then(|compression| Ok((compression, quota.reserve(0)?)))
+    };
+    let (compression, mut reservation) = match accepted {
+        Ok(accepted) => accepted,
+        Err(problem) => {
+            // Otherwise a client that is still sending would see a reset, and not the status.
+            if !expects_continue {
+                discard(&mut body).await;
+            }
+            return Err(problem);
         }
-        return Err(too_large(limit));
-    }
-    if let Some(encoding) = encoding {
-        if !expects_continue {
-            discard(&mut body).await;
-        }
-        let detail = format!(
-            "Content-Encoding '{encoding}' is not supported; send the body uncompressed, or put \
-             the compressed data in payload_base64"
-        );
-        return Err(Problem::new(Kind::Encoded, detail));
-    }
-    let Ok(mut reservation) = quota.reserve(0) else {
-        // Otherwise a client that is still sending would see a reset, and not the status.
-        if !expects_continue {
-            discard(&mut body).await;
-        }
-        return Err(ServiceError::OverQuota.into());
     };
     let mut first = Bytes::new();
     let mut all = BytesMut::new();
@@ -84,7 +77,7 @@ async fn buffer_body(service: &Service, request: Request) -> Result<BufferedBody
         let Ok(part) = frame.into_data() else { continue };
         if first.len() + all.len() + part.len() > limit {
             discard(&mut body).await;
-            return Err(too_large(limit));
+            return Err(too_large(limit, ""));
         }
         if !reservation.grow(part.len()) {
             discard(&mut body).await;
@@ -103,7 +96,20 @@ async fn buffer_body(service: &Service, request: Request) -> Result<BufferedBody
         all.extend_from_slice(&part);
     }
     let bytes = if all.is_empty() { first } else { all.freeze() };
-    Ok(BufferedBody { bytes, _reservation: reservation })
+    if compression == Compression::None || bytes.is_empty() {
+        return Ok(BufferedBody { bytes, _reservation: reservation });
+    }
+
+    // This does not wait, so each worker thread has at most one body that no quota counts.
+    let plain = decompress(compression, bytes, limit).map_err(|error| {
+        if error == RecordsError::TooLarge {
+            return too_large(limit, " after decompression");
+        }
+        let detail = format!("the request body does not decompress as {}", compression.name());
+        Problem::new(Kind::Malformed, detail)
+    })?;
+    drop(reservation);
+    charge_body(&quota, plain)
 }
 
 /// Charges a body that has already been received to the client's quota.
@@ -116,12 +122,12 @@ pub(crate) fn charge_body(quota: &Arc<ClientQuota>, bytes: Bytes) -> Result<Buff
     Ok(BufferedBody { bytes, _reservation: reservation })
 }
 
-fn too_large(limit: usize) -> Problem {
+fn too_large(limit: usize, when: &str) -> Problem {
     Problem::new(
         Kind::TooLarge,
         format!(
-            "the request body exceeds the limit of {limit} bytes; send less per request, or \
-             raise --body-max-size"
+            "the request body exceeds the limit of {limit} bytes{when}; send less per request, \
+             or raise --body-max-size"
         ),
     )
 }

@@ -99,7 +99,7 @@ impl Request {
             0 if has_object => copy.field("colour", 1),
             1 if has_object => copy.body = self.bytes().split_last().map(|(_, rest)| rest.into()),
             2 if has_object => {
-                copy.header("Content-Encoding", "gzip");
+                copy.header("Content-Encoding", "br");
                 return Self { refusals: [&self.refusals[..], &[415]].concat(), ..copy };
             }
             _ => copy.parameter("colour", 1),
