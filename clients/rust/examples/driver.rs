@@ -9,8 +9,8 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sprawl_client::{
-    BoxError, Client, Consumer, Error, Keyring, Message, PendingReceipt, Producer, PublishError,
-    ReceivedMessage, Start, SubscriptionSettings, TopicSettings, TraceContext,
+    BoxError, Client, Compression, Consumer, Error, Keyring, Message, PendingReceipt, Producer,
+    PublishError, ReceivedMessage, Start, SubscriptionSettings, TopicSettings, TraceContext,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -30,6 +30,7 @@ struct Options {
     client_cert: Option<String>,
     client_key: Option<String>,
     keyring: Option<String>,
+    compression: Option<String>,
     group: Option<String>,
     subscription: String,
     traceparent: Option<String>,
@@ -107,6 +108,12 @@ impl Driver {
         if let Some(seconds) = options.close_timeout {
             builder = builder.close_timeout(Duration::from_secs_f64(seconds));
         }
+        builder = match options.compression.as_deref() {
+            None => builder,
+            Some("gzip") => builder.compression(Compression::Gzip),
+            Some("zstd") => builder.compression(Compression::Zstd),
+            Some(other) => return Err(format!("unknown compression {other:?}").into()),
+        };
         if let Some(path) = &options.ca_cert {
             builder = builder.ca_file(path);
         }

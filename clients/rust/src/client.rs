@@ -10,6 +10,7 @@ use reqwest::header::{AUTHORIZATION, HeaderMap};
 use reqwest::{Method, Url};
 use serde_json::Value;
 
+use crate::compression::Compression;
 use crate::consumer::ConsumerBuilder;
 use crate::error::{BoxError, Error, require};
 use crate::log::OutageLog;
@@ -45,6 +46,7 @@ pub struct ClientBuilder {
     token_provider: Option<TokenProvider>,
     files: TlsFiles,
     tls: Option<rustls::ClientConfig>,
+    compression: Option<Compression>,
     request_timeout: Duration,
     retry_timeout: Duration,
     close_timeout: Duration,
@@ -64,6 +66,7 @@ impl Client {
             token_provider: None,
             files: TlsFiles::default(),
             tls: None,
+            compression: None,
             request_timeout: Duration::from_secs(15),
             retry_timeout: Duration::from_secs(30),
             close_timeout: Duration::from_secs(20),
@@ -187,6 +190,11 @@ impl ClientBuilder {
         Self { tls: Some(config), ..self }
     }
 
+    /// Compresses the bodies of requests and responses from 1 KiB. The default is no compression.
+    pub fn compression(self, compression: Compression) -> Self {
+        Self { compression: Some(compression), ..self }
+    }
+
     /// Limits one attempt, in addition to the wait of a long poll. The default is 15 s.
     pub fn request_timeout(self, request_timeout: Duration) -> Self {
         Self { request_timeout, ..self }
@@ -240,6 +248,7 @@ impl ClientBuilder {
             http,
             nodes,
             current,
+            compression: self.compression,
             request_timeout,
             retry_timeout,
             close_timeout,

@@ -5,6 +5,7 @@
 
 mod client;
 mod codec;
+mod compression;
 mod consumer;
 mod error;
 mod keyring;
@@ -18,6 +19,7 @@ mod topics;
 mod transport;
 
 pub use client::{Client, ClientBuilder};
+pub use compression::Compression;
 pub use consumer::{Consumer, ConsumerBuilder, Delivery, Start};
 pub use error::{ApiError, BoxError, CloseError, ConnectionError, Error, PublishError};
 pub use keyring::{DecryptionError, Keyring};

@@ -6,7 +6,10 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
+use reqwest::header::{
+    ACCEPT, ACCEPT_ENCODING, AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, HeaderValue,
+    RETRY_AFTER,
+};
 use reqwest::{Method, StatusCode};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::de::DeserializeOwned;
@@ -15,6 +18,7 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use crate::codec;
+use crate::compression::Compression;
 use crate::error::{ApiError, ConnectionError, Error, require};
 use crate::log::OutageLog;
 use crate::token::TokenCache;
@@ -31,6 +35,7 @@ pub(crate) struct Transport {
     pub(crate) nodes: Vec<String>,
     /// The index of the node in use.
     pub(crate) current: AtomicUsize,
+    pub(crate) compression: Option<Compression>,
     pub(crate) request_timeout: Duration,
     pub(crate) retry_timeout: Duration,
     pub(crate) close_timeout: Duration,
@@ -158,6 +163,14 @@ impl Transport {
         }
         if let Some(body) = &request.body {
             builder = builder.header(CONTENT_TYPE, request.media_type).body(body.clone());
+            if let Some(compression) = self.compression
+                && let Some(compressed) = compression.compress(body.clone()).await
+            {
+                builder = builder.header(CONTENT_ENCODING, compression.name()).body(compressed);
+            }
+        }
+        if let Some(compression) = self.compression {
+            builder = builder.header(ACCEPT_ENCODING, compression.name());
         }
         let mut response =
             builder.header(ACCEPT, request.media_type).send().await.map_err(failed)?;
@@ -167,6 +180,11 @@ impl Transport {
                 return Err(Error::Protocol(format!("more than {RESPONSE_BYTES_MAX} bytes")));
             }
             body.extend_from_slice(&chunk);
+        }
+        if let Some(compression) = self.compression
+            && let Some(coding) = response.headers().get(CONTENT_ENCODING)
+        {
+            body = decode_body(compression, coding, body).await?;
         }
         if response.status().is_success() {
             return Ok(body.into());
@@ -206,6 +224,25 @@ pub(crate) fn random_id() -> Result<String, Error> {
 /// Returns the runtime for background tasks.
 pub(crate) fn runtime() -> Result<Handle, Error> {
     Handle::try_current().map_err(|_| Error::Invalid("no Tokio runtime is running".to_owned()))
+}
+
+/// Decompresses a response that has a `Content-Encoding`.
+async fn decode_body(
+    asked: Compression,
+    coding: &HeaderValue,
+    body: Vec<u8>,
+) -> Result<Vec<u8>, Error> {
+    let has_coding = |name: &str| coding.as_bytes().eq_ignore_ascii_case(name.as_bytes());
+    let name = asked.name();
+    if body.is_empty() || has_coding("identity") {
+        return Ok(body);
+    }
+    if !has_coding(name) {
+        return Err(Error::Protocol(format!("the Content-Encoding is {coding:?}, not {name}")));
+    }
+    asked.decompress(body, RESPONSE_BYTES_MAX).await.ok_or_else(|| {
+        Error::Protocol(format!("not valid {name}, or more than {RESPONSE_BYTES_MAX} bytes"))
+    })
 }
 
 fn problem(status: StatusCode, retry_after: Option<&str>, body: &[u8]) -> ApiError {

@@ -1,6 +1,7 @@
 //! Tests of the public API, against mock nodes.
 
 mod administration;
+mod compression;
 mod consumer;
 mod encryption;
 mod handlers;
