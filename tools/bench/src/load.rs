@@ -116,6 +116,15 @@ impl Load {
         limit: Limit,
     ) -> anyhow::Result<LoadResult> {
         let writers = self.connect(system).await?;
+        self.run_on(writers, limit).await
+    }
+
+    /// Like `run`, on the connections that `connect` has opened.
+    pub(crate) async fn run_on<W: Writer>(
+        self,
+        writers: Vec<W>,
+        limit: Limit,
+    ) -> anyhow::Result<LoadResult> {
         let started = Instant::now();
         let is_over = move |requests: u64| match limit {
             Limit::Time(duration) => started.elapsed() >= duration,

@@ -5,6 +5,7 @@
 mod activity;
 mod apache;
 mod append;
+mod baseline;
 mod connection;
 mod jetstream;
 mod kafka_client;
@@ -34,10 +35,13 @@ Usage: sprawl-bench DIRECTORY SUITE
 The servers store their data in DIRECTORY, which thus selects the disk.
 
 Suites:
-  sustained [CASE…]  Sustained loads over HTTP, beside NATS JetStream
+  sustained [CASE…]  Sustained loads over HTTP, beside NATS JetStream and a minimal baseline server;
+                     the case `layers` adds a node's layers to that server one at a time
   apache [NODES…]    Throughput over the Kafka protocol, beside Apache Kafka
   latency [NODES…]   The time from producer to consumer, beside Kafka and JetStream
   scrub              Publishing with and without the scrubber
+
+BENCH_COUNTERS=1 also counts instructions, system calls and allocations per message, with perf.
 
 docs/reference/benchmarks.md describes the suites and their environment variables.";
 

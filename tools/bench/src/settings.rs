@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use crate::nats;
 
-const SYSTEMS: [&str; 3] = ["sprawl", "jetstream", "append"];
+const SYSTEMS: [&str; 4] = ["sprawl", "jetstream", "baseline", "append"];
 
 /// The settings of one run of a suite.
 pub(crate) struct Settings {
@@ -17,8 +17,9 @@ pub(crate) struct Settings {
     pub(crate) duration: Duration,
     /// The amount of payload that is stored before a restart.
     pub(crate) restart_bytes: f64,
-    /// Whether comparisons include Sprawl, and the append baseline.
+    /// Whether comparisons include Sprawl, the baseline server, and appends to a plain file.
     pub(crate) has_sprawl: bool,
+    pub(crate) has_baseline: bool,
     pub(crate) has_append: bool,
     /// The path of `nats-server`, if comparisons include JetStream.
     pub(crate) nats_server: Option<PathBuf>,
@@ -39,6 +40,7 @@ impl Settings {
             duration: Duration::try_from_secs_f64(positive_number("BENCH_SECONDS", seconds)?)?,
             restart_bytes: positive_number("BENCH_RESTART_GB", 20.0)? * 1e9,
             has_sprawl: systems.contains(&"sprawl"),
+            has_baseline: systems.contains(&"baseline"),
             has_append: systems.contains(&"append"),
             nats_server: if systems.contains(&"jetstream") { nats::program() } else { None },
         })

@@ -1,16 +1,26 @@
 //! Measures what the servers do during a measurement: the CPU time of each kind of thread, context
-//! switches and system calls.
+//! switches, and calls that read or write.
+//!
+//! With `BENCH_COUNTERS=1`, `perf` also counts instructions, all system calls, and allocations.
+//! These vary less with the machine's other load than rates and times do.
 
+mod allocations;
+mod counters;
+mod perf;
 mod table;
 
 use std::collections::{BTreeMap, HashMap};
 
+use self::counters::{Counters, Counts};
 pub(crate) use self::table::ActivityTable;
+use super::load::Load;
+use super::system::System;
 use super::usage::{self, Thread};
 
 /// The counters of the servers at the start of a measurement.
 pub(crate) struct ActivityMeter {
     servers: Vec<Snapshot>,
+    counters: Option<Counters>,
 }
 
 /// The total activity of all servers during a measurement.
@@ -24,6 +34,8 @@ pub(crate) struct Activity {
     involuntary_switches: u64,
     read_calls: u64,
     write_calls: u64,
+    /// `None` if counting is off.
+    counts: Option<Counts>,
 }
 
 /// The counters of one process.
@@ -37,8 +49,9 @@ struct Snapshot {
 
 impl ActivityMeter {
     pub(crate) fn start(pids: &[u32]) -> anyhow::Result<Self> {
+        let counters = Counters::start(pids)?;
         let servers = pids.iter().copied().map(Snapshot::take).collect::<anyhow::Result<_>>()?;
-        Ok(Self { servers })
+        Ok(Self { servers, counters })
     }
 
     /// Ends a measurement in which the servers handled `messages`.
@@ -47,6 +60,7 @@ impl ActivityMeter {
         for before in &self.servers {
             activity.add(before, &Snapshot::take(before.pid)?);
         }
+        activity.counts = self.counters.map(|counters| counters.finish(messages));
         Ok(activity)
     }
 }
@@ -55,6 +69,19 @@ impl Activity {
     /// The CPU time of all servers per message, in microseconds.
     pub(crate) fn cpu_micros(&self) -> f64 {
         self.cpu_seconds * 1e6 / self.messages as f64
+    }
+
+    /// If counting is on, publishes `load` again for a moment, and adds its allocations.
+    pub(crate) async fn count_allocations<S: System>(
+        &mut self,
+        system: &S,
+        load: Load,
+        pids: &[u32],
+    ) {
+        if let Some(counts) = &mut self.counts {
+            let count = allocations::per_message(system, load, pids).await;
+            counts.allocations = count.map_err(counters::cause);
+        }
     }
 
     /// Adds what one process did between two snapshots.

@@ -1,6 +1,9 @@
-//! Prints the activity of several measurements as a Markdown table.
+//! Prints the activity of several measurements as Markdown tables.
+
+use std::collections::BTreeSet;
 
 use super::Activity;
+use super::counters::{Count, Counts};
 
 /// The start of the names of Sprawl's own threads.
 const SPRAWL_PREFIX: &str = "sprawl-";
@@ -11,6 +14,10 @@ const SHARE_MIN: f64 = 0.01;
 #[derive(Default)]
 pub(crate) struct ActivityTable {
     rows: Vec<String>,
+    /// The rows of the second table, which is printed only if counting is on.
+    counter_rows: Vec<String>,
+    /// The causes of the dashes in those rows.
+    causes: BTreeSet<String>,
 }
 
 impl ActivityTable {
@@ -23,6 +30,9 @@ impl ActivityTable {
         ];
         let cells = counts.map(|count| three_digits(count as f64 / activity.messages as f64));
         self.rows.push(format!("| {label} | {} | {} |", cells.join(" | "), shares(activity)));
+        if let Some(counts) = &activity.counts {
+            self.add_counts(label, activity, counts);
+        }
     }
 
     pub(crate) fn print(&self) {
@@ -38,6 +48,44 @@ impl ActivityTable {
             println!("{row}");
         }
         println!("\nThe calls omit `recv` and `send`, which Sprawl uses for most socket I/O.");
+        self.print_counts();
+    }
+
+    fn add_counts(&mut self, label: &str, activity: &Activity, counts: &Counts) {
+        let switches = activity.voluntary_switches + activity.involuntary_switches;
+        let cells = [
+            self.cell("instructions", &counts.instructions),
+            self.cell("system calls", &counts.system_calls),
+            three_digits(switches as f64 / activity.messages as f64),
+            self.cell("allocations", &counts.allocations),
+        ];
+        self.counter_rows.push(format!("| {label} | {} |", cells.join(" | ")));
+    }
+
+    /// Formats a count. A missing one is a dash, and its cause is kept for below the table.
+    fn cell(&mut self, name: &str, count: &Count) -> String {
+        match count {
+            Ok(number) => three_digits(*number),
+            Err(cause) => {
+                self.causes.insert(format!("No count of {name}: {cause}"));
+                "–".to_owned()
+            }
+        }
+    }
+
+    fn print_counts(&self) {
+        if self.counter_rows.is_empty() {
+            return;
+        }
+        println!("\n| Per message | Instructions | System calls | Thread switches | Allocations |");
+        println!("|{}", "---|".repeat(5));
+        for row in &self.counter_rows {
+            println!("{row}");
+        }
+        println!("\nAllocations are from a separate, slower run, which feeds no other figure.");
+        for cause in &self.causes {
+            println!("{cause}");
+        }
     }
 }
 

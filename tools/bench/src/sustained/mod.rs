@@ -1,15 +1,17 @@
-//! Measures sustained loads side by side with NATS JetStream. Each measurement starts fresh
-//! servers, and deletes their data when it ends.
+//! Measures sustained loads side by side with NATS JetStream, and with the baseline server in
+//! `src/bin/baseline`. Each measurement starts fresh servers, and deletes their data when it ends.
 //!
 //! | Variable | Effect |
 //! |---|---|
-//! | `BENCH_SECONDS` | The duration of a measurement; 30 by default |
-//! | `BENCH_SYSTEMS` | A comma-separated subset of `sprawl`, `jetstream` and `append` |
+//! | `BENCH_SECONDS` | The duration of a measurement; 30 by default, at most 10 for a baseline |
+//! | `BENCH_SYSTEMS` | A comma-separated subset of `sprawl`, `jetstream`, `baseline` and `append` |
+//! | `BENCH_COUNTERS` | If 1, `perf` counts instructions, system calls and allocations |
 //! | `BENCH_RESTART_GB` | The amount of payload stored before a restart; 20 by default |
 //! | `NATS_SERVER`, `BENCH_SERVER` | The paths of the servers |
 
 mod compare;
 mod consume;
+mod layers;
 mod report;
 mod restart;
 mod soak;
@@ -42,19 +44,21 @@ enum Case {
     Single,
     ClusterBatched,
     ClusterSingle,
+    Layers,
     Consume,
     Topics,
     Soak,
     Restart,
 }
 
-const CASES: [(&str, Case); 10] = [
+const CASES: [(&str, Case); 11] = [
     ("batched", Case::Batched),
     ("json", Case::Json),
     ("binary", Case::Binary),
     ("single", Case::Single),
     ("cluster-batched", Case::ClusterBatched),
     ("cluster-single", Case::ClusterSingle),
+    ("layers", Case::Layers),
     ("consume", Case::Consume),
     ("topics", Case::Topics),
     ("soak", Case::Soak),
@@ -87,7 +91,7 @@ async fn run_case(settings: &Settings, case: Case) -> anyhow::Result<()> {
     let single = Load::prebuilt(CONNECTIONS, 1);
     let publish = |nodes: usize, load: Load| Comparison::of(nodes, Workload::Publish(load));
     match case {
-        Case::Batched => publish(1, batched).with_append().run(settings).await,
+        Case::Batched => publish(1, batched).with_append().with_baseline().run(settings).await,
         Case::Json => {
             let load = Load { payload: Payload::Json, ..batched };
             publish(1, load).with_append().run(settings).await
@@ -96,9 +100,10 @@ async fn run_case(settings: &Settings, case: Case) -> anyhow::Result<()> {
             let load = Load { form: Encoding::Binary, ..batched };
             publish(1, load).without_jetstream().run(settings).await
         }
-        Case::Single => publish(1, single).run(settings).await,
-        Case::ClusterBatched => publish(REPLICAS, batched).run(settings).await,
-        Case::ClusterSingle => publish(REPLICAS, single).run(settings).await,
+        Case::Single => publish(1, single).with_baseline().run(settings).await,
+        Case::ClusterBatched => publish(REPLICAS, batched).with_baseline().run(settings).await,
+        Case::ClusterSingle => publish(REPLICAS, single).with_baseline().run(settings).await,
+        Case::Layers => layers::run(settings, single, batched).await,
         Case::Consume => Comparison::of(1, Workload::Consume).run(settings).await,
         Case::Topics => topics::run(settings).await,
         Case::Soak => soak::run(settings, batched).await,

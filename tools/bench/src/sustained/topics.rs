@@ -26,8 +26,9 @@ pub(super) async fn run(settings: &Settings) -> anyhow::Result<()> {
         let creation = Load { topics, ..Load::of(1, BATCH) };
         creation.run(&nodes, Limit::RequestsPerConnection(count.div_ceil(BATCH))).await?;
         let load = Load { topics, ..Load::prebuilt(BATCH_CONNECTIONS, BATCH) };
-        let measurement =
-            Workload::Publish(load).measure(&nodes, &[node.pid()], settings.duration).await?;
+        let measurement = Workload::Publish(load)
+            .measure_with_allocations(&nodes, &[node.pid()], settings.duration)
+            .await?;
         one_topic = one_topic.or(Some(measurement.load.rate()));
         measurement.print(&count.to_string(), &[one_topic]);
         activities.add(&format!("topics: {count}"), &measurement.activity);

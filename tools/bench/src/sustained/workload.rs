@@ -1,4 +1,4 @@
-//! The workloads that run on both Sprawl and JetStream.
+//! The workloads that run on each system.
 
 use std::time::Duration;
 
@@ -31,5 +31,20 @@ impl Workload {
             }
             Self::Consume => consume::measure(system, pids, duration).await,
         }
+    }
+
+    /// Like `measure`, and then counts the allocations of publishing, if counting is on. That slows
+    /// the servers down for a moment, so no other measurement may follow on them.
+    pub(super) async fn measure_with_allocations<S: Queues>(
+        self,
+        system: &S,
+        pids: &[u32],
+        duration: Duration,
+    ) -> anyhow::Result<Measurement> {
+        let mut measurement = self.measure(system, pids, duration).await?;
+        if let Self::Publish(load) = self {
+            measurement.activity.count_allocations(system, load, pids).await;
+        }
+        Ok(measurement)
     }
 }
