@@ -126,6 +126,7 @@ fn bad_compressed_request_is_refused_and_stores_nothing() {
     for coding in CODINGS {
         let valid = compress(coding, &[b'x'; 5_000]);
         let cases = [
+            (Vec::new(), 400, "does not decompress"),
             (b"plain text".to_vec(), 400, "does not decompress"),
             (valid[..valid.len() - 1].to_vec(), 400, "does not decompress"),
             ([&valid[..], b"trailing bytes"].concat(), 400, "does not decompress"),
@@ -137,10 +138,27 @@ fn bad_compressed_request_is_refused_and_stores_nothing() {
             assert_eq!((reply.status, &problem["stored"]), (status, &json!("no")), "{problem}");
             assert!(problem["detail"].as_str().is_some_and(|it| it.contains(reason)), "{problem}");
         }
+        for path in ["/publish", "/publish/batch"] {
+            let unlabelled = post(&mut connection, path, "identity", &valid).json().to_string();
+            assert!(unlabelled.contains(&format!("Content-Encoding: {coding}")), "{unlabelled}");
+        }
     }
     let unknown = post(&mut connection, path, "br", b"hi");
     assert_eq!((unknown.status, unknown.header("accept-encoding")), (415, Some("zstd, gzip")));
     assert_eq!(post(&mut connection, path, "identity", b"hi").json()["offset"], 0);
+}
+
+#[test]
+fn compressed_login_is_answered_like_a_plain_one() {
+    let folder = tempfile::tempdir().expect("create temp dir");
+    let node = Node::start(&folder.path().join("data"));
+    let mut connection = Connection::open(&node.address).expect("connect to the node");
+    let login = br#"{"username":"ada","password":"secret"}"#;
+    let plain = post(&mut connection, "/auth/login", "identity", login);
+    let compressed = post(&mut connection, "/auth/login", "zstd", &compress("zstd", login));
+    assert_eq!(compressed.json(), plain.json());
+    let long = post(&mut connection, "/auth/login", "zstd", &compress("zstd", &[b' '; 9_000]));
+    assert_eq!(long.status, 413);
 }
 
 /// Needs curl.

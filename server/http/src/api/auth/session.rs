@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 
 use super::fields::{PasswordField, secret_json};
 use super::roles::RoleGrant;
-use crate::api::codec::{decode, texts};
+use crate::api::codec::{content_encoding, decode, texts};
 use crate::api::json;
 use crate::problem::{Kind, Problem};
 
@@ -133,13 +133,16 @@ pub(in crate::api) async fn login(
 
 /// Reads the body of a request that has no credential yet.
 pub(super) async fn read_login(service: &Service, request: Request) -> Result<Bytes, Problem> {
+    let compression = content_encoding::of(request.headers());
     let body = axum::body::to_bytes(request.into_body(), LOGIN_BYTES_MAX);
     let body = tokio::time::timeout(service.limits().body_wait_max, body).await;
     let body = body.map_err(|_| Problem::new(Kind::TooSlow, "the body did not arrive in time"))?;
-    body.map_err(|_| {
+    let too_large = || {
         let detail = format!("the body of a login must be complete within {LOGIN_BYTES_MAX} bytes");
         Problem::new(Kind::TooLarge, detail)
-    })
+    };
+    let body = body.map_err(|_| too_large())?;
+    content_encoding::decode(compression?, body, LOGIN_BYTES_MAX)?.ok_or_else(too_large)
 }
 
 pub(super) fn session_response(IssuedToken { token, text }: IssuedToken) -> Response {

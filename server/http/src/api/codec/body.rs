@@ -8,7 +8,7 @@ use axum::extract::Request;
 use axum::http::header::{CONTENT_LENGTH, EXPECT};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
-use sprawl_core::records::{Compression, RecordsError, decompress};
+use sprawl_core::records::Compression;
 use sprawl_server_service::access::quota::{ClientQuota, Reservation};
 use sprawl_server_service::{Service, ServiceError};
 
@@ -96,18 +96,13 @@ async fn buffer_body(service: &Service, request: Request) -> Result<BufferedBody
         all.extend_from_slice(&part);
     }
     let bytes = if all.is_empty() { first } else { all.freeze() };
-    if compression == Compression::None || bytes.is_empty() {
+    if compression == Compression::None {
         return Ok(BufferedBody { bytes, _reservation: reservation });
     }
 
     // This does not wait, so each worker thread has at most one body that no quota counts.
-    let plain = decompress(compression, bytes, limit).map_err(|error| {
-        if error == RecordsError::TooLarge {
-            return too_large(limit, " after decompression");
-        }
-        let detail = format!("the request body does not decompress as {}", compression.name());
-        Problem::new(Kind::Malformed, detail)
-    })?;
+    let plain = content_encoding::decode(compression, bytes, limit)?;
+    let plain = plain.ok_or_else(|| too_large(limit, " after decompression"))?;
     drop(reservation);
     charge_body(&quota, plain)
 }

@@ -1,8 +1,9 @@
-//! The `Content-Encoding` of a request.
+//! The `Content-Encoding` of a request, and the decompression of its body.
 
 use axum::http::HeaderMap;
-use axum::http::header::CONTENT_ENCODING;
-use sprawl_core::records::Compression;
+use axum::http::header::{CONTENT_ENCODING, TRANSFER_ENCODING};
+use bytes::Bytes;
+use sprawl_core::records::{Compression, RecordsError, decompress};
 
 use crate::problem::{Kind, Problem};
 
@@ -11,7 +12,14 @@ use crate::problem::{Kind, Problem};
 /// # Errors
 ///
 /// 415 for an unknown coding, and for a body that is compressed more than once.
-pub(super) fn of(headers: &HeaderMap) -> Result<Compression, Problem> {
+pub(crate) fn of(headers: &HeaderMap) -> Result<Compression, Problem> {
+    // hyper removes only the chunks, and would pass any other transfer coding on as content.
+    let mut transfers = headers.get_all(TRANSFER_ENCODING).iter();
+    if transfers.any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"chunked")) {
+        let detail =
+            "the only Transfer-Encoding is chunked; name a compression in Content-Encoding";
+        return Err(Problem::new(Kind::Encoded, detail.to_owned()));
+    }
     let values = headers.get_all(CONTENT_ENCODING).iter();
     let codings = values.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     let codings = codings.map(|coding| coding.trim_ascii().to_ascii_lowercase());
@@ -28,6 +36,40 @@ pub(super) fn of(headers: &HeaderMap) -> Result<Compression, Problem> {
             );
             Err(Problem::new(Kind::Encoded, detail))
         }
+    }
+}
+
+/// Decompresses a body. Returns `None` if the result exceeds `limit`.
+///
+/// # Errors
+///
+/// 400 if the body is not valid in its compression, which an empty one never is.
+pub(crate) fn decode(
+    compression: Compression,
+    body: Bytes,
+    limit: usize,
+) -> Result<Option<Bytes>, Problem> {
+    match decompress(compression, body, limit) {
+        Ok(plain) => Ok(Some(plain)),
+        Err(RecordsError::TooLarge) => Ok(None),
+        Err(_) => {
+            let name = compression.name();
+            let window = if compression == Compression::Zstd { "too large a window, " } else { "" };
+            let detail = format!(
+                "the request body does not decompress as {name}: it has another format, {window}\
+                 or missing, damaged or trailing bytes"
+            );
+            Err(Problem::new(Kind::Malformed, detail))
+        }
+    }
+}
+
+/// Returns the advice to append to an error, if a body is compressed without saying so.
+pub(super) fn advice(body: &[u8]) -> &'static str {
+    match body {
+        [0x1f, 0x8b, ..] => ", or be sent with Content-Encoding: gzip",
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => ", or be sent with Content-Encoding: zstd",
+        _ => "",
     }
 }
 
@@ -56,6 +98,15 @@ mod tests {
                 headers.append(CONTENT_ENCODING, HeaderValue::from_static(value));
             }
             assert_eq!(of(&headers).ok(), expected, "{values:?}");
+        }
+    }
+
+    #[test]
+    fn only_transfer_coding_is_chunked() {
+        for (coding, is_accepted) in [("Chunked", true), ("gzip, chunked", false)] {
+            let mut headers = HeaderMap::new();
+            headers.insert(TRANSFER_ENCODING, HeaderValue::from_static(coding));
+            assert_eq!(of(&headers).is_ok(), is_accepted, "{coding}");
         }
     }
 }

@@ -3,7 +3,7 @@
 pub(crate) mod body;
 pub(crate) mod bounded_list;
 pub(crate) mod byte_size;
-mod content_encoding;
+pub(crate) mod content_encoding;
 pub mod decode;
 pub(crate) mod format;
 pub(crate) mod integer;

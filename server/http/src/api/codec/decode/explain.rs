@@ -3,6 +3,7 @@
 use serde_json::error::Category;
 use sprawl_server_formats::text;
 
+use crate::api::codec::content_encoding;
 use crate::message::IMPOSSIBLE_VALUE;
 use crate::problem::{Kind, Problem};
 
@@ -15,7 +16,7 @@ pub(super) fn explain(body: &[u8], start: usize, error: &serde_json::Error) -> P
         return Problem::new(Kind::Impossible, reason.to_owned());
     }
     let detail = match (text::utf8(body), error.classify()) {
-        (Err(cause), _) => format!("invalid JSON: {cause}"),
+        (Err(cause), _) => format!("invalid JSON: {cause}{}", content_encoding::advice(body)),
         (Ok(text), _) if text.trim_ascii().is_empty() => {
             "the body is empty; it must be a JSON object".to_owned()
         }

@@ -8,6 +8,7 @@ use serde_json::value::RawValue;
 use sprawl_server_formats::text;
 
 use super::explain::{explain, syntax};
+use crate::api::codec::content_encoding;
 use crate::problem::{Kind, Problem};
 
 /// The record separator of JSON text sequences (RFC 7464), as `jq --seq` writes them.
@@ -24,7 +25,8 @@ const RECORD_SEPARATOR: u8 = 0x1e;
 /// 400 if the body cannot be split; 413 if it has more than `max` messages.
 pub(crate) fn split_batch(body: &[u8], max: usize) -> Result<Vec<&[u8]>, Problem> {
     if let Some(cause) = text::foreign_format(body) {
-        return Err(Problem::new(Kind::Malformed, format!("invalid JSON: {cause}")));
+        let advice = content_encoding::advice(body);
+        return Err(Problem::new(Kind::Malformed, format!("invalid JSON: {cause}{advice}")));
     }
     let body = text::strip_bom(body);
     let start = skip_blanks(body, 0);
