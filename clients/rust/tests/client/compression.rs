@@ -65,19 +65,18 @@ async fn request_is_compressed_if_it_is_large_and_shrinks() {
 }
 
 #[tokio::test]
-async fn response_is_decompressed_or_its_outcome_is_unknown() {
-    for (coding, cut, is_valid) in [("gzip", 0, true), ("gzip", 1, false), ("zstd", 0, false)] {
-        let node = Mock::start(move |request, _| {
+async fn publish_is_retried_unless_its_response_decompresses() {
+    for (coding, cut, attempts) in [("gzip", 0, 1), ("gzip", 1, 2), ("zstd", 0, 2)] {
+        let node = Mock::start(move |request, earlier| {
+            let (coding, cut) = if earlier == 0 { (coding, cut) } else { ("gzip", 0) };
             let mut body = gzipped_results(request);
             body.truncate(body.len() - cut);
             Reply::Response(200, format!("content-encoding: {coding}\r\n"), body)
         })
         .await;
-        let outcome = publish(&node, Compression::Gzip, b"payload".to_vec()).await;
-        if is_valid {
-            assert_eq!(outcome.expect("stored").offset, 0);
-        } else {
-            assert!(matches!(outcome, Err(PublishError::OutcomeUnknown { .. })), "{outcome:?}");
-        }
+        let receipt = publish(&node, Compression::Gzip, b"payload".to_vec()).await.expect("stored");
+        let ids: Vec<String> =
+            node.requests().iter().map(|it| published(it).remove(0).id).collect();
+        assert_eq!(ids, vec![receipt.id; attempts], "{coding}, less {cut} bytes");
     }
 }
