@@ -145,6 +145,8 @@ class MockNode(http.server.ThreadingHTTPServer):
         self.pulls = queue.Queue()
         self.scripts = collections.defaultdict(collections.deque)
         self.ack_wait = 30
+        #: The response to lookups. Without one, they get 404, as from release 0.3.0.
+        self.routes = None
 
     def __enter__(self):
         threading.Thread(target=self.serve_forever, args=[0.01], daemon=True).start()
@@ -176,6 +178,8 @@ class MockNode(http.server.ThreadingHTTPServer):
             return response(request) if callable(response) else response
         if request.route == "batch":
             return store_all(request)
+        if request.route == "routes":
+            return (200, {}, self.routes) if self.routes else problem(404)
         if request.route == "messages":
             with contextlib.suppress(queue.Empty):
                 return 200, {}, self.pulls.get(timeout=0.05)

@@ -49,8 +49,8 @@ def test_retry_sends_the_same_ids_and_ciphertext_to_the_next_node(start_node, fa
     with Client([first.url, second.url]) as client:
         assert publish(client, "kk", keyring=Keyring({"k": bytes(32)})) == [None, None]
     assert first.batches() == second.batches() == [["a", "b"]]
-    assert first.requests[0].body == second.requests[0].body
-    assert b"secret" not in first.requests[0].body[0].payload
+    assert first.seen("batch")[0].body == second.seen("batch")[0].body
+    assert b"secret" not in first.seen("batch")[0].body[0].payload
 
 
 @pytest.mark.parametrize("refusal", [problem(429, {"Retry-After": 1}), results(503, retry_after=1)])

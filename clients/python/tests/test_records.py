@@ -11,7 +11,18 @@ class Recipient:
 
 
 def new_record(sequence, size):
-    return Record(b"%d" % sequence, bytes(size), size, None, Recipient(), sequence, 0.5, False)
+    return Record(
+        head=b"%d" % sequence,
+        payload=bytes(size),
+        size=size,
+        topic=f"t{sequence}",
+        order_key=(f"t{sequence}", b"k"),
+        is_resend=sequence % 7 == 0,
+        recipient=Recipient(),
+        sequence=sequence,
+        queued_at=0.5,
+        may_be_stored=False,
+    )
 
 
 def test_records_match_a_plain_list():
@@ -34,6 +45,10 @@ def test_records_match_a_plain_list():
         assert records.recipients() == [record.recipient for record in expected]
         assert records.heads() == [record.head for record in expected]
         assert records.payloads() == [record.payload for record in expected]
+        assert records.topics() == [record.topic for record in expected]
+        assert records.order_keys() == [record.order_key for record in expected]
+        assert records.has_resend() == any(record.is_resend for record in expected)
+        assert list(records.select(range(0, len(expected), 3))) == expected[::3]
         sizes = [record.size for record in expected]
         assert records.size() == sum(sizes)
         fitting = [n for n in range(min(len(sizes), 5) + 1) if sum(sizes[:n]) <= 16]

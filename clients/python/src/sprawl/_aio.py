@@ -62,22 +62,22 @@ class AsyncProducer(ProcessLocal):
         future: asyncio.Future[Receipt] = asyncio.get_running_loop().create_future()
         recipient = _LoopRecipient(self._mailbox, future)
         producer._enter_process()
-        head, payload, order_key = producer._encode(
+        message = producer._encode(
             topic, payload, key, headers, id, content_type, ttl, delay, priority
         )
         self._calls += 1
         must_yield = self._calls % CALLS_PER_YIELD == 0
         if not must_yield and self._admission.tasks == 0:
             with producer._lock:
-                if producer._try_queue(head, payload, order_key, recipient):
+                if producer._try_queue(message, recipient):
                     return future
         # The lock is fair, so tasks that wait for space keep their order.
         async with self._admission:
             if must_yield:
                 await asyncio.sleep(0)
-            try_queue = functools.partial(producer._try_queue, head, payload, order_key, recipient)
+            try_queue = functools.partial(producer._try_queue, message, recipient)
             if not await producer._changed.until(try_queue, producer._options.delivery_timeout):
-                future.set_exception(producer._buffer_timeout(head))
+                future.set_exception(producer._buffer_timeout(message))
         return future
 
     async def flush(self) -> None:

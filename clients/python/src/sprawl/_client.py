@@ -24,6 +24,7 @@ from ._options import (
     deadline_after,
 )
 from ._producer import Producer
+from ._routes import Router
 from ._senders import Senders
 from ._subscription import Json, Position
 from ._transport import Transport, segment
@@ -80,6 +81,7 @@ class Client(ProcessLocal):
         self._transport = Transport(
             urls, Credentials(token, token_provider), tls, timeout, retry_timeout, compression
         )
+        self._router = Router(self._transport)
         self._senders = Senders()
         self._failures = ClientFailures()
         self._close_timeout = close_timeout
@@ -92,9 +94,15 @@ class Client(ProcessLocal):
         """Creates a producer."""
         self._transport.check_open()
         options = options or ProducerOptions()
-        return self._adopt(
-            Producer(self._transport, self._senders, options, self._close_timeout, self._failures)
+        producer = Producer(
+            self._transport,
+            self._router,
+            self._senders,
+            options,
+            self._close_timeout,
+            self._failures,
         )
+        return self._adopt(producer)
 
     def subscribe(
         self, id: str, topics: str | Sequence[str], options: ConsumerOptions | None = None

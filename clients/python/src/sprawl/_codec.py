@@ -89,10 +89,16 @@ def encode_id(id: str) -> bytes:
 
 def decode_id(head: bytes) -> str:
     """Returns the id in a result of `encode_head`."""
-    reader = _Reader(head)
-    _flags = reader.number(_U16)
-    _topic = reader.blob()
-    return reader.string()
+    return decode_id_bytes(head).decode()
+
+
+def decode_id_bytes(head: bytes) -> bytes:
+    """Reads without a `_Reader`, because routing calls this for every message without a key."""
+    (topic_length,) = _U32.unpack_from(head, _U16.size)
+    topic_end = _U16.size + _U32.size + topic_length
+    (id_length,) = _U32.unpack_from(head, topic_end)
+    id_start = topic_end + _U32.size
+    return head[id_start : id_start + id_length]
 
 
 def encode_batch(heads: list[bytes], payloads: list[bytes]) -> bytes:

@@ -1,20 +1,30 @@
-"""A producer's ordered queue, which has one request in flight at a time."""
+"""A producer's ordered queue, which has one batch in flight at a time.
 
+A batch keeps its number until each of its messages has an outcome. That can take several attempts,
+and an attempt has one request for each node that gets a part of it.
+"""
+
+import functools
 import math
 import threading
 import time
 from collections.abc import Callable, Sequence
 
 from ._codec import Receipt, decode_results, encode_batch
-from ._errors import RequestError, TransportError
+from ._errors import OutcomeUnknown, RequestError, TransportError
 from ._failures import FirstFailure
 from ._options import ProducerOptions
 from ._records import Fields, Outcome, Recipient, Record, Records
+from ._routes import Router
 from ._senders import Senders
-from ._transport import FAILOVER_STATUSES, Transport, backoff
+from ._transport import FAILOVER_STATUSES, Node, Transport, backoff
+from ._writer import WriterLane
 
 #: An attempt just before the delivery timeout still gets this long.
 ATTEMPT_SECONDS_MIN = 1.0
+
+#: What an attempt did with a message. None if its request was too large, and has to be halved.
+Result = Receipt | RequestError | None
 
 
 class _Resolving(threading.local):
@@ -32,19 +42,25 @@ class Lane:
     def __init__(
         self,
         transport: Transport,
+        router: Router,
         senders: Senders,
+        writer: WriterLane,
         options: ProducerOptions,
         lock: threading.RLock,
         on_done: Callable[[int, int], None],
         first_failure: FirstFailure,
     ) -> None:
         self._transport = transport
+        self._router = router
+        self._writer = writer
+        # The headers for every request of the current batch.
+        self._headers: dict[str, str] = {}
         self._options = options
         self._on_done = on_done
         self._first_failure = first_failure
         self._changed = threading.Condition(lock)
         self._queue = Records()
-        # The number of messages at the start of the queue that have had an attempt.
+        # The number of messages at the start of the queue that remain of the current batch.
         self._queued_retries = 0
         self._queued_bytes = 0
         self._first_in_flight = math.inf
@@ -107,7 +123,7 @@ class Lane:
         return record.queued_at + self._options.delivery_timeout
 
     def _step(self) -> bool:
-        """Handles one batch, and returns whether more messages are queued."""
+        """Makes one attempt, and returns whether more messages are queued."""
         with self._changed:
             batch, is_expired = self._take()
             if not batch:
@@ -122,7 +138,7 @@ class Lane:
             finished = batch
             outcomes = [record.failure("delivery timed out", self._last_error) for record in batch]
         else:
-            results = self._publish(batch)
+            results = self._attempt(batch)
             with self._changed:
                 if not self._in_flight:  # `abandon` has failed the batch.
                     return False
@@ -139,6 +155,8 @@ class Lane:
         for recipient, outcome in zip(finished.recipients(), outcomes, strict=True):
             if not isinstance(outcome, Receipt):
                 self._first_failure.record(outcome)
+                if isinstance(outcome, OutcomeUnknown):
+                    self._writer.retire()
             recipient.resolve(outcome)
         resolving.lane = None
         self._finished = Records()
@@ -172,9 +190,13 @@ class Lane:
     def _take_batch(self) -> Records:
         # New messages never join a retry, where they could overtake a refused one of their key.
         if self._queued_retries:
-            messages_max = min(self._queued_retries, self._retry_messages_max)
-        else:
-            messages_max = self._retry_messages_max = self._options.batch_messages
+            return self._dequeue_within(min(self._queued_retries, self._retry_messages_max))
+        self._retry_messages_max = self._options.batch_messages
+        batch = self._dequeue_within(self._options.batch_messages)
+        self._headers = self._writer.begin_batch(has_resend=batch.has_resend())
+        return batch
+
+    def _dequeue_within(self, messages_max: int) -> Records:
         count = self._queue.count_within(messages_max, self._options.batch_bytes)
         # A message that is larger than a batch goes alone.
         return self._dequeue(max(count, 1))
@@ -183,45 +205,67 @@ class Lane:
         self._queued_retries = max(self._queued_retries - count, 0)
         return self._queue.take(count)
 
-    def _publish(self, batch: Records) -> list[Receipt | RequestError] | None:
-        """Returns one result per message, or None if the batch has to be split."""
+    def _attempt(self, batch: Records) -> list[Result]:
+        """Sends each node its part, waits for all of them, and returns one result per message."""
+        parts = self._router.split(batch)
+        if len(parts) == 1:
+            (node,) = parts
+            return self._publish(node, batch)
+        requests = [
+            functools.partial(self._publish, node, batch.select(indexes))
+            for node, indexes in parts.items()
+        ]
+        responses = self._senders.run_all(requests)
+        results: list[Result] = [None] * len(batch)
+        for indexes, response in zip(parts.values(), responses, strict=True):
+            for index, result in zip(indexes, response, strict=True):
+                results[index] = result
+        return results
+
+    def _publish(self, node: Node, part: Records) -> list[Result]:
+        """Makes one request, and returns one result per message."""
         transport = self._transport
-        node = self._transport.node
-        remaining = self._deadline(batch.first()) - time.monotonic()
+        remaining = self._deadline(part.first()) - time.monotonic()
         timeout = min(transport.timeout, max(remaining, ATTEMPT_SECONDS_MIN))
         try:
-            body = encode_batch(batch.heads(), batch.payloads())
-            response = transport.send(node, "POST", "/publish/batch", body, timeout, is_binary=True)
-            results = decode_results(response, len(batch))
+            body = encode_batch(part.heads(), part.payloads())
+            response = transport.send(
+                node, "POST", "/publish/batch", body, timeout, self._headers, is_binary=True
+            )
+            results = decode_results(response, len(part))
         except RequestError as error:
             if isinstance(error, TransportError):
                 transport.fail_over(node)
-            return None if error.status == 413 and len(batch) > 1 else [error] * len(batch)
+            if error.status == 413 and len(part) > 1:
+                return [None] * len(part)
+            return [error] * len(part)
         except Exception as cause:  # noqa: BLE001 - every future must be resolved.
             unexpected = TransportError(f"unexpected {type(cause).__name__} while publishing")
             unexpected.is_ambiguous = True
-            return [unexpected] * len(batch)
+            return [unexpected] * len(part)
         if all(not isinstance(r, Receipt) and r.status in FAILOVER_STATUSES for r in results):
             transport.fail_over(node)
         return [*results]
 
     def _handle_results(
-        self, batch: Records, results: list[Receipt | RequestError] | None
+        self, batch: Records, results: list[Result]
     ) -> tuple[Records, Sequence[Outcome]]:
         """Queues the retries, and returns the other messages and their outcomes."""
-        if results is None:
-            self._retry_messages_max = len(batch) // 2
+        receipts = [result for result in results if isinstance(result, Receipt)]
+        if len(receipts) == len(batch):
+            self._last_error = None
+            self._failures = 0
+            return batch, receipts
+        if too_large := results.count(None):
+            self._retry_messages_max = too_large // 2
+        if too_large == len(batch):
             self._requeue(batch)
             return Records(), []
         self._last_error = None
-        receipts = [result for result in results if isinstance(result, Receipt)]
-        if len(receipts) == len(batch):
-            self._failures = 0
-            return batch, receipts
         return self._handle_failures(list(batch), results)
 
     def _handle_failures(
-        self, batch: list[Record], results: list[Receipt | RequestError]
+        self, batch: list[Record], results: list[Result]
     ) -> tuple[Records, Sequence[Outcome]]:
         finished = []
         outcomes: list[Outcome] = []
@@ -231,6 +275,9 @@ class Lane:
         stored = set()
         uncertain = set()
         for record, result in zip(reversed(batch), reversed(results), strict=True):
+            if result is None:
+                retries.append(record)
+                continue
             key = record.order_key
             if isinstance(result, Receipt):
                 stored.add(key)
@@ -252,8 +299,9 @@ class Lane:
                 self._last_error = result
             if result.is_ambiguous:
                 uncertain.add(key)
-        self._failures = self._failures + 1 if retries else 0
-        if retries or retry_after:
+        # A part that was only too large needs no backoff.
+        self._failures = self._failures + 1 if self._last_error else 0
+        if self._last_error or retry_after:
             self._not_before = time.monotonic() + backoff(self._failures, retry_after)
         self._requeue(Records(reversed(retries)))
         return Records(reversed(finished)), outcomes[::-1]

@@ -21,11 +21,16 @@ from ._lane import Lane, resolving
 from ._monitor import Monitor
 from ._options import ProducerOptions, deadline_after
 from ._records import OrderKey, Recipient
+from ._routes import Router
 from ._senders import Senders
 from ._transport import Transport
+from ._writer import WriterLane
 
 LANES = 4
 TRACE_HEADERS = ("traceparent", "tracestate")
+
+#: The fields `head`, `payload`, `topic`, `order_key` and `is_resend` of a `Record`.
+Encoded = tuple[bytes, bytes, str, OrderKey, bool]
 
 
 class Producer(ProcessLocal):
@@ -34,12 +39,14 @@ class Producer(ProcessLocal):
     def __init__(
         self,
         transport: Transport,
+        router: Router,
         senders: Senders,
         options: ProducerOptions,
         close_timeout: float,
         client_failures: ClientFailures,
     ) -> None:
         self._transport = transport
+        self._router = router
         self._senders = senders
         self._options = options
         self._close_timeout = close_timeout
@@ -52,12 +59,24 @@ class Producer(ProcessLocal):
         self._lock = lock = threading.RLock()
         self._changed = Monitor(lock)
         # With its parent's prefix, a child's messages would be dropped as duplicates.
-        self._id_format = os.urandom(12).hex().encode() + b"-%x"
+        name = os.urandom(12).hex()
+        self._id_prefix = f"{name}-".encode()
+        self._id_format = self._id_prefix + b"%x"
         self._id_numbers = itertools.count()
         self._sequence = self._buffered_messages = self._buffered_bytes = 0
         self._failure = FirstFailure(self._client_failures)
+        lane_numbers = itertools.count()
         self._lanes = [
-            Lane(self._transport, self._senders, self._options, lock, self._on_done, self._failure)
+            Lane(
+                self._transport,
+                self._router,
+                self._senders,
+                WriterLane(name, lane_numbers),
+                self._options,
+                lock,
+                self._on_done,
+                self._failure,
+            )
             for _ in range(LANES)
         ]
 
@@ -85,17 +104,15 @@ class Producer(ProcessLocal):
         if deliver_at is not None:
             delay = delay_until(deliver_at, delay)
         self._enter_process()
-        head, payload, order_key = self._encode(
-            topic, payload, key, headers, id, content_type, ttl, delay, priority
-        )
+        message = self._encode(topic, payload, key, headers, id, content_type, ttl, delay, priority)
         future = ReceiptFuture(self._pid)
         with self._lock:
-            is_queued = self._try_queue(head, payload, order_key, future) or self._changed.wait_for(
-                functools.partial(self._try_queue, head, payload, order_key, future),
+            is_queued = self._try_queue(message, future) or self._changed.wait_for(
+                functools.partial(self._try_queue, message, future),
                 self._options.delivery_timeout,
             )
         if not is_queued:
-            future.resolve(self._buffer_timeout(head))
+            future.resolve(self._buffer_timeout(message))
         return future
 
     def flush(self) -> None:
@@ -139,9 +156,10 @@ class Producer(ProcessLocal):
         if error := self._failure.take():
             raise error
 
-    def _buffer_timeout(self, head: bytes) -> NotStored:
+    def _buffer_timeout(self, message: Encoded) -> NotStored:
         """Returns the failure of a message that found no space, and keeps it for `flush`."""
         error = NotStored("the producer's buffer stayed full until the delivery timeout")
+        head, *_ = message
         error.id = decode_id(head)
         self._failure.record(error)
         return error
@@ -157,8 +175,8 @@ class Producer(ProcessLocal):
         ttl: float | None,
         delay: float | None,
         priority: int | None,
-    ) -> tuple[bytes, bytes, OrderKey]:
-        """Validates a message, and returns its head, its payload as sent, and its order key.
+    ) -> Encoded:
+        """Validates and encodes a message, and encrypts its payload if there is a keyring.
 
         The caller has called `_enter_process`.
         """
@@ -176,15 +194,16 @@ class Producer(ProcessLocal):
         head = encode_head(
             topic, id_bytes, len(payload), key_bytes, content_type, headers, delay, ttl, priority
         )
-        return head, payload, None if key_bytes is None else (topic, key_bytes)
+        order_key = None if key_bytes is None else (topic, key_bytes)
+        is_resend = id is not None and id_bytes.startswith(self._id_prefix)
+        return head, payload, topic, order_key, is_resend
 
-    def _try_queue(
-        self, head: bytes, payload: bytes, order_key: OrderKey, recipient: Recipient
-    ) -> bool:
+    def _try_queue(self, message: Encoded, recipient: Recipient) -> bool:
         """Queues the message if the buffer has space. The caller holds the lock."""
         if self._is_closed:
             raise ClosedError("the producer is closed")
         options = self._options
+        head, payload, topic, order_key, is_resend = message
         size = len(head) + len(payload)
         total_size = self._buffered_bytes + size
         # An empty buffer takes a message of any size.
@@ -202,7 +221,9 @@ class Producer(ProcessLocal):
             head,
             payload,
             size,
+            topic,
             order_key,
+            is_resend,
             recipient,
             self._sequence,
             time.monotonic(),

@@ -27,7 +27,10 @@ class Record(NamedTuple):
     payload: bytes
     #: The length of both.
     size: int
+    topic: str
     order_key: OrderKey
+    #: True if the application supplied an id that has the producer's own prefix.
+    is_resend: bool
     recipient: Recipient
     sequence: int
     queued_at: float
@@ -44,12 +47,15 @@ class Record(NamedTuple):
 
 
 #: A `Record` as a plain tuple, which is several times cheaper to create.
-Fields = tuple[bytes, bytes, int, OrderKey, Recipient, int, float, bool]
+Fields = tuple[bytes, bytes, int, str, OrderKey, bool, Recipient, int, float, bool]
 
 _WIDTH = len(Record._fields)
 _HEAD = Record._fields.index("head")
 _PAYLOAD = Record._fields.index("payload")
 _SIZE = Record._fields.index("size")
+_TOPIC = Record._fields.index("topic")
+_ORDER_KEY = Record._fields.index("order_key")
+_IS_RESEND = Record._fields.index("is_resend")
 _RECIPIENT = Record._fields.index("recipient")
 
 
@@ -81,6 +87,15 @@ class Records:
     def payloads(self) -> list[bytes]:
         return self._fields[self._start + _PAYLOAD :: _WIDTH]
 
+    def topics(self) -> list[str]:
+        return self._fields[self._start + _TOPIC :: _WIDTH]
+
+    def order_keys(self) -> list[OrderKey]:
+        return self._fields[self._start + _ORDER_KEY :: _WIDTH]
+
+    def has_resend(self) -> bool:
+        return any(self._fields[self._start + _IS_RESEND :: _WIDTH])
+
     def recipients(self) -> list[Recipient]:
         return self._fields[self._start + _RECIPIENT :: _WIDTH]
 
@@ -95,6 +110,14 @@ class Records:
         sizes = self._fields[self._start + _SIZE : end : _WIDTH]
         totals = list(itertools.accumulate(sizes))
         return bisect.bisect_right(totals, bytes_max)
+
+    def select(self, indexes: Iterable[int]) -> Records:
+        """Returns a copy of the records at `indexes`."""
+        selected = Records()
+        for index in indexes:
+            start = self._start + index * _WIDTH
+            selected._fields += self._fields[start : start + _WIDTH]
+        return selected
 
     def append(self, fields: Fields) -> int:
         """Adds a record, and returns the number of records."""

@@ -2,7 +2,8 @@
 
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 
 from ._fork import ProcessLocal
 
@@ -28,6 +29,19 @@ class Senders(ProcessLocal):
         except RuntimeError:  # The system has no thread left, or the interpreter is exiting.
             self._run()
 
+    def run_all[T](self, calls: Sequence[Callable[[], T]]) -> list[T]:
+        """Makes the calls concurrently, as far as there are threads, and returns their results.
+
+        The caller makes each call that no other thread has begun. If it only waited, steps that
+        occupy all threads would deadlock.
+        """
+        tasks = [_Task(call) for call in calls]
+        for task in tasks[1:]:
+            self.submit(task.step)
+        for task in tasks:
+            task.step()
+        return [task.future.result() for task in tasks]
+
     def _run(self) -> None:
         while True:
             with self._lock:
@@ -38,3 +52,20 @@ class Senders(ProcessLocal):
             if step():
                 with self._lock:
                     self._steps.append(step)
+
+
+class _Task[T]:
+    """A call that is made once, by the first thread that reaches it."""
+
+    def __init__(self, call: Callable[[], T]) -> None:
+        self._call = call
+        self._claim = threading.Lock()
+        self.future: Future[T] = Future()
+
+    def step(self) -> bool:
+        if self._claim.acquire(blocking=False):
+            try:
+                self.future.set_result(self._call())
+            except BaseException as error:  # noqa: BLE001 - `run_all` raises it.
+                self.future.set_exception(error)
+        return False

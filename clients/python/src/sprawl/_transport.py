@@ -4,6 +4,7 @@ import contextlib
 import email.utils
 import http.client
 import json
+import math
 import random
 import ssl
 import threading
@@ -15,7 +16,7 @@ from urllib.parse import quote, urlsplit
 from ._codec import MEDIA_TYPE
 from ._compression import Compression, Compressor, DecompressionError
 from ._credentials import Credentials
-from ._errors import ApiError, ClosedError, RequestError, api_error, transport_error
+from ._errors import ApiError, ClosedError, RequestError, TransportError, api_error, transport_error
 from ._fork import ProcessLocal
 from ._log import OutageLog
 
@@ -57,6 +58,8 @@ class Node:
         self.port = parts.port or (443 if self.is_tls else 80)
         self.prefix = quote(parts.path.rstrip("/"), safe="/%")
         self.is_untrusted = False
+        #: The time of the last node failure, after which routing avoids the node.
+        self.failed_at = -math.inf
         self.idle: list[tuple[http.client.HTTPConnection, float]] = []
 
 
@@ -72,12 +75,12 @@ class Transport(ProcessLocal):
         retry_timeout: float,
         compression: Compression | None,
     ) -> None:
-        self._nodes = [Node(url) for url in urls]
-        if not self._nodes:
+        self.nodes = [Node(url) for url in urls]
+        if not self.nodes:
             raise ValueError("at least one node URL is required")
-        if tls and not all(node.is_tls for node in self._nodes):
+        if tls and not all(node.is_tls for node in self.nodes):
             raise ValueError("certificates are set, but a node URL does not start with https://")
-        if not tls and any(node.is_tls for node in self._nodes):
+        if not tls and any(node.is_tls for node in self.nodes):
             tls = ssl.create_default_context()
         self._credentials = credentials
         self._compressor = Compressor(compression)
@@ -86,7 +89,7 @@ class Transport(ProcessLocal):
         self.retry_timeout = retry_timeout
         self.publish_outages = OutageLog("publishing")
         self._is_closed = False
-        self.node = self._nodes[0]
+        self.node = self.nodes[0]
         self._enter_process()
 
     def _reset(self) -> None:
@@ -128,7 +131,7 @@ class Transport(ProcessLocal):
                 pause = backoff(failures, error.retry_after)
                 is_late = time.monotonic() + pause > deadline
                 # Slow failures must not use up the time before every node has had an attempt.
-                has_untried_node = failures < len(self._nodes) and not error.retry_after
+                has_untried_node = failures < len(self.nodes) and not error.retry_after
                 if not error.is_retriable or (is_late and not has_untried_node):
                     raise
             time.sleep(pause)
@@ -143,6 +146,7 @@ class Transport(ProcessLocal):
         headers: Mapping[str, str] | None = None,
         *,
         is_binary: bool = False,
+        may_fail_over: bool = True,
     ) -> bytes:
         """Makes one attempt, and returns the body of a 2xx response."""
         self._enter_process()
@@ -155,7 +159,16 @@ class Transport(ProcessLocal):
 
         def exchange(token: str | None) -> bytes:
             authorization = {"Authorization": f"Bearer {token}"} if token else {}
-            return self._exchange(node, method, path, body, timeout, {**headers, **authorization})
+            all_headers = {**headers, **authorization}
+            try:
+                return self._exchange(node, method, path, body, timeout, all_headers)
+            except RequestError as error:
+                if isinstance(error, TransportError) or error.status in FAILOVER_STATUSES:
+                    if may_fail_over:
+                        self.fail_over(node)
+                    else:
+                        node.failed_at = time.monotonic()
+                raise
 
         token = self._credentials.token()
         try:
@@ -188,7 +201,6 @@ class Transport(ProcessLocal):
             content = self._compressor.decode_response(content, coding, RESPONSE_BYTES_MAX)
         except (OSError, http.client.HTTPException, DecompressionError) as error:
             connection.close()
-            self.fail_over(node)
             # In TLS 1.3, the node's verdict on the client's certificate follows the handshake.
             if _is_certificate_error(error):
                 raise self._connect_error(node, error) from error
@@ -200,14 +212,14 @@ class Transport(ProcessLocal):
             self._release(node, connection)
             return content
         connection.close()
-        if response.status in FAILOVER_STATUSES:
-            self.fail_over(node)
         raise _problem(response, content)
 
     def fail_over(self, failed: Node) -> None:
+        """Notes a node failure, and selects the next node if the failed one is the current one."""
+        failed.failed_at = time.monotonic()
         with self._lock:
             if self.node is failed:
-                self.node = self._nodes[(self._nodes.index(failed) + 1) % len(self._nodes)]
+                self.node = self.nodes[(self.nodes.index(failed) + 1) % len(self.nodes)]
 
     def check_open(self) -> None:
         if self._is_closed:
@@ -220,7 +232,7 @@ class Transport(ProcessLocal):
             self._close_idle()
 
     def _close_idle(self) -> None:
-        for node in self._nodes:
+        for node in self.nodes:
             while node.idle:
                 node.idle.pop()[0].close()
 
@@ -245,7 +257,6 @@ class Transport(ProcessLocal):
             connection.connect()
         except OSError as cause:
             connection.close()
-            self.fail_over(node)
             raise self._connect_error(node, cause) from cause
         return connection
 
@@ -253,7 +264,7 @@ class Transport(ProcessLocal):
         node.is_untrusted = _is_certificate_error(cause)
         reason = f"certificate rejected: {cause}" if node.is_untrusted else cause
         error = transport_error(f"cannot connect to {node.name}: {reason}", is_ambiguous=False)
-        error.is_retriable = not all(other.is_untrusted for other in self._nodes)
+        error.is_retriable = not all(other.is_untrusted for other in self.nodes)
         return error
 
     def _release(self, node: Node, connection: http.client.HTTPConnection) -> None:
