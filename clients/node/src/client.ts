@@ -2,23 +2,26 @@ import { Consumer, type ConsumerOptions } from "./consumer.js";
 import { ApiError, CloseError } from "./errors.js";
 import { inRange, TIMER_MS_MAX } from "./limits.js";
 import { Producer, type ProducerOptions, type ProducerOwner } from "./producer.js";
+import { Router } from "./routes.js";
 import * as subscriptions from "./subscriptions.js";
 import type { TopicConfig, TopicDescription, TopicSettings, TopicSummary } from "./topics.js";
-import { Transport, type ClientOptions } from "./transport.js";
+import { topicPath, Transport, type ClientOptions } from "./transport.js";
 
 /** A connection to a cluster: administers topics, and creates producers and consumers. */
 export class Client {
   readonly #transport: Transport;
+  readonly #router: Router;
   readonly #producers: ProducerOwner = { busy: new Set(), unreported: new Set(), isClosed: false };
   readonly #consumers = new Set<Consumer>();
 
   constructor(options: ClientOptions) {
     this.#transport = new Transport(options);
+    this.#router = new Router(this.#transport);
   }
 
   producer(options: ProducerOptions = {}): Producer {
     this.#transport.checkOpen();
-    return new Producer(this.#transport, options, this.#producers);
+    return new Producer(this.#transport, this.#router, options, this.#producers);
   }
 
   /** Creates or resumes a subscription, or joins a consumer group. */
@@ -108,9 +111,4 @@ export class Client {
     if (late[0]) throw new CloseError(sum("unsent"), sum("unsettled"), late[0].cause);
     if (errors.length > 0) throw errors[0];
   }
-}
-
-function topicPath(name: string): string {
-  if (typeof name !== "string" || /^\.*$/.test(name)) throw new TypeError("invalid topic name");
-  return `/topics/${encodeURIComponent(name)}`;
 }

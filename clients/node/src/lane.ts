@@ -8,7 +8,9 @@ import {
   TokenError,
 } from "./errors.js";
 import { backoffMs, toError } from "./limits.js";
+import type { Routable, Router } from "./routes.js";
 import type { Transport } from "./transport.js";
+import type { WriterLane } from "./writer.js";
 
 /** The least time that an attempt gets, even if a message in it is about to time out. */
 const ATTEMPT_MS_MIN = 1_000;
@@ -21,8 +23,9 @@ export interface LaneSettings {
 }
 
 /** An encoded message that has no final result yet. */
-export interface Pending {
-  id: string;
+export interface Pending extends Routable {
+  /** True if the application supplied an id that has the producer's own prefix. */
+  isResend: boolean;
   /** The topic and key, if the message has a key. */
   orderKey: string | undefined;
   item: Buffer;
@@ -36,11 +39,35 @@ export interface Pending {
   reject: (error: Error) => void;
 }
 
-/** A queue of messages that are published in order, with one request at a time. */
+/** One request of an attempt, after its end. */
+interface Part {
+  node: number;
+  messages: Pending[];
+  /** An outcome for each message, or the error of the whole request. */
+  outcomes: (Published | Error)[] | Error;
+}
+
+/** The messages of a part that need another attempt. */
+interface Retries {
+  retries: Pending[];
+  delayMs: number;
+  /** The last error that a retry may overcome. */
+  lastError: Error | undefined;
+}
+
+/**
+ * A queue of messages that are published in order, with one batch at a time. A batch keeps its
+ * number until each of its messages has an outcome. That can take several attempts, and an attempt
+ * has one request for each node that gets a part of it.
+ */
 export class Lane {
   /** Includes the batch in flight, which is at the front. */
   #queue: Pending[] = [];
   #bytes = 0;
+  /** The number of messages at the front of the queue that remain of the current batch. */
+  #batchRemaining = 0;
+  /** The headers for every request of the current batch. */
+  #headers: Record<string, string> = {};
   /** Calls of `flush` in order, each with the sequence number of the last message it awaits. */
   #flushes: { sequence: number; resolve: () => void }[] = [];
   /** The batch size in effect, which is halved by a 413 and recovers gradually. */
@@ -54,6 +81,8 @@ export class Lane {
 
   constructor(
     private readonly transport: Transport,
+    private readonly router: Router,
+    private readonly writer: WriterLane,
     private readonly settings: LaneSettings,
     private readonly onDone: (message: Pending, error?: PublishError) => void,
   ) {
@@ -127,62 +156,95 @@ export class Lane {
   }
 
   async #send(remainingMs: number): Promise<void> {
-    const batch = (this.#inFlight = this.#nextBatch());
-    const node = this.transport.current;
-    const outcomes = await this.#publish(batch, remainingMs);
+    const attempt = (this.#inFlight = this.#nextAttempt());
+    const requests = [...this.router.split(attempt)].map(([node, messages]) =>
+      this.#publish(node, messages, remainingMs),
+    );
+    const parts = await Promise.all(requests);
     if (this.#abandoned.signal.aborted) return;
-    if (outcomes instanceof ApiError && outcomes.status === 413 && batch.length > 1) {
-      this.#batchMessages = Math.ceil(batch.length / 2);
-    } else {
-      const retries = this.#resolve(batch, outcomes);
-      this.#queue = retries.concat(this.#queue.slice(batch.length));
-      if (this.#lastError) this.transport.publishOutages.failed(this.#lastError);
-      else if (Array.isArray(outcomes)) this.transport.publishOutages.succeeded();
-      if (this.#lastError instanceof ApiError && this.#lastError.status >= 502) {
-        this.transport.failOver(node);
-      }
-    }
+    const tooLarge = parts.filter(mustBeHalved).flatMap((part) => part.messages);
+    const others = parts.filter((part) => !mustBeHalved(part));
+    const failed = others.length > 0 ? this.#resolve(others) : [];
+    if (tooLarge.length > 0) this.#batchMessages = Math.ceil(tooLarge.length / 2);
+    const unfinished = new Set([...tooLarge, ...failed]);
+    const retries = attempt.filter((message) => unfinished.has(message));
+    this.#queue = retries.concat(this.#queue.slice(attempt.length));
     this.#inFlight = [];
     this.#schedule();
   }
 
-  #nextBatch(): Pending[] {
-    const batch: Pending[] = [];
-    let bytes = 0;
-    for (const message of this.#queue) {
-      bytes += message.item.length;
-      if (batch.length > 0 && bytes > this.settings.batchBytes) break;
-      if (batch.push(message) === this.#batchMessages) break;
+  /** Returns messages that remain of the current batch, or else begins the next batch. */
+  #nextAttempt(): Pending[] {
+    if (this.#batchRemaining > 0) {
+      return this.#peek(Math.min(this.#batchRemaining, this.#batchMessages));
     }
+    const batch = this.#peek(this.#batchMessages);
+    this.#batchRemaining = batch.length;
+    this.#headers = this.writer.beginBatch({ hasResend: batch.some((one) => one.isResend) });
     return batch;
   }
 
-  /** Returns an outcome for each message, or the error of the whole request. */
-  async #publish(batch: Pending[], remainingMs: number): Promise<(Published | Error)[] | Error> {
-    const { signal } = this.#abandoned;
+  /** Returns the messages at the front of the queue that fit into one request. */
+  #peek(messagesMax: number): Pending[] {
+    const messages: Pending[] = [];
+    let bytes = 0;
+    for (const message of this.#queue) {
+      bytes += message.item.length;
+      if (messages.length > 0 && bytes > this.settings.batchBytes) break;
+      if (messages.push(message) === messagesMax) break;
+    }
+    return messages;
+  }
+
+  async #publish(node: number, messages: Pending[], remainingMs: number): Promise<Part> {
     const allowedMs = Math.max(remainingMs, ATTEMPT_MS_MIN);
-    const timeoutMs = Math.min(this.transport.requestTimeoutMs, allowedMs);
     try {
-      const body = encodeBatch(batch.map((message) => message.item));
       const results = await this.transport.attempt(
-        { method: "POST", path: "/publish/batch", body, binary: true, timeoutMs, signal },
-        (response) => decodeResults(response, batch.length),
+        {
+          method: "POST",
+          path: "/publish/batch",
+          node,
+          headers: this.#headers,
+          body: encodeBatch(messages.map((message) => message.item)),
+          binary: true,
+          timeoutMs: Math.min(this.transport.requestTimeoutMs, allowedMs),
+          signal: this.#abandoned.signal,
+        },
+        (response) => decodeResults(response, messages.length),
       );
-      return results.map((result) => ("status" in result ? new ApiError(result) : result));
+      const outcomes = results.map((one) => ("status" in one ? new ApiError(one) : one));
+      return { node, messages, outcomes };
     } catch (error) {
-      return toError(error);
+      return { node, messages, outcomes: toError(error) };
     }
   }
 
-  /** Completes the messages that have a final result, and returns the others in order. */
-  #resolve(batch: Pending[], outcomes: (Published | Error)[] | Error): Pending[] {
+  /** Completes the messages that have a final result, sets the backoff, and returns the others. */
+  #resolve(parts: Part[]): Pending[] {
+    const resolved = parts.map((part) => this.#resolvePart(part));
+    const delayMs = Math.max(...resolved.map((part) => part.delayMs));
+    this.#lastError = resolved.findLast((part) => part.lastError)?.lastError;
+    this.#retryAt = performance.now() + delayMs;
+    this.#failures = delayMs > 0 ? this.#failures + 1 : 0;
+    if (delayMs === 0) {
+      const grown = Math.ceil(this.#batchMessages * 1.05);
+      this.#batchMessages = Math.min(grown, this.settings.batchMessages);
+    }
+    const { publishOutages } = this.transport;
+    if (this.#lastError) publishOutages.failed(this.#lastError);
+    else if (parts.some((part) => Array.isArray(part.outcomes))) publishOutages.succeeded();
+    return resolved.flatMap((part) => part.retries);
+  }
+
+  /** Key order can be judged for each part, because no other part has messages of its keys. */
+  #resolvePart({ node, messages, outcomes }: Part): Retries {
     const outcomeAt = (index: number) =>
       outcomes instanceof Error ? outcomes : (outcomes[index] as Published | Error);
-    const overtaken = findOvertaken(batch, outcomeAt);
+    const overtaken = findOvertaken(messages, outcomeAt);
     const retries: Pending[] = [];
     let delayMs = 0;
-    this.#lastError = undefined;
-    for (const [index, message] of batch.entries()) {
+    let lastError: Error | undefined;
+    for (const [index, message] of messages.entries()) {
       const outcome = outcomeAt(index);
       if (!(outcome instanceof Error)) {
         message.resolve(outcome);
@@ -195,32 +257,37 @@ export class Lane {
         this.#fail(message, "the publish failed", outcome);
         continue;
       }
-      this.#lastError = outcome;
+      lastError = outcome;
       delayMs = Math.max(delayMs, backoffMs(this.#failures + 1, outcome));
       if (overtaken.has(message)) this.#fail(message, "a retry would reorder its key", outcome);
       else retries.push(message);
     }
-    this.#retryAt = performance.now() + delayMs;
-    this.#failures = delayMs > 0 ? this.#failures + 1 : 0;
-    if (delayMs === 0) {
-      const grown = Math.ceil(this.#batchMessages * 1.05);
-      this.#batchMessages = Math.min(grown, this.settings.batchMessages);
+    // The transport has already handled the failure of a whole request.
+    if (Array.isArray(outcomes) && lastError instanceof ApiError && lastError.status >= 502) {
+      this.transport.failOver(node);
     }
-    return retries;
+    return { retries, delayMs, lastError };
   }
 
   #fail(message: Pending, reason: string, cause: Error | undefined): void {
     const error = message.isAmbiguous
       ? new OutcomeUnknownError(message.id, `message may be stored; ${reason}`, cause)
       : new NotStoredError(message.id, `message not stored; ${reason}`, cause);
+    if (message.isAmbiguous) this.writer.retire();
     message.reject(error);
     this.#finish(message, error);
   }
 
   #finish(message: Pending, error?: PublishError): void {
+    // Messages behind the current batch finish only after all of it.
+    if (this.#batchRemaining > 0) this.#batchRemaining--;
     this.#bytes -= message.item.length;
     this.onDone(message, error);
   }
+}
+
+function mustBeHalved({ messages, outcomes }: Part): boolean {
+  return outcomes instanceof ApiError && outcomes.status === 413 && messages.length > 1;
 }
 
 function mayBeStored(error: Error): boolean {

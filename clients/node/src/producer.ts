@@ -12,7 +12,9 @@ import { FirstFailure } from "./failures.js";
 import { checkKeyring, type Keyring } from "./keyring.js";
 import { Lane, type LaneSettings, type Pending } from "./lane.js";
 import { inRange, TIMER_MS_MAX, toError, within } from "./limits.js";
+import type { Router } from "./routes.js";
 import type { Transport } from "./transport.js";
+import { WriterLane } from "./writer.js";
 
 const MIB = 1024 * 1024;
 const LANES = 4;
@@ -74,7 +76,8 @@ export class Producer {
   readonly #transport: Transport;
   readonly #owner: ProducerOwner;
   readonly #failure: FirstFailure;
-  readonly #idPrefix = randomBytes(12).toString("hex");
+  readonly #name = randomBytes(12).toString("hex");
+  readonly #idPrefix = `${this.#name}-`;
   #sequence = 0;
   #bufferedBytes = 0;
   #room: PromiseWithResolvers<void> | undefined;
@@ -83,7 +86,12 @@ export class Producer {
   #isClosed = false;
 
   /** Use `Client.producer`. */
-  constructor(transport: Transport, options: ProducerOptions, owner: ProducerOwner) {
+  constructor(
+    transport: Transport,
+    router: Router,
+    options: ProducerOptions,
+    owner: ProducerOwner,
+  ) {
     const { lingerMs = 5, batchMessages = 1_000, batchBytes = MIB } = options;
     const { bufferBytes = 64 * MIB, deliveryTimeoutMs: timeoutMs = 60_000 } = options;
     this.#settings = {
@@ -99,7 +107,11 @@ export class Producer {
     this.#owner = owner;
     this.#failure = new FirstFailure(owner.unreported);
     const release = (message: Pending, error?: PublishError) => this.#release(message, error);
-    this.#lanes = Array.from({ length: LANES }, () => new Lane(transport, this.#settings, release));
+    let laneNumber = 0;
+    this.#lanes = Array.from({ length: LANES }, () => {
+      const writer = new WriterLane(this.#name, () => laneNumber++);
+      return new Lane(transport, router, writer, this.#settings, release);
+    });
   }
 
   /**
@@ -109,7 +121,7 @@ export class Producer {
    */
   send(topic: string, payload: Payload, options: SendOptions = {}): Promise<Published> {
     const sequence = this.#sequence++;
-    const id = options.id ?? `${this.#idPrefix}-${sequence.toString(36)}`;
+    const id = options.id ?? `${this.#idPrefix}${sequence.toString(36)}`;
     let item: Buffer;
     try {
       if (this.#isClosed || this.#owner.isClosed) throw new ClosedError("the producer is closed");
@@ -128,7 +140,10 @@ export class Producer {
     const lane = orderKey === undefined ? this.#keylessLane(item) : this.#keyedLane(orderKey);
     return new Promise((resolve, reject) => {
       lane.push({
+        topic,
+        key: options.key,
         id,
+        isResend: options.id?.startsWith(this.#idPrefix) ?? false,
         orderKey,
         item,
         sequence,

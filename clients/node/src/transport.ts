@@ -17,7 +17,10 @@ const IDLE_CONNECTION_MS = 15_000;
 const RESPONSE_BYTES_MAX = 256 * 1024 * 1024;
 
 export interface ClientOptions {
-  /** Node URLs, such as `http://127.0.0.1:9070`. They are tried in order. */
+  /**
+   * Node URLs, such as `http://127.0.0.1:9070`. They are tried in order, but a producer
+   * prefers the leader of a message's partition.
+   */
   nodes: readonly string[];
   /** Bearer token. */
   token?: string | undefined;
@@ -52,6 +55,10 @@ export interface Call {
   /** Requests a binary response. */
   binary?: boolean;
   headers?: Record<string, string>;
+  /** The index of the node to ask. Default: the current one. */
+  node?: number;
+  /** The request neither selects another node when it fails, nor keeps the process alive. */
+  isBackground?: boolean;
   timeoutMs?: number;
   retryTimeoutMs?: number;
   signal?: AbortSignal;
@@ -79,6 +86,7 @@ export class Transport {
   readonly #compressor: Compressor;
   /** The nodes whose last attempt ended with a certificate error. */
   readonly #untrusted = new Set<number>();
+  readonly #failedAt = new Map<number, number>();
   readonly #http = new http.Agent({ keepAlive: true, timeout: IDLE_CONNECTION_MS });
   readonly #https: https.Agent;
   #current = 0;
@@ -112,7 +120,7 @@ export class Transport {
   /** Sends one attempt and decodes its response. A node's failure selects the next node. */
   async attempt<T>(call: Call, decode: (body: Buffer) => T): Promise<T> {
     this.checkOpen();
-    const index = this.#current;
+    const index = call.node ?? this.#current;
     try {
       const content = await this.#compressor.encodeRequest(serialize(call.body));
       const [node, token] = [this.#nodes[index] as URL, await this.#credentials.token()];
@@ -127,7 +135,10 @@ export class Transport {
       else this.#untrusted.delete(index);
       const isNodeFailure =
         isTransient(error) && !(error instanceof ApiError && error.status < 500);
-      if (isNodeFailure && !call.signal?.aborted) this.failOver(index);
+      if (isNodeFailure && !call.signal?.aborted) {
+        if (call.isBackground) this.#failedAt.set(index, performance.now());
+        else this.failOver(index);
+      }
       throw error;
     }
   }
@@ -167,13 +178,23 @@ export class Transport {
     });
   }
 
-  /** The index of the node that receives the next attempt. */
+  /** The index of the node that receives the next attempt, unless that names another. */
   get current(): number {
     return this.#current;
   }
 
-  /** Selects the node after `failed`, unless a concurrent request has already moved on. */
+  get nodeCount(): number {
+    return this.#nodes.length;
+  }
+
+  /** Returns the time of a node's last failure, after which routing avoids it. */
+  failedAt(node: number): number {
+    return this.#failedAt.get(node) ?? -Infinity;
+  }
+
+  /** Notes a node failure, and selects the next node if the failed one is the current one. */
   failOver(failed: number): void {
+    this.#failedAt.set(failed, performance.now());
     if (this.#current === failed) this.#current = (failed + 1) % this.#nodes.length;
   }
 
@@ -210,7 +231,7 @@ export class Transport {
       },
     });
     const timeoutMs = call.timeoutMs ?? this.requestTimeoutMs;
-    const reply = await complete(request, content.body, node, timeoutMs);
+    const reply = await complete(request, content.body, node, timeoutMs, call.isBackground);
     const body = await this.#compressor.decodeResponse(
       reply.body,
       reply.contentEncoding,
@@ -218,6 +239,11 @@ export class Transport {
     );
     return { ...reply, body };
   }
+}
+
+export function topicPath(name: string): string {
+  if (typeof name !== "string" || /^\.*$/.test(name)) throw new TypeError("invalid topic name");
+  return `/topics/${encodeURIComponent(name)}`;
 }
 
 function serialize(body: Call["body"]): Buffer | undefined {
@@ -242,6 +268,7 @@ function complete(
   body: Buffer | undefined,
   node: URL,
   timeoutMs: number,
+  isBackground = false,
 ): Promise<Reply> {
   return new Promise((resolve, reject) => {
     let phase: ConnectionError["phase"] = "connect";
@@ -256,8 +283,11 @@ function complete(
       request.destroy();
     };
     const timer = setTimeout(() => fail(new Error(`no response in ${timeoutMs} ms`)), timeoutMs);
+    if (isBackground) timer.unref();
     request.on("error", fail);
     request.on("socket", (socket: Socket) => {
+      // The agent references the socket again when it reuses it.
+      if (isBackground) socket.unref();
       const event = socket instanceof TLSSocket ? "secureConnect" : "connect";
       if (request.reusedSocket || !socket.connecting) phase = "request";
       else socket.once(event, () => (phase = "request"));

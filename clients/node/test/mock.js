@@ -71,9 +71,13 @@ function decodePublish(body) {
   });
 }
 
-/** Starts a server that records requests, and answers with `respond(request, index)`. */
-export async function mockNode(t, respond) {
+/**
+ * Starts a server that records requests, and answers with `respond(request, index)`. Lookups of
+ * routes are recorded apart, and go to `respondToLookup`. By default they get 404, as from 0.3.0.
+ */
+export async function mockNode(t, respond, respondToLookup = () => problem(404)) {
   const requests = [];
+  const lookups = [];
   const server = http.createServer(async (incoming, response) => {
     const wire = Buffer.concat(await incoming.toArray());
     const { method, url, headers } = incoming;
@@ -82,7 +86,9 @@ export async function mockNode(t, respond) {
     const request = { method, url, headers, wire, at: performance.now() };
     if (url === "/publish/batch") request.messages = decodePublish(body);
     else if (body.length > 0) request.json = JSON.parse(body);
-    const reply = await respond(request, requests.push(request) - 1);
+    const reply = url.endsWith("/routes")
+      ? await respondToLookup(request, lookups.push(request) - 1)
+      : await respond(request, requests.push(request) - 1);
     if (reply === DROP) incoming.socket.destroy();
     if (reply === DROP || reply === HANG) return;
     response.writeHead(reply.status ?? 200, reply.headers);
@@ -91,7 +97,7 @@ export async function mockNode(t, respond) {
   await once(server.listen(0, "127.0.0.1"), "listening");
   t.after(() => server.close().closeAllConnections());
   const url = `http://127.0.0.1:${server.address().port}`;
-  return { url, requests, client: new Client({ nodes: [url] }) };
+  return { url, requests, lookups, client: new Client({ nodes: [url] }) };
 }
 
 /** Returns a URL that refuses connections. The client end of a connection keeps its port bound. */
