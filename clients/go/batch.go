@@ -2,6 +2,7 @@ package sprawl
 
 import (
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -16,6 +17,9 @@ type batch struct {
 	data     *[]byte // The encoded messages, without their flags and topics.
 	finished bool
 	progress condition
+
+	hasResend  bool // The application has supplied an id with the producer's own prefix.
+	hasUnknown bool // The application has been told that an outcome is unknown.
 }
 
 // entry is a message in a batch. Other goroutines read only its id, done and outcome.
@@ -41,6 +45,7 @@ func (b *batch) add(m *Message, sequence uint64) int {
 	*b.data, e.flags = appendFields(data, m)
 	e.end = len(*b.data)
 	b.entries = append(b.entries, e)
+	b.hasResend = b.hasResend || strings.HasPrefix(m.ID, b.producer.idPrefix)
 	return e.size()
 }
 
@@ -78,6 +83,7 @@ func (b *batch) fail(e *entry, cause error) {
 	p := b.producer
 	e.done = true
 	e.outcome.err = &PublishError{ID: e.messageID(p.idPrefix), Unknown: e.mayExist, Err: cause}
+	b.hasUnknown = b.hasUnknown || e.mayExist
 	p.buffered -= e.size()
 	if p.failure == nil {
 		p.failure = e.outcome.err

@@ -66,10 +66,12 @@ type Config struct {
 }
 
 // Client sends requests to one node at a time, and moves to the next after a connection error, a
-// timeout, or status 502, 503 or 504.
+// timeout, or status 502, 503 or 504. Producers send to a partition's leader if it is among the
+// nodes.
 type Client struct {
 	nodes          []string
 	current        atomic.Int32
+	nodeIDs        nodeIDs
 	token          tokenSource
 	transport      *http.Transport
 	compression    Compression
@@ -102,8 +104,9 @@ func NewClient(config Config) (*Client, error) {
 		return nil, err
 	}
 	return &Client{
-		nodes: nodes,
-		token: token,
+		nodes:   nodes,
+		nodeIDs: nodeIDs{nodes: make([]nodeID, len(nodes))},
+		token:   token,
 		transport: &http.Transport{
 			Proxy:               http.ProxyFromEnvironment,
 			DialContext:         (&net.Dialer{Timeout: connectTimeout}).DialContext,

@@ -177,6 +177,11 @@ func unavailable(status int) bool {
 	return status >= http.StatusBadGateway && status <= http.StatusGatewayTimeout
 }
 
+// nodeFailed reports whether the error of a request that was made calls for another node.
+func nodeFailed(err error) bool {
+	return err != nil && (status(err) == 0 || unavailable(status(err)))
+}
+
 // ambiguous reports whether the failed request may have taken effect.
 func ambiguous(err error) bool {
 	if errors.Is(err, ErrTokenProvider) {

@@ -6,14 +6,15 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 )
 
 // itemOverhead approximates the flags, lengths and generated id of an item in a request.
 const itemOverhead = 64
 
-// lane sends its batches in order, one request at a time, and finishes every message of a batch
-// before it starts the next. All messages of a key use one lane.
+// lane sends its batches in order, and finishes every message of a batch before it starts the
+// next. An attempt has one request per leader. All messages of a key use one lane.
 type lane struct {
 	producer *Producer
 
@@ -25,12 +26,18 @@ type lane struct {
 	work      condition
 
 	// The lane's goroutine owns these fields.
+	writer    writerLane
 	maxBytes  int // The request size, lowered by each 413.
 	failures  int
 	lastErr   error
 	notBefore time.Time
-	body      []byte
-	results   []result
+}
+
+// report is what a lane learns from the request of one part.
+type report struct {
+	oversized int   // The size of a request that must be halved, or zero.
+	err       error // The failure of the whole request.
+	backoff   error // The result of apply.
 }
 
 type orderingKey struct{ topic, key string }
@@ -84,6 +91,7 @@ func (l *lane) run(ctx context.Context) {
 		b := l.next(ctx)
 		l.deliver(ctx, b)
 		p.mutex.Lock()
+		l.writer.finish(b)
 		p.buffers.Put(b.data)
 		b.data, b.finished = nil, true
 		l.queue = slices.Delete(l.queue, 0, 1)
@@ -158,49 +166,92 @@ func (l *lane) expire(ctx context.Context, b *batch, pending []*entry) []*entry 
 	})
 }
 
-// send makes one request with a prefix of the pending messages.
+// send makes one attempt: it sends the parts of the pending messages concurrently, and waits for
+// all of them.
 func (l *lane) send(ctx context.Context, b *batch, pending []*entry) {
-	body, count := b.encode(l.body[:0], pending, l.maxBytes)
-	req := request{method: "POST", path: "/publish/batch", body: body, binary: true}
-	response, err := l.producer.client.attempt(ctx, req)
-	l.results = slices.Grow(l.results[:0], count)[:count]
-	if err == nil {
-		err = decodeResults(response, l.results)
+	parts := l.producer.router.split(pending)
+	reports := make([]report, len(parts))
+	var others sync.WaitGroup
+	for i := 1; i < len(parts); i++ {
+		others.Go(func() { reports[i] = l.sendPart(ctx, b, parts[i]) })
 	}
-	// After an error, net/http may still be reading the body, so it cannot be reused.
-	l.body = nil
-	if err == nil && len(body) <= l.maxBytes {
-		l.body = body
+	reports[0] = l.sendPart(ctx, b, parts[0])
+	others.Wait()
+
+	var err, backoff error
+	hasResults := false
+	for _, r := range reports {
+		if r.oversized > 0 {
+			l.maxBytes = min(l.maxBytes, r.oversized/2)
+			continue
+		}
+		hasResults = true
+		err = cmp.Or(err, r.err)
+		backoff = longerWait(backoff, r.backoff)
 	}
-	if count > 1 && errors.Is(err, ErrTooLarge) && !ambiguous(err) {
-		l.maxBytes = len(body) / 2
+	if !hasResults {
 		return
 	}
-	if err != nil {
-		for i := range l.results {
-			l.results[i] = result{err: err}
-		}
-	}
-	l.lastErr = l.apply(b, pending[:count])
-	l.producer.client.logOutage(ctx, cmp.Or(l.lastErr, err))
-	if l.lastErr == nil {
+	l.lastErr = backoff
+	l.producer.client.logOutage(ctx, cmp.Or(backoff, err))
+	if backoff == nil {
 		l.failures = 0
 		return
 	}
 	l.failures++
-	l.notBefore = time.Now().Add(retryDelay(l.failures, l.lastErr))
+	l.notBefore = time.Now().Add(retryDelay(l.failures, backoff))
+}
+
+// sendPart makes one request with a prefix of a part, and records its results. It does not change
+// the lane.
+func (l *lane) sendPart(ctx context.Context, b *batch, part part) report {
+	p := l.producer
+	buffer := p.buffers.Get().(*[]byte)
+	body, count := b.encode((*buffer)[:0], part.entries, l.maxBytes)
+	response, err := p.client.attemptAt(ctx, part.node, request{
+		method: "POST",
+		path:   "/publish/batch",
+		body:   body,
+		binary: true,
+		header: l.writer.header(b),
+	})
+	responded := err == nil
+	results := make([]result, count)
+	if responded {
+		err = decodeResults(response, results)
+	}
+	// After an error, net/http may still be reading the body, so it cannot be reused.
+	if err == nil && len(body) <= l.maxBytes {
+		*buffer = body
+		p.buffers.Put(buffer)
+	}
+	if count > 1 && errors.Is(err, ErrTooLarge) && !ambiguous(err) {
+		return report{oversized: len(body)}
+	}
+	if err != nil {
+		for i := range results {
+			results[i] = result{err: err}
+		}
+	}
+	// A former leader that is cut off from its cluster still responds, but stores nothing.
+	works := func(r result) bool { return !nodeFailed(r.err) }
+	if responded && part.node != currentNode && !slices.ContainsFunc(results, works) {
+		p.client.nodeIDs.forget(part.node)
+	}
+	return report{err: err, backoff: l.apply(b, part.entries[:count], results)}
 }
 
 // apply records the results of a request. If any call for a backoff, it returns the error with
 // the longest Retry-After.
-func (l *lane) apply(b *batch, sent []*entry) (backoff error) {
+func (l *lane) apply(b *batch, sent []*entry, results []result) (backoff error) {
 	b.producer.mutex.Lock()
 	defer b.producer.mutex.Unlock()
+	defer b.notify() // The other parts may take much longer.
 	var retries []*entry
 	for i, e := range sent {
-		err := l.results[i].err
+		err := results[i].err
 		if err == nil {
-			b.succeed(e, l.results[i].receipt)
+			b.succeed(e, results[i].receipt)
 			continue
 		}
 		e.mayExist, e.lastErr = e.mayExist || ambiguous(err), err
@@ -209,14 +260,20 @@ func (l *lane) apply(b *batch, sent []*entry) (backoff error) {
 			continue
 		}
 		retries = append(retries, e)
-		if backoff == nil || retryAfter(err) > retryAfter(backoff) {
-			backoff = err
-		}
+		backoff = longerWait(backoff, err)
 	}
 	if len(retries) > 0 {
 		failOvertaken(b, retries)
 	}
 	return backoff
+}
+
+// longerWait returns the error with the longer Retry-After. Either may be nil.
+func longerWait(first, second error) error {
+	if first == nil || retryAfter(second) > retryAfter(first) {
+		return second
+	}
+	return first
 }
 
 // failOvertaken fails the messages that a retry could store behind a later one of their key: if

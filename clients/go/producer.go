@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"hash/maphash"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -33,7 +34,8 @@ type ProducerConfig struct {
 	BatchBytes int
 	// BufferBytes is the size of the unfinished messages at which Send blocks. Default: 32 MiB.
 	BufferBytes int
-	// MaxInFlight is the number of concurrent requests. Default and maximum: 4.
+	// MaxInFlight is the number of concurrent batches, each with one request per leader. Default
+	// and maximum: 4.
 	MaxInFlight int
 	// DeliveryTimeout limits the time from Send to the result. Default: 60 s. Maximum: 100 s.
 	DeliveryTimeout time.Duration
@@ -46,14 +48,16 @@ type ProducerConfig struct {
 // Producer publishes messages in batches. It retries a message under the same id, and keeps the
 // messages of a topic and key in the order of the Send calls.
 type Producer struct {
-	client   *Client
-	config   ProducerConfig
-	idPrefix string
-	seed     maphash.Seed
-	running  context.Context // Ends at the deadline of Close.
-	abort    context.CancelFunc
-	workers  sync.WaitGroup
-	buffers  sync.Pool // *[]byte, for batch.data
+	client      *Client
+	config      ProducerConfig
+	idPrefix    string
+	seed        maphash.Seed
+	running     context.Context // Ends at the deadline of Close.
+	abort       context.CancelFunc
+	workers     sync.WaitGroup
+	buffers     sync.Pool // *[]byte, for batch.data and request bodies
+	router      router
+	writerLanes atomic.Uint64 // The last lane id of the Sprawl-Writer header.
 
 	mutex    sync.Mutex // Guards the fields below, the lanes' queues and the batches.
 	lanes    []*lane
@@ -72,8 +76,8 @@ type Future struct {
 	index int
 }
 
-// NewProducer returns a producer, which has goroutines only while it has messages. Call
-// [Producer.Close] to send its last messages.
+// NewProducer returns a producer, which has goroutines only while it has messages or looks up
+// routes. Call [Producer.Close] to send its last messages.
 func (c *Client) NewProducer(config ProducerConfig) (*Producer, error) {
 	config.Linger = cmp.Or(config.Linger, defaultLinger)
 	config.BatchMessages = cmp.Or(config.BatchMessages, defaultBatchMessages)
@@ -101,8 +105,10 @@ func (c *Client) NewProducer(config ProducerConfig) (*Producer, error) {
 		running: ctx, abort: abort,
 	}
 	p.buffers.New = func() any { return new([]byte) }
+	p.router = router{producer: p, topics: map[string]cachedRoutes{}}
 	for range config.MaxInFlight {
-		p.lanes = append(p.lanes, &lane{producer: p, maxBytes: config.BatchBytes})
+		l := &lane{producer: p, writer: newWriterLane(p), maxBytes: config.BatchBytes}
+		p.lanes = append(p.lanes, l)
 	}
 	return p, nil
 }
@@ -197,7 +203,10 @@ func (f Future) Wait(ctx context.Context) (Receipt, error) {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
 	for !f.batch.entries[f.index].done {
-		if err := f.batch.progress.wait(ctx, &p.mutex); err != nil {
+		err := f.batch.progress.wait(ctx, &p.mutex)
+		if err != nil && !f.batch.entries[f.index].done {
+			// The caller may resend the id, even if the producer then stores the message.
+			f.batch.hasUnknown = true
 			id := f.batch.entries[f.index].messageID(p.idPrefix)
 			return Receipt{}, &PublishError{ID: id, Unknown: true, Err: err}
 		}

@@ -22,6 +22,8 @@ const (
 	maxResponseBytes = 256 << 20
 	minBackoff       = 50 * time.Millisecond
 	maxBackoff       = 2 * time.Second
+	// currentNode stands for the node in use, in place of an index of Client.nodes.
+	currentNode = -1
 )
 
 type request struct {
@@ -30,39 +32,49 @@ type request struct {
 	binary       bool          // The body and the response are binary batches.
 	timeout      time.Duration // Replaces the client's request timeout.
 	header       http.Header
+	noFailover   bool // A failure neither moves the current node nor leads to another one.
 }
 
 // attempt sends a request to the current node once, and returns the body of a 2xx response.
 // It repeats the request only if a token or a certificate is rejected, which has no effect.
 func (c *Client) attempt(ctx context.Context, req request) ([]byte, error) {
+	return c.attemptAt(ctx, currentNode, req)
+}
+
+// attemptAt is like attempt, for a given node.
+func (c *Client) attemptAt(ctx context.Context, node int, req request) ([]byte, error) {
 	token, err := c.token(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
 	req = c.compression.encode(req)
-	body, err := c.send(ctx, token, req)
+	body, err := c.send(ctx, node, token, req)
 	if errors.Is(err, ErrUnauthenticated) {
 		if fresh, err := c.token(ctx, &token); err != nil {
 			return nil, err
 		} else if fresh != token {
-			return c.send(ctx, fresh, req)
+			return c.send(ctx, node, fresh, req)
 		}
 	}
 	return body, err
 }
 
 // send skips the nodes with a certificate error, and returns such an error only if all have one.
-func (c *Client) send(ctx context.Context, token string, req request) ([]byte, error) {
-	first := c.current.Load()
+func (c *Client) send(ctx context.Context, first int, token string, req request) ([]byte, error) {
+	if first == currentNode {
+		first = int(c.current.Load())
+	}
 	for index := first; ; {
 		body, err := c.exchange(ctx, c.nodes[index], token, req)
-		next := (index + 1) % int32(len(c.nodes))
-		healthy := err == nil || status(err) != 0 && !unavailable(status(err))
-		if !healthy && !errors.Is(ctx.Err(), context.Canceled) {
-			// Concurrent failures of one node advance the cursor once.
-			c.current.CompareAndSwap(index, next)
+		next := (index + 1) % len(c.nodes)
+		if nodeFailed(err) && !errors.Is(ctx.Err(), context.Canceled) {
+			c.nodeIDs.forget(index)
+			if !req.noFailover {
+				// Concurrent failures of one node advance the cursor once.
+				c.current.CompareAndSwap(int32(index), int32(next))
+			}
 		}
-		if next == first || !untrusted(err) {
+		if req.noFailover || next == first || !untrusted(err) {
 			return body, err
 		}
 		index = next
