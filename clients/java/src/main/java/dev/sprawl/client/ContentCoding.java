@@ -15,9 +15,10 @@ import java.util.zip.ZipException;
 
 /** Compresses requests and decompresses responses. */
 final class ContentCoding {
+  /** Limits a response, both as it is received and after decompression. */
+  static final int MAX_RESPONSE_BYTES = 256 << 20;
   private static final String GZIP = "gzip";
   private static final int MIN_COMPRESS_BYTES = 1024;
-  private static final int MAX_DECOMPRESSED_BYTES = 256 << 20;
   /** The most by which DEFLATE can shrink data. */
   private static final long MAX_GZIP_RATIO = 1032;
   private static final int BUFFER_BYTES = 8 << 10;
@@ -56,7 +57,7 @@ final class ContentCoding {
           "the response has Content-Encoding \"" + coding + "\", which was not requested", null);
     }
     try {
-      return decompress(body, MAX_DECOMPRESSED_BYTES);
+      return decompress(body, MAX_RESPONSE_BYTES);
     } catch (IOException e) {
       throw new SprawlException("cannot decompress the response: " + e, e);
     }

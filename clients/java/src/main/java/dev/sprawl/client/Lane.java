@@ -4,7 +4,7 @@ import java.nio.ByteBuffer;
 import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.ArrayList;
-import java.util.Collections;
+import java.util.Comparator;
 import java.util.Deque;
 import java.util.HashSet;
 import java.util.List;
@@ -13,7 +13,10 @@ import java.util.Set;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicLong;
 
-/** An ordered queue of messages. While it has any, a thread sends them one request at a time. */
+/**
+ * An ordered queue of messages. While it has any, a thread sends them in batches, and finishes
+ * every message of a batch before it starts the next. An attempt has one request per leader.
+ */
 final class Lane {
   /** Time by which the last attempt may outlast the delivery timeout. */
   private static final long LAST_ATTEMPT_GRACE_NANOS = TimeUnit.SECONDS.toNanos(5);
@@ -22,6 +25,7 @@ final class Lane {
   record Limits(int batchMessages, int batchBytes, long lingerNanos, long deliveryNanos) {}
 
   private final Transport transport;
+  private final Router router;
   private final Limits limits;
   private final BufferBudget budget;
   // Keeps a producer with queued messages reachable, so that closing its client flushes it.
@@ -41,13 +45,19 @@ final class Lane {
 
   // Used only by the lane's thread.
   private final Backoff backoff = new Backoff();
+  private final WriterLane writer;
+  // The queued messages with a lower sequence are the unfinished ones of the current batch.
+  private long batchEnd;
   private long byteLimit;
   private long retryAt = System.nanoTime();
   private Problem lastProblem;
   private ByteBuffer spareBody;
 
-  Lane(Producer owner, Transport transport, Limits limits, BufferBudget budget) {
+  Lane(Producer owner, Transport transport, Router router, WriterLane writer, Limits limits,
+      BufferBudget budget) {
     this.transport = transport;
+    this.router = router;
+    this.writer = writer;
     this.limits = limits;
     this.budget = budget;
     byteLimit = limits.batchBytes();
@@ -121,7 +131,10 @@ final class Lane {
     }
   }
 
-  /** Waits until a batch is due or has expired. Returns no messages once the lane is idle. */
+  /**
+   * Waits until messages are due or have expired, and returns them: more of the current batch if it
+   * is unfinished, or else a new batch. Returns no messages once the lane is idle.
+   */
   private synchronized List<PendingMessage> nextBatch() {
     if (queue.isEmpty()) {
       active = false;
@@ -136,10 +149,14 @@ final class Lane {
         Threads.LOG.log(System.Logger.Level.DEBUG, "ignored an interrupt of a producer thread");
       }
     }
+    boolean continued = queue.peekFirst().sequence < batchEnd;
     List<PendingMessage> batch = new ArrayList<>();
     long bytes = BatchWriter.HEADER_BYTES;
     while (!queue.isEmpty() && batch.size() < limits.batchMessages()) {
       PendingMessage next = queue.peekFirst();
+      if (continued && next.sequence >= batchEnd) {
+        break;
+      }
       bytes += next.encoded.length;
       if (!batch.isEmpty() && bytes > byteLimit) {
         break;
@@ -147,13 +164,17 @@ final class Lane {
       batch.add(queue.removeFirst());
       queuedBytes -= next.encoded.length;
     }
+    if (!continued) {
+      batchEnd = batch.getLast().sequence + 1;
+      writer.begin(batch);
+    }
     return batch;
   }
 
   private long nanosUntilDue() {
     PendingMessage first = queue.peekFirst();
     long now = System.nanoTime();
-    boolean urgent = closed || first.sequence < flushTarget || first.lastProblem != null
+    boolean urgent = closed || first.sequence < flushTarget || first.sequence < batchEnd
         || hasFullBatch() || budget.exhausted();
     long linger = urgent ? 0 : first.createdAt + limits.lingerNanos() - now;
     return Math.min(Math.max(linger, retryAt - now), timeLeft(first));
@@ -189,6 +210,7 @@ final class Lane {
       if (aborted) {
         unsent.incrementAndGet();
       }
+      writer.failed(message);
       message.fail((problem == null ? Problem.local("it was never sent", true, null) : problem)
           .because(aborted ? "the close timeout passed" : "the delivery timeout passed"));
     }
@@ -197,68 +219,72 @@ final class Lane {
 
   /** Makes one attempt, and returns the messages to retry. */
   private List<PendingMessage> send(List<PendingMessage> batch) {
-    Transport.Request request = BatchWriter.request(batch, spareBody);
-    spareBody = null;
+    List<PublishAttempt.Part> parts = split(batch);
     Duration timeout = Duration.ofNanos(Math.min(transport.requestTimeout().toNanos(),
         timeLeft(batch.getFirst()) + LAST_ATTEMPT_GRACE_NANOS));
-    Duration retryAfter = Duration.ZERO;
-    List<BatchReader.Outcome> outcomes;
-    try {
-      Transport.Response response = transport.attempt(request, timeout);
-      Problem problem = response.problem();
-      retryAfter = response.retryAfter();
-      if (problem == null) {
-        byteLimit = Math.min(limits.batchBytes(), byteLimit + byteLimit / 16 + 1);
-        outcomes = results(response, batch.size());
-        // Results prove that the body was sent. After a failure, HttpClient may still read it.
-        spareBody = request.body().capacity() <= limits.batchBytes() ? request.body() : null;
-      } else {
-        // A node that rejects a large body may reset the connection before its 413 is read.
-        boolean tooLarge = problem.status() == Problem.TOO_LARGE;
-        boolean reset = problem.status() == 0 && !problem.refused();
-        if (batch.size() > 1 && (tooLarge || reset)) {
-          long floor = tooLarge ? 1 : byteLimit / 4;
-          byteLimit = Math.max(floor, request.body().limit() / 2);
-          if (tooLarge && problem.refused()) {
-            return batch;
-          }
-        }
-        outcomes = Collections.nCopies(batch.size(), new BatchReader.Outcome(null, problem));
-      }
-    } catch (RuntimeException e) {
-      Problem problem = Problem.local(String.valueOf(e.getMessage()), false, e);
-      outcomes = Collections.nCopies(batch.size(), new BatchReader.Outcome(null, problem));
-    }
-    if (!aborted) {
-      transport.outage().record(outcomes.stream().map(BatchReader.Outcome::problem)
-          .filter(Objects::nonNull).findFirst().orElse(null));
-    }
-    return resolve(batch, outcomes, retryAfter);
-  }
-
-  private List<BatchReader.Outcome> results(Transport.Response response, int count) {
-    boolean nodeFailed = true;
-    try {
-      List<BatchReader.Outcome> outcomes = BatchReader.results(response.body(), count);
-      nodeFailed = outcomes.stream().allMatch(o -> o.problem() != null && o.problem().nodeFailed());
-      return outcomes;
-    } finally {
-      if (nodeFailed) {
-        transport.failOver(response.node());
-      }
-    }
-  }
-
-  /** Completes the messages that have a final outcome, and schedules the others. */
-  private List<PendingMessage> resolve(
-      List<PendingMessage> batch, List<BatchReader.Outcome> outcomes, Duration headerRetryAfter) {
-    boolean[] overtaken = overtaken(batch, outcomes);
+    PublishAttempt attempt = new PublishAttempt(transport, parts, timeout, () -> aborted);
+    List<PendingMessage> oversized = new ArrayList<>();
     List<PendingMessage> retries = new ArrayList<>();
-    Duration retryAfter = headerRetryAfter;
+    List<PublishAttempt.Answer> resolved = new ArrayList<>();
+    for (int left = parts.size(); left > 0; left--) {
+      PublishAttempt.Answer answer = attempt.next();
+      if (adaptSize(answer)) {
+        oversized.addAll(answer.part().messages());
+      } else {
+        retries.addAll(resolve(answer.part().messages(), answer.outcomes()));
+        resolved.add(answer);
+      }
+    }
+    if (!resolved.isEmpty()) {
+      schedule(resolved, retries);
+    }
+    retries.addAll(oversized);
+    retries.sort(Comparator.comparingLong(message -> message.sequence));
+    return retries;
+  }
+
+  private List<PublishAttempt.Part> split(List<PendingMessage> batch) {
+    List<PublishAttempt.Part> parts = new ArrayList<>();
+    router.split(batch).forEach((node, messages) -> {
+      Transport.Request request = writer.label(BatchWriter.request(messages, spareBody));
+      spareBody = null;
+      parts.add(new PublishAttempt.Part(node, messages, request));
+    });
+    return parts;
+  }
+
+  /** Adapts the size of requests to an answer, and returns whether only the size was refused. */
+  private boolean adaptSize(PublishAttempt.Answer answer) {
+    if (answer.response() == null) {
+      return false;
+    }
+    ByteBuffer body = answer.part().request().body();
+    Problem problem = answer.response().problem();
+    if (problem == null) {
+      byteLimit = Math.min(limits.batchBytes(), byteLimit + byteLimit / 16 + 1);
+      // Results prove that the body was sent. After a failure, HttpClient may still read it.
+      spareBody = body.capacity() <= limits.batchBytes() ? body : null;
+      return false;
+    }
+    // A node that rejects a large body may reset the connection before its 413 is read.
+    boolean tooLarge = problem.status() == Problem.TOO_LARGE;
+    boolean reset = problem.status() == 0 && !problem.refused();
+    if (answer.part().messages().size() > 1 && (tooLarge || reset)) {
+      long floor = tooLarge ? 1 : byteLimit / 4;
+      byteLimit = Math.max(floor, body.limit() / 2);
+      return tooLarge && problem.refused();
+    }
+    return false;
+  }
+
+  /** Completes the messages of a part that have a final outcome, and returns the others. */
+  private List<PendingMessage> resolve(
+      List<PendingMessage> part, List<BatchReader.Outcome> outcomes) {
+    boolean[] overtaken = overtaken(part, outcomes);
+    List<PendingMessage> retries = new ArrayList<>();
     long freed = 0;
-    lastProblem = null;
-    for (int index = 0; index < batch.size(); index++) {
-      PendingMessage message = batch.get(index);
+    for (int index = 0; index < part.size(); index++) {
+      PendingMessage message = part.get(index);
       Problem problem = outcomes.get(index).problem();
       if (problem == null) {
         freed += message.weight();
@@ -266,27 +292,36 @@ final class Lane {
         continue;
       }
       message.ambiguous |= !problem.refused();
-      if (problem.retryAfter().compareTo(retryAfter) > 0) {
-        retryAfter = problem.retryAfter();
-      }
       if (problem.retriable() && !overtaken[index]) {
         message.lastProblem = problem;
-        lastProblem = problem;
         retries.add(message);
       } else {
         freed += message.weight();
+        writer.failed(message);
         message.fail(problem.retriable()
             ? problem.because("a retry could store it after a later message of its key") : problem);
       }
     }
     budget.release(freed);
+    return retries;
+  }
+
+  /** Logs an outage, and sets the time of the next attempt. */
+  private void schedule(List<PublishAttempt.Answer> answers, List<PendingMessage> retries) {
+    if (!aborted) {
+      transport.outage().record(answers.stream().flatMap(answer -> answer.outcomes().stream())
+          .map(BatchReader.Outcome::problem).filter(Objects::nonNull).findFirst().orElse(null));
+    }
+    Duration retryAfter = answers.stream().map(PublishAttempt.Answer::retryAfter)
+        .max(Comparator.naturalOrder()).orElseThrow();
     if (retries.isEmpty()) {
+      lastProblem = null;
       backoff.reset();
       retryAt = System.nanoTime() + retryAfter.toNanos();
     } else {
+      lastProblem = retries.getLast().lastProblem;
       retryAt = System.nanoTime() + backoff.nextNanos(retryAfter);
     }
-    return retries;
   }
 
   /**

@@ -11,7 +11,10 @@ final class PendingMessage {
   record OrderKey(String topic, String key) {}
 
   final CompletableFuture<PublishResult> future = new CompletableFuture<>();
+  final String topic;
   final String id;
+  /** Whether the application has supplied an id with the producer's own prefix. */
+  final boolean resend;
   final OrderKey orderKey;
   final byte[] encoded;
   final long createdAt = System.nanoTime();
@@ -20,8 +23,11 @@ final class PendingMessage {
   boolean ambiguous;
   Problem lastProblem;
 
-  PendingMessage(OutgoingMessage message, String id, byte[] encoded, FirstFailure firstFailure) {
+  PendingMessage(OutgoingMessage message, String id, boolean resend, byte[] encoded,
+      FirstFailure firstFailure) {
+    topic = message.topic;
     this.id = id;
+    this.resend = resend;
     this.encoded = encoded;
     this.firstFailure = firstFailure;
     orderKey = message.key == null ? null : new OrderKey(message.topic, message.key);

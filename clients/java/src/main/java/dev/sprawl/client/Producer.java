@@ -31,7 +31,9 @@ public final class Producer implements AutoCloseable {
   private final BufferBudget budget;
   private final FirstFailure firstFailure;
   private final List<Lane> lanes = new ArrayList<>();
-  private final String idPrefix = UUID.randomUUID().toString().replace("-", "") + "-";
+  private final Router router;
+  private final String writerName = UUID.randomUUID().toString().replace("-", "");
+  private final String idPrefix = writerName + "-";
   private final AtomicLong nextId = new AtomicLong();
   private final AtomicLong keylessBytes = new AtomicLong();
   private final Runnable wakeLanes = this::endLinger;
@@ -44,8 +46,11 @@ public final class Producer implements AutoCloseable {
     limits = new Lane.Limits(options.batchMessages, options.batchBytes, options.linger.toNanos(),
         options.deliveryTimeout.toNanos());
     budget = new BufferBudget(options.bufferBytes);
+    router = new Router(client.transport());
+    AtomicLong laneIds = new AtomicLong();
     for (int index = 0; index < options.maxInFlight; index++) {
-      lanes.add(new Lane(this, client.transport(), limits, budget));
+      WriterLane writer = new WriterLane(writerName, laneIds);
+      lanes.add(new Lane(this, client.transport(), router, writer, limits, budget));
     }
   }
 
@@ -108,6 +113,7 @@ public final class Producer implements AutoCloseable {
     lanes.forEach(Lane::beginClose);
     lanes.forEach(lane -> lane.drainOrAbort(deadline));
     long unsent = lanes.stream().mapToLong(lane -> lane.awaitClose(deadline.withGrace())).sum();
+    router.close();
     client.unregister(this);
     if (unsent > 0) {
       CloseException late = new CloseException(unsent, 0);
@@ -141,7 +147,8 @@ public final class Producer implements AutoCloseable {
       payload = keyring.encrypt(payload, BatchWriter.bytes(message.key));
     }
     byte[] encoded = BatchWriter.item(message, id, headers, payload);
-    return new PendingMessage(message, id, encoded, firstFailure);
+    boolean resend = message.id != null && message.id.startsWith(idPrefix);
+    return new PendingMessage(message, id, resend, encoded, firstFailure);
   }
 
   /** Adds trace context. A message with its own parent gets none, so traces are never mixed. */
@@ -236,7 +243,7 @@ public final class Producer implements AutoCloseable {
       return this;
     }
 
-    /** Limits concurrent requests, from 1 to 4. Default: 4. */
+    /** Limits concurrent batches, each with one request per leader, from 1 to 4. Default: 4. */
     public Builder maxInFlight(int value) {
       maxInFlight = Checks.range("maxInFlight", value, 1, MAX_IN_FLIGHT);
       return this;

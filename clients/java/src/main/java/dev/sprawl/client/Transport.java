@@ -25,6 +25,8 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.function.BiFunction;
+import java.util.function.IntConsumer;
 import javax.net.ssl.SSLContext;
 import javax.net.ssl.SSLHandshakeException;
 import tools.jackson.databind.JsonNode;
@@ -32,8 +34,13 @@ import tools.jackson.databind.node.MissingNode;
 
 /** HTTP requests to a list of nodes, with failover. */
 final class Transport {
+  /** Stands for the node in use, in place of an index of the list. */
+  static final int CURRENT_NODE = -1;
   private static final Duration MAX_CONNECT_TIME = Duration.ofSeconds(5);
   private static final long MAX_RETRY_AFTER_SECONDS = 86_400;
+  private static final HttpResponse.BodyHandler<byte[]> LIMITED_BODY =
+      HttpResponse.BodyHandlers.limiting(
+          HttpResponse.BodyHandlers.ofByteArray(), ContentCoding.MAX_RESPONSE_BYTES);
 
   /** A request; {@code body} is null if there is none. */
   record Request(String method, String path, String contentType, String accept, ByteBuffer body,
@@ -62,6 +69,7 @@ final class Transport {
   record Response(int node, byte[] body, Duration retryAfter, Problem problem) {}
 
   private final List<String> nodes;
+  private final NodeIds nodeIds;
   private final TokenSource tokens;
   private final Duration requestTimeout;
   private final Duration retryTimeout;
@@ -74,6 +82,7 @@ final class Transport {
   Transport(List<String> nodes, TokenSource tokens, SSLContext tls, Duration requestTimeout,
       Duration retryTimeout, Compression compression) {
     this.nodes = nodes;
+    nodeIds = new NodeIds(nodes.size());
     this.tokens = tokens;
     this.requestTimeout = requestTimeout;
     this.retryTimeout = retryTimeout;
@@ -101,6 +110,18 @@ final class Transport {
 
   OutageLog outage() {
     return outage;
+  }
+
+  int nodeCount() {
+    return nodes.size();
+  }
+
+  int currentNode() {
+    return current.get();
+  }
+
+  NodeIds nodeIds() {
+    return nodeIds;
   }
 
   /** Closes the connections once their requests have ended. A later request opens new ones. */
@@ -156,15 +177,32 @@ final class Transport {
    * that cannot be decompressed throws {@link SprawlException}.
    */
   Response attempt(Request request, Duration timeout) {
+    return attempt(CURRENT_NODE, request, timeout);
+  }
+
+  /** Like {@link #attempt(Request, Duration)}, for a given node. */
+  Response attempt(int node, Request request, Duration timeout) {
+    return authorize(request, timeout, (encoded, token) -> send(node, encoded, token, timeout));
+  }
+
+  /** Makes an attempt whose failure neither moves the current node nor leads to another one. */
+  Response probe(int node, Request request, Duration timeout) {
+    return authorize(request, timeout,
+        (encoded, token) -> exchange(node, build(node, encoded, token), timeout, nodeIds::forget));
+  }
+
+  /** Sends a request with the token, and again with a new token if that one is rejected. */
+  private Response authorize(
+      Request request, Duration timeout, BiFunction<Request, String, Response> send) {
     try {
       String token = tokens.get(null).get(timeout.toNanos(), TimeUnit.NANOSECONDS);
       Request encoded = coding.encode(request);
-      Response response = send(encoded, token, timeout);
+      Response response = send.apply(encoded, token);
       if (response.problem() == null || response.problem().status() != Problem.UNAUTHORIZED) {
         return response;
       }
       String fresh = tokens.get(token).get(timeout.toNanos(), TimeUnit.NANOSECONDS);
-      return Objects.equals(fresh, token) ? response : send(encoded, fresh, timeout);
+      return Objects.equals(fresh, token) ? response : send.apply(encoded, fresh);
     } catch (ExecutionException | TimeoutException e) {
       Throwable cause = Objects.requireNonNullElse(e.getCause(), e);
       return new Response(current.get(), null, Duration.ZERO,
@@ -175,11 +213,11 @@ final class Transport {
   }
 
   /** Skips the nodes with a certificate error, and returns such an error only if all have one. */
-  private Response send(Request request, String token, Duration timeout) {
-    int first = current.get();
+  private Response send(int target, Request request, String token, Duration timeout) {
+    int first = target == CURRENT_NODE ? current.get() : target;
     for (int tried = 1; ; tried++) {
       int node = (first + tried - 1) % nodes.size();
-      Response response = exchange(node, build(node, request, token), timeout);
+      Response response = exchange(node, build(node, request, token), timeout, this::failOver);
       Problem problem = response.problem();
       if (tried == nodes.size() || problem == null || !Problem.untrusted(problem.cause())) {
         return response;
@@ -187,15 +225,18 @@ final class Transport {
     }
   }
 
-  private Response exchange(int node, HttpRequest request, Duration timeout) {
+  private Response exchange(
+      int node, HttpRequest request, Duration timeout, IntConsumer onNodeFailure) {
     // HttpRequest's own timeout does not cover the response body, and sendAsync completes on the
     // common pool, whose threads may all be waiting for this request.
     HttpClient client = http();
-    var pending =
-        Threads.POOL.submit(() -> client.send(request, HttpResponse.BodyHandlers.ofByteArray()));
+    var pending = Threads.POOL.submit(() -> client.send(request, LIMITED_BODY));
     Response response;
     try {
       response = interpret(node, pending.get(timeout.toNanos(), TimeUnit.NANOSECONDS));
+    } catch (SprawlException e) {
+      onNodeFailure.accept(node);
+      throw e;
     } catch (ExecutionException e) {
       response = unanswered(node, e.getCause());
     } catch (TimeoutException e) {
@@ -206,13 +247,14 @@ final class Transport {
       throw Threads.interrupted(e);
     }
     if (response.problem() != null && response.problem().nodeFailed()) {
-      failOver(node);
+      onNodeFailure.accept(node);
     }
     return response;
   }
 
-  /** Moves past a node, unless a concurrent request has already done so. */
+  /** Stops the routing to a node, and moves past it if it is still the current one. */
   void failOver(int node) {
+    nodeIds.forget(node);
     current.compareAndSet(node, (node + 1) % nodes.size());
   }
 
@@ -256,7 +298,6 @@ final class Transport {
       content = coding.decode(response.headers(), response.body());
     } catch (SprawlException e) {
       if (status / 100 == 2) {
-        failOver(node);
         throw e;
       }
       // The status still calls for a retry or a new token, but the unread body may have said that

@@ -107,10 +107,15 @@ final class MockNode implements AutoCloseable {
     server.start();
   }
 
-  /** Returns a node that gives these replies first, and then stores every message. */
+  /** Returns a node that has no routes, gives these replies, and then stores every message. */
   static MockNode storingAfter(Reply... replies) throws IOException {
     BlockingQueue<Reply> script = new LinkedBlockingQueue<>(List.of(replies));
-    return new MockNode(call -> Objects.requireNonNullElseGet(script.poll(), () -> stored(call)));
+    return new MockNode(call -> {
+      if (call.path().endsWith("/routes")) {
+        return problem(404, "no");
+      }
+      return Objects.requireNonNullElseGet(script.poll(), () -> stored(call));
+    });
   }
 
   /** Returns a URL that refuses connections, like a node that has stopped. */

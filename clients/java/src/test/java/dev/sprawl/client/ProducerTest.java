@@ -64,8 +64,9 @@ class ProducerTest {
       var future = producer.send("t", "secret");
       producer.flush();
       assertEquals(3, future.getNow(null).partition());
-      assertArrayEquals(broken.calls.get(0).body(), good.calls.get(0).body());
-      byte[] envelope = good.calls.get(0).items().get(0).payload();
+      MockNode.Call retry = good.calls("/batch").get(0);
+      assertArrayEquals(broken.calls("/batch").get(0).body(), retry.body());
+      byte[] envelope = retry.items().get(0).payload();
       assertEquals("secret", new String(keyring.decrypt(envelope, null), UTF_8));
     }
   }
