@@ -14,6 +14,7 @@ use crate::compression::Compression;
 use crate::consumer::ConsumerBuilder;
 use crate::error::{BoxError, Error, require};
 use crate::log::OutageLog;
+use crate::node_ids::NodeIds;
 use crate::producer::ProducerBuilder;
 use crate::subscriptions::{Seek, SubscriptionSettings};
 use crate::tls::TlsFiles;
@@ -30,7 +31,8 @@ const IDLE_CONNECTIONS_MAX: usize = 64;
 /// A client of one cluster. Clones share the connections.
 ///
 /// It sends requests to one node at a time, and moves to the next after a connection error, a
-/// timeout, or status 502, 503 or 504. It follows no redirects, and uses no proxy.
+/// timeout, or status 502, 503 or 504. Producers send to a partition's leader if it is among the
+/// nodes. The client follows no redirects, and uses no proxy.
 ///
 /// The administration calls retry for the retry timeout, and then return the last [`Error`].
 #[derive(Clone)]
@@ -246,6 +248,7 @@ impl ClientBuilder {
         let current = AtomicUsize::new(0);
         let transport = Transport {
             http,
+            node_ids: NodeIds::new(nodes.len()),
             nodes,
             current,
             compression: self.compression,

@@ -11,6 +11,7 @@ mod error;
 mod keyring;
 mod log;
 mod message;
+mod node_ids;
 mod producer;
 mod subscriptions;
 mod tls;

@@ -21,6 +21,7 @@ use crate::codec;
 use crate::compression::Compression;
 use crate::error::{ApiError, ConnectionError, Error, require};
 use crate::log::OutageLog;
+use crate::node_ids::NodeIds;
 use crate::token::TokenCache;
 
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
@@ -28,11 +29,12 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The connections to a cluster. Requests go to one node at a time.
+/// The connections to a cluster. Requests go to the current node, unless they name another.
 pub(crate) struct Transport {
     pub(crate) http: reqwest::Client,
     /// The base URLs; never empty.
     pub(crate) nodes: Vec<String>,
+    pub(crate) node_ids: NodeIds,
     /// The index of the node in use.
     pub(crate) current: AtomicUsize,
     pub(crate) compression: Option<Compression>,
@@ -44,57 +46,76 @@ pub(crate) struct Transport {
 }
 
 /// A request that can be sent repeatedly.
+#[derive(Clone)]
 pub(crate) struct Request {
+    target: Target,
     method: Method,
     path: String,
     /// The media type of the body and of the response.
     media_type: &'static str,
     body: Option<Bytes>,
-    header: Option<(&'static str, &'static str)>,
+    /// The compression that has been applied to the body.
+    coding: Option<Compression>,
+    header: Option<(&'static str, String)>,
+}
+
+/// The node that gets a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Target {
+    Current,
+    /// The node with this index.
+    Node(usize),
+    /// The node with this index, whose failure neither moves the current node nor leads to another.
+    Probe(usize),
 }
 
 impl Request {
     pub(crate) fn json(method: Method, path: impl Into<String>, body: Option<&Value>) -> Self {
         let body = body.map(|body| body.to_string().into());
-        Self { method, path: path.into(), media_type: "application/json", body, header: None }
+        Self::new(method, path.into(), "application/json", body)
     }
 
     pub(crate) fn binary(method: Method, path: impl Into<String>, body: Option<Bytes>) -> Self {
-        Self { method, path: path.into(), media_type: codec::MEDIA_TYPE, body, header: None }
+        Self::new(method, path.into(), codec::MEDIA_TYPE, body)
     }
 
-    pub(crate) fn with_header(self, name: &'static str, value: &'static str) -> Self {
-        Self { header: Some((name, value)), ..self }
+    pub(crate) fn with_header(self, name: &'static str, value: impl Into<String>) -> Self {
+        Self { header: Some((name, value.into())), ..self }
+    }
+
+    pub(crate) fn with_target(self, target: Target) -> Self {
+        Self { target, ..self }
+    }
+
+    fn new(method: Method, path: String, media_type: &'static str, body: Option<Bytes>) -> Self {
+        Self { target: Target::Current, method, path, media_type, body, coding: None, header: None }
     }
 }
 
 impl Transport {
-    /// Sends a request to the current node once, and returns the body of a 2xx response. Repeats
-    /// it only if a token or a certificate is rejected, which has no effect on the node.
+    /// Returns the index of the node in use.
+    pub(crate) fn current_node(&self) -> usize {
+        self.current.load(Ordering::Relaxed)
+    }
+
+    /// Sends a request to its target once, and returns the body of a 2xx response. Repeats it only
+    /// if a token or a certificate is rejected, which has no effect on the node.
     pub(crate) async fn attempt(
         &self,
         request: &Request,
         timeout: Duration,
     ) -> Result<Bytes, Error> {
-        let Some(tokens) = &self.tokens else { return self.send(request, None, timeout).await };
-        let token = tokens.get(None, self.request_timeout).await?;
-        let result = self.send(request, Some(&token), timeout).await;
-        if result.as_ref().is_err_and(|error| error.status() == Some(401)) {
-            let fresh = tokens.get(Some(&token), self.request_timeout).await?;
-            if fresh != token {
-                return self.send(request, Some(&fresh), timeout).await;
-            }
-        }
-        result
+        self.authorize(&self.compress(request).await, timeout).await
     }
 
     /// Sends a request, and retries it for the retry timeout and at least once per node.
     pub(crate) async fn call(&self, request: &Request) -> Result<Bytes, Error> {
         let began = Instant::now();
+        let request = self.compress(request).await;
         let mut failures = 0;
         let mut may_be_applied = false;
         loop {
-            let result = self.attempt(request, self.request_timeout).await;
+            let result = self.authorize(&request, self.request_timeout).await;
             self.outage.record(result.as_ref().err());
             let error = match result {
                 Ok(body) => return Ok(body),
@@ -117,6 +138,33 @@ impl Transport {
         }
     }
 
+    /// Returns a request as it is sent.
+    async fn compress(&self, request: &Request) -> Request {
+        let mut request = request.clone();
+        if let Some(compression) = self.compression
+            && let Some(body) = &request.body
+            && let Some(compressed) = compression.compress(body.clone()).await
+        {
+            request.body = Some(compressed);
+            request.coding = Some(compression);
+        }
+        request
+    }
+
+    /// Sends a request with the token, and again with a new token if that one is rejected.
+    async fn authorize(&self, request: &Request, timeout: Duration) -> Result<Bytes, Error> {
+        let Some(tokens) = &self.tokens else { return self.send(request, None, timeout).await };
+        let token = tokens.get(None, self.request_timeout).await?;
+        let result = self.send(request, Some(&token), timeout).await;
+        if result.as_ref().is_err_and(|error| error.status() == Some(401)) {
+            let fresh = tokens.get(Some(&token), self.request_timeout).await?;
+            if fresh != token {
+                return self.send(request, Some(&fresh), timeout).await;
+            }
+        }
+        result
+    }
+
     /// Skips the nodes with a certificate error, and returns such an error only if all have one.
     async fn send(
         &self,
@@ -124,12 +172,22 @@ impl Transport {
         token: Option<&HeaderValue>,
         timeout: Duration,
     ) -> Result<Bytes, Error> {
-        let first = self.current.load(Ordering::Relaxed);
+        let first = match request.target {
+            Target::Current => self.current_node(),
+            Target::Node(index) | Target::Probe(index) => index,
+        };
         let mut index = first;
         loop {
             let result = self.exchange(&self.nodes[index], request, token, timeout).await;
             let next = (index + 1) % self.nodes.len();
-            if result.as_ref().is_err_and(Error::is_node_failure) {
+            let has_failed = result.as_ref().is_err_and(Error::is_node_failure);
+            if has_failed {
+                self.node_ids.forget(index);
+            }
+            if matches!(request.target, Target::Probe(_)) {
+                return result;
+            }
+            if has_failed {
                 // Concurrent failures of one node advance the index once.
                 let _ = self.current.compare_exchange(
                     index,
@@ -158,16 +216,14 @@ impl Transport {
         if let Some(token) = token {
             builder = builder.header(AUTHORIZATION, token.clone());
         }
-        if let Some((name, value)) = request.header {
-            builder = builder.header(name, value);
+        if let Some((name, value)) = &request.header {
+            builder = builder.header(*name, value);
         }
         if let Some(body) = &request.body {
             builder = builder.header(CONTENT_TYPE, request.media_type).body(body.clone());
-            if let Some(compression) = self.compression
-                && let Some(compressed) = compression.compress(body.clone()).await
-            {
-                builder = builder.header(CONTENT_ENCODING, compression.name()).body(compressed);
-            }
+        }
+        if let Some(coding) = request.coding {
+            builder = builder.header(CONTENT_ENCODING, coding.name());
         }
         if let Some(compression) = self.compression {
             builder = builder.header(ACCEPT_ENCODING, compression.name());

@@ -31,6 +31,10 @@ pub(super) struct Entry {
     pub(super) queued: Instant,
     /// `None` once the message has its outcome.
     reply: Option<oneshot::Sender<Outcome>>,
+    /// Whether the application has supplied an id with the producer's own prefix.
+    is_resend: bool,
+    /// Whether the message is in an open request.
+    is_in_flight: bool,
     is_stored: bool,
     may_be_stored: bool,
     last_error: Option<Arc<Error>>,
@@ -70,6 +74,7 @@ impl Failures {
 impl Entry {
     pub(super) fn new(
         message: Message,
+        is_resend: bool,
         space: OwnedSemaphorePermit,
     ) -> (Self, oneshot::Receiver<Outcome>) {
         let (reply, outcome) = oneshot::channel();
@@ -78,6 +83,8 @@ impl Entry {
             message,
             queued: Instant::now(),
             reply: Some(reply),
+            is_resend,
+            is_in_flight: false,
             is_stored: false,
             may_be_stored: false,
             last_error: None,
@@ -118,11 +125,27 @@ impl Batch {
         self.entries.iter().find(|entry| entry.is_pending()).map(|entry| entry.queued)
     }
 
-    /// Returns the first pending messages that fit a request of `bytes_max`, and at least one.
-    pub(super) fn next_request(&self, bytes_max: usize) -> Vec<&Message> {
+    /// Returns the pending messages, with their positions.
+    pub(super) fn pending(&self) -> impl Iterator<Item = (usize, &Message)> {
+        let pending = self.entries.iter().enumerate().filter(|(_, entry)| entry.is_pending());
+        pending.map(|(position, entry)| (position, &entry.message))
+    }
+
+    pub(super) fn has_resend(&self) -> bool {
+        self.entries.iter().any(|entry| entry.is_resend)
+    }
+
+    /// Returns whether a message of this finished batch has an unknown outcome.
+    pub(super) fn has_unknown_outcome(&self) -> bool {
+        self.entries.iter().any(|entry| entry.may_be_stored && !entry.is_stored)
+    }
+
+    /// Returns the first messages at `positions` that fit a request of `bytes_max`, at least one.
+    pub(super) fn next_request(&self, positions: &[usize], bytes_max: usize) -> Vec<&Message> {
         let mut messages = Vec::new();
         let mut bytes = PREAMBLE_BYTES;
-        for entry in self.entries.iter().filter(|entry| entry.is_pending()) {
+        for &position in positions {
+            let entry = &self.entries[position];
             bytes += entry.size;
             if bytes > bytes_max && !messages.is_empty() {
                 break;
@@ -130,6 +153,13 @@ impl Batch {
             messages.push(&entry.message);
         }
         messages
+    }
+
+    /// Records the start or the end of the request with the messages at `positions`.
+    pub(super) fn set_in_flight(&mut self, positions: &[usize], is_in_flight: bool) {
+        for &position in positions {
+            self.entries[position].is_in_flight = is_in_flight;
+        }
     }
 
     /// Fails the pending messages for which `is_late` holds, given the time they were queued.
@@ -140,20 +170,20 @@ impl Batch {
         }
     }
 
-    /// Fails the pending messages at the deadline of close. The first `in_flight` may be stored.
-    pub(super) fn abort(&mut self, in_flight: usize) {
-        for (index, entry) in self.entries.iter_mut().filter(|it| it.is_pending()).enumerate() {
-            entry.may_be_stored |= index < in_flight;
+    /// Fails the pending messages at the deadline of close. Those in flight may be stored.
+    pub(super) fn abort(&mut self) {
+        for entry in self.entries.iter_mut().filter(|it| it.is_pending()) {
+            entry.may_be_stored |= entry.is_in_flight;
             entry.fail(Error::Closed, &self.failure);
         }
     }
 
-    /// Records the results of the first pending messages. If any call for a backoff, returns the
-    /// error with the longest `Retry-After`.
-    pub(super) fn apply(&mut self, results: Vec<Attempt>) -> Option<Error> {
+    /// Records the results of a request's messages. If any call for a backoff, returns the error
+    /// with the longest `Retry-After`.
+    pub(super) fn apply(&mut self, positions: &[usize], results: Vec<Attempt>) -> Option<Error> {
         let mut backoff: Option<Error> = None;
-        let pending = self.entries.iter_mut().filter(|entry| entry.is_pending());
-        for (entry, result) in pending.zip(results) {
+        for (&position, result) in positions.iter().zip(results) {
+            let entry = &mut self.entries[position];
             let error = match result {
                 Ok(receipt) => {
                     entry.finish(Ok(receipt));

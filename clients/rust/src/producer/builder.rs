@@ -76,7 +76,8 @@ impl ProducerBuilder {
         self
     }
 
-    /// Sets the number of concurrent requests. The default and the maximum are 4.
+    /// Sets the number of concurrent batches, each with one request per leader. The default and the
+    /// maximum are 4.
     pub fn max_in_flight(mut self, count: usize) -> Self {
         self.settings.max_in_flight = count;
         self

@@ -1,9 +1,11 @@
-//! A lane sends its batches in order, one request at a time, and finishes every message of a batch
-//! before it starts the next. All messages of a key use one lane.
+//! A lane sends its batches in order, and finishes every message of a batch before it starts the
+//! next. An attempt has one request per leader. All messages of a key use one lane.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use reqwest::Method;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
@@ -11,9 +13,11 @@ use tokio::time::{Instant, sleep_until};
 
 use super::batch::{Batch, Entry, Failures};
 use super::builder::Settings;
-use crate::codec;
+use super::router::{Part, Router};
+use super::writer::WriterLane;
+use crate::codec::{self, Attempt};
 use crate::error::Error;
-use crate::transport::{Request, Transport, backoff};
+use crate::transport::{Request, Target, Transport, backoff};
 
 /// The least time for an attempt. One that is cut off at once by the delivery timeout would only
 /// turn "not stored" into "unknown".
@@ -32,6 +36,8 @@ pub(super) struct LaneHandle {
 
 struct Lane {
     transport: Arc<Transport>,
+    router: Arc<Router>,
+    writer: WriterLane,
     settings: Arc<Settings>,
     queue: mpsc::UnboundedReceiver<Entry>,
     /// A message that did not fit into the previous batch.
@@ -39,17 +45,26 @@ struct Lane {
     urgent: watch::Receiver<u64>,
     /// The request size, which each 413 lowers.
     bytes_max: usize,
-    /// The number of messages in the open request.
-    in_flight: usize,
     failures: usize,
     last_error: Option<Error>,
     not_before: Instant,
+}
+
+/// The result of the request for one part.
+struct Answer {
+    /// The positions of the request's messages in the batch.
+    positions: Vec<usize>,
+    /// The size of those messages.
+    size: usize,
+    results: Result<Vec<Attempt>, Error>,
 }
 
 impl LaneHandle {
     pub(super) fn spawn(
         runtime: &Handle,
         transport: &Arc<Transport>,
+        router: &Arc<Router>,
+        writer: WriterLane,
         settings: &Arc<Settings>,
         failure: &Failures,
     ) -> Self {
@@ -58,12 +73,13 @@ impl LaneHandle {
         let (finished_sender, finished) = watch::channel(0);
         let lane = Lane {
             transport: transport.clone(),
+            router: router.clone(),
+            writer,
             settings: settings.clone(),
             queue,
             carried: None,
             urgent: urgent_receiver,
             bytes_max: settings.batch_bytes,
-            in_flight: 0,
             failures: 0,
             last_error: None,
             not_before: Instant::now(),
@@ -127,9 +143,10 @@ impl Lane {
             let is_aborted = async { aborted.wait_for(|it| *it).await.is_ok() };
             tokio::select! {
                 biased;
-                true = is_aborted => batch.abort(std::mem::take(&mut self.in_flight)),
+                true = is_aborted => batch.abort(),
                 () = self.deliver(&mut batch) => {}
             }
+            self.writer.finish(&batch);
             finished.send_replace(count);
         }
     }
@@ -181,27 +198,38 @@ impl Lane {
         }
     }
 
-    /// Makes one request with the first pending messages.
+    /// Makes one attempt: sends the parts of the pending messages concurrently, and waits for all.
     async fn send(&mut self, batch: &mut Batch, time_left: Duration) {
-        let messages = batch.next_request(self.bytes_max);
-        let count = messages.len();
-        let body = codec::encode_publish(&messages);
-        let size: usize = messages.iter().map(|message| message.size()).sum();
-        let request = Request::binary(Method::POST, "/publish/batch", Some(body.into()));
         let timeout = time_left.min(self.transport.request_timeout);
-        self.in_flight = count;
-        let response = self.transport.attempt(&request, timeout).await;
-        self.in_flight = 0;
-        let results = match response.and_then(|body| codec::decode_results(body, count)) {
-            Ok(results) => results,
-            Err(error) if count > 1 && error.status() == Some(413) && !error.is_ambiguous() => {
-                self.bytes_max = codec::PREAMBLE_BYTES + size / 2;
-                return;
+        let parts = self.router.split(batch);
+        let mut requests: FuturesUnordered<_> =
+            parts.into_iter().map(|part| self.request(batch, part, timeout)).collect();
+        let mut has_results = false;
+        let mut first_error = None;
+        let mut backoffs = Vec::new();
+        // Each part gets its outcomes at once, so that an abort leaves only the open ones unknown.
+        while let Some(Answer { positions, size, results }) = requests.next().await {
+            batch.set_in_flight(&positions, false);
+            let count = positions.len();
+            let results = match results {
+                Ok(results) => results,
+                Err(error) if count > 1 && error.status() == Some(413) && !error.is_ambiguous() => {
+                    self.bytes_max = self.bytes_max.min(codec::PREAMBLE_BYTES + size / 2);
+                    continue;
+                }
+                Err(error) => vec![Err(error); count],
+            };
+            has_results = true;
+            if first_error.is_none() {
+                first_error = results.iter().find_map(|result| result.as_ref().err()).cloned();
             }
-            Err(error) => vec![Err(error); count],
-        };
-        self.transport.outage.record(results.iter().find_map(|result| result.as_ref().err()));
-        self.last_error = batch.apply(results);
+            backoffs.extend(batch.apply(&positions, results));
+        }
+        if !has_results {
+            return;
+        }
+        self.transport.outage.record(first_error.as_ref());
+        self.last_error = backoffs.into_iter().max_by_key(Error::retry_after);
         match &self.last_error {
             Some(error) => {
                 self.failures += 1;
@@ -209,5 +237,44 @@ impl Lane {
             }
             None => self.failures = 0,
         }
+    }
+
+    /// Encodes the first messages of a part, and returns the future that sends them.
+    fn request(
+        &self,
+        batch: &mut Batch,
+        part: Part,
+        timeout: Duration,
+    ) -> impl Future<Output = Answer> + use<> {
+        let Part { target, mut positions } = part;
+        let messages = batch.next_request(&positions, self.bytes_max);
+        positions.truncate(messages.len());
+        let size = messages.iter().map(|message| message.size()).sum();
+        let body = codec::encode_publish(&messages);
+        let request = Request::binary(Method::POST, "/publish/batch", Some(body.into()));
+        let request = self.writer.label(request, batch).with_target(target);
+        batch.set_in_flight(&positions, true);
+        let transport = self.transport.clone();
+        async move {
+            let body = match transport.attempt(&request, timeout).await {
+                Ok(body) => body,
+                Err(error) => return Answer { positions, size, results: Err(error) },
+            };
+            let results = codec::decode_results(body, positions.len());
+            // A former leader that is cut off from its cluster still responds, but stores nothing.
+            if let Target::Node(url) = target
+                && has_only_node_failures(&results)
+            {
+                transport.node_ids.forget(url);
+            }
+            Answer { positions, size, results }
+        }
+    }
+}
+
+fn has_only_node_failures(results: &Result<Vec<Attempt>, Error>) -> bool {
+    match results {
+        Ok(results) => results.iter().all(|it| it.as_ref().is_err_and(Error::is_node_failure)),
+        Err(error) => error.is_node_failure(),
     }
 }

@@ -3,6 +3,9 @@
 mod batch;
 mod builder;
 mod lane;
+mod router;
+mod routes;
+mod writer;
 
 use std::fmt;
 use std::hash::{BuildHasher as _, RandomState};
@@ -18,6 +21,8 @@ use self::batch::{Entry, Failures, Outcome};
 pub use self::builder::ProducerBuilder;
 use self::builder::Settings;
 use self::lane::LaneHandle;
+use self::router::Router;
+use self::writer::WriterLane;
 use crate::error::{Error, PublishError};
 use crate::message::{Message, Receipt};
 use crate::transport::{self, Transport};
@@ -64,10 +69,16 @@ impl Producer {
         let runtime = transport::runtime()?;
         let settings = Arc::new(settings);
         let failure = Failures::default();
-        let spawn = |_| LaneHandle::spawn(&runtime, transport, &settings, &failure);
+        let id_prefix = transport::random_id()?;
+        let router = Arc::new(Router::new(transport.clone()));
+        let lane_ids = Arc::new(AtomicU64::new(0));
+        let spawn = |_| {
+            let writer = WriterLane::new(id_prefix.clone(), lane_ids.clone());
+            LaneHandle::spawn(&runtime, transport, &router, writer, &settings, &failure)
+        };
         let handles = (0..settings.max_in_flight).map(spawn).collect();
         Ok(Self {
-            id_prefix: transport::random_id()?,
+            id_prefix,
             sequence: AtomicU64::new(0),
             hasher: RandomState::new(),
             admission: tokio::sync::Mutex::new(()),
@@ -86,12 +97,14 @@ impl Producer {
     ///
     /// [`PublishError::NotStored`] if the message is invalid or the producer is closed.
     pub async fn send(&self, mut message: Message) -> Result<PendingReceipt, PublishError> {
+        let is_resend =
+            message.id.strip_prefix(&self.id_prefix).is_some_and(|rest| rest.starts_with('-'));
         if message.id.is_empty() {
             let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
             message.id = format!("{}-{sequence:x}", self.id_prefix);
         }
         let id = message.id.clone();
-        match self.enqueue(message).await {
+        match self.enqueue(message, is_resend).await {
             Ok(outcome) => Ok(PendingReceipt { id, outcome }),
             Err(cause) => Err(PublishError::NotStored { id, cause }),
         }
@@ -134,7 +147,11 @@ impl Producer {
         self.flush().await
     }
 
-    async fn enqueue(&self, mut message: Message) -> Result<oneshot::Receiver<Outcome>, Error> {
+    async fn enqueue(
+        &self,
+        mut message: Message,
+        is_resend: bool,
+    ) -> Result<oneshot::Receiver<Outcome>, Error> {
         if let Some(context) = self.settings.trace.as_ref().and_then(|hook| hook()) {
             message = message.trace_context(context);
         }
@@ -144,7 +161,7 @@ impl Producer {
         }
         let _turn = self.admission.lock().await;
         let permit = self.reserve(message.size()).await?;
-        let (entry, outcome) = Entry::new(message, permit);
+        let (entry, outcome) = Entry::new(message, is_resend, permit);
         let mut lanes = self.lanes();
         let index = match entry.message.key.as_str() {
             "" => lanes.choose_sticky(entry.size, &self.settings),

@@ -7,4 +7,6 @@ mod encryption;
 mod handlers;
 mod mock;
 mod producer;
+mod routing;
 mod wire;
+mod writer;
